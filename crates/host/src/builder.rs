@@ -11,8 +11,9 @@ use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};
 use oarlock_raftnode::{Config, Levels};
 
 use crate::engine::{Engine, warn_if_unspecified};
-use crate::groups::{Groups, Settings, SnapshotDirs};
+use crate::groups::{Groups, Settings, SnapshotDirs, adopt_copy};
 use crate::guard::Guard;
+use crate::letters::Stage;
 use crate::members::token_id;
 use crate::peers::{Links, Router, Timing};
 use crate::queue::{Clock, Jobs};
@@ -53,6 +54,7 @@ pub struct HostBuilder {
     memory: Memory,
     log_bytes: u64,
     trusts_directory: bool,
+    restore: Option<String>,
 }
 
 impl HostBuilder {
@@ -73,6 +75,7 @@ impl HostBuilder {
             memory: Memory::new(256 << 20, 512 << 20),
             log_bytes: 4 << 30,
             trusts_directory: false,
+            restore: None,
         }
     }
 
@@ -149,13 +152,25 @@ impl HostBuilder {
         self
     }
 
-    /// Starts also a directory that was refused as [rolled back](Error::RolledBack) or [wiped](Error::Wiped), for one
-    /// start by hand.
+    /// Starts also a directory that was refused as [rolled back](Error::RolledBack), [wiped](Error::Wiped) or
+    /// [lost](Error::DeclaredLost), for one start by hand.
     ///
     /// If it is an old copy, acknowledged writes may be lost. Use it when the *right* directory is refused, because
     /// some host has met a copy of it. That host goes on refusing this one, so leave it out of [`hosts`](Self::hosts).
     pub const fn trust_directory(mut self) -> Self {
         self.trusts_directory = true;
+        self
+    }
+
+    /// Says that the directory is a cold copy, and that all hosts restart from such copies. Give every host the same
+    /// `name` for this restore, such as the date, also those whose directories were not lost. Later starts with that
+    /// name are ordinary ones, so the setting may stay.
+    ///
+    /// Copies differ in age, and have forgotten votes. So every member is [held](Error::Held), and no group can be
+    /// founded, until [`Host::rescue`] has continued each group from its most advanced copy. Hosts that did not get the
+    /// setting refuse this one for good, as if it were [wiped](Error::Wiped): it is no way to bring back a single host.
+    pub fn restore_directory(mut self, name: impl Into<String>) -> Self {
+        self.restore = Some(name.into());
         self
     }
 
@@ -244,6 +259,7 @@ impl HostBuilder {
             memory,
             log_bytes,
             trusts_directory,
+            restore,
             ..
         } = self;
         if id == 0 {
@@ -263,7 +279,13 @@ impl HostBuilder {
         let timing = Timing { tick, election_ticks: config.election_ticks };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
         config.validate_log(log.max_batch())?;
-        let record = mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory))?;
+        let restore = restore.as_deref();
+        let record =
+            mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory, restore))?;
+        restore.map_or(Ok(()), |name| mode.with_ids(|| adopt_copy(&log, &record, name)))?;
+        if record.stage() != Stage::Complete {
+            log::warn!("host {id} runs on a copy of its directory, and waits for `Host::rescue`");
+        }
         let has_members = log.groups().len() > 1; // the record is a group too
         let guard = Arc::new(Guard::new(id, dir.clone(), record, has_members));
         let transport =

@@ -8,6 +8,8 @@ use oarlock_raftnode::{
     Abandoned, ApplyError, ChangeMembersError, ConfigError, LogError, StartError,
 };
 
+use crate::Obstacle;
+
 /// Why a host does not start or has ended, or why a call about a group has failed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
@@ -92,9 +94,10 @@ pub enum Error {
         /// The group.
         group: u64,
     },
-    /// The group exists with another list of founders.
+    /// The group exists with another list of founders, or from another backup.
     #[error(
-        "group {group} was founded by other hosts: give the same list each time, or look it up with `Host::group`"
+        "group {group} was founded by other hosts, or from another backup: give the same each time, or look it up \
+         with `Host::group`"
     )]
     OtherFounders {
         /// The group.
@@ -278,6 +281,64 @@ pub enum Error {
         /// The groups whose leader was to move and has not, and those without one, ascending.
         groups: Vec<u64>,
     },
+    /// A host that is named as lost runs.
+    #[error(
+        "host {host} is named as lost, and answers: stop it for good, or do not name it; if another host has its \
+         URL now, call `Host::remove_host`"
+    )]
+    HostAnswers {
+        /// The host.
+        host: u32,
+    },
+    /// A host that is not named as lost takes no part in a rescue. It may have the most advanced member of a group.
+    #[error("host {host} does not answer the rescue: start it, upgrade it, or name it as lost")]
+    HostSilent {
+        /// The host.
+        host: u32,
+    },
+    /// A rescue or its plan was cut short. Members that it has stopped stay [held](Self::Held).
+    #[error(
+        "the rescue was interrupted by another call, or by a host that has restarted or cannot write: repeat it"
+    )]
+    RescueInterrupted,
+    /// A rescue or its plan was not complete in time.
+    #[error(
+        "the rescue is not complete, and waits for {} groups: check that their state machines run, and that \
+         `Machines::accept` takes them; then repeat it",
+        groups.len()
+    )]
+    RescueTimedOut {
+        /// Their ids.
+        groups: Vec<u64>,
+    },
+    /// A rescue has brought back all groups but these.
+    #[error("{} groups were not rescued{}", groups.len(), first_obstacle(groups))]
+    NotRescued {
+        /// Their ids, each with the reason and the remedy.
+        groups: Vec<(u64, Obstacle)>,
+    },
+    /// The member is stopped until a rescue has decided about its group. It is the cause of an [`Error::Down`].
+    #[error("group {group} is held for a rescue, and cannot be restarted: call `Host::rescue`")]
+    Held {
+        /// The group.
+        group: u64,
+    },
+    /// The directory is a [copy](crate::HostBuilder::restore_directory), and a newer one may have the group.
+    #[error("no group is founded while the hosts restart from copies: call `Host::rescue` first")]
+    Restoring,
+    /// A rescue has named this host as lost. Its directory is refused from then on, but for
+    /// [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
+    #[error(
+        "host {by} knows that a rescue has declared this host lost: start with a new host id and an empty directory"
+    )]
+    DeclaredLost {
+        /// The host that has said so.
+        by: u32,
+    },
+}
+
+fn first_obstacle(groups: &[(u64, Obstacle)]) -> String {
+    groups.first().map(|(group, why)| format!(", such as group {group}: {why}")).unwrap_or_default()
 }
 
 oarlock_grouplog::logstore::debug_as_message!(Error);

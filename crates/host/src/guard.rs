@@ -13,9 +13,10 @@ use oarlock_raftnode::transport::Refusal;
 use parking_lot::{Condvar, Mutex};
 
 use crate::Error;
+use crate::letters::Stage;
 use crate::peers::Admission;
 use crate::record::{Checked, Hello, Record};
-use crate::verdicts::{PROBE_TIMEOUT, Verdict, Verdicts};
+use crate::verdicts::{Break, PROBE_TIMEOUT, Verdict, Verdicts};
 
 /// The host's record, and the first error after which the host must not go on.
 pub(crate) struct Guard {
@@ -98,6 +99,9 @@ impl Guard {
 
     /// Decides whether this host may found `cluster`. Unless it `may_wait`, hosts that were not tried count as silent.
     pub(crate) fn admit_founder(&self, cluster: &Cluster, mut may_wait: bool) -> Result<(), Error> {
+        if self.record.stage() != Stage::Complete {
+            return Err(Error::Restoring);
+        }
         let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
         let mut verdicts = self.verdicts.lock();
         while !self.is_stopped.load(Relaxed) {
@@ -130,6 +134,10 @@ impl Guard {
                 }
                 self.fail(found.error(peer));
             }
+            Verdict::Disputes(Break::Lost) => log::warn!(
+                "host {peer} has declared host {host} lost, and is refused here itself, so the two do not connect. \
+                 Their groups have gone different ways: stop the hosts of one side"
+            ),
             Verdict::Objects(_) | Verdict::Disputes(_) => log::warn!(
                 "host {peer} knows host {host} by another directory than {dir}, so the two do not connect. If the \
                  other hosts admit host {host}, the directory of host {peer} is the odd one, and otherwise this one: \
@@ -165,7 +173,10 @@ impl Admission for Guard {
         }
         let start = theirs.map_err(|found| found.refusal(peer, own.is_ok()))?;
         let host = self.host;
-        own.map(|()| start).map_err(|_| {
+        own.map(|()| start).map_err(|found| {
+            if found == Break::Lost {
+                return Refusal::Stopping;
+            }
             Refusal::rejected(format!(
                 "host {host} runs on another directory than host {peer} has met: put the right one back, or use a \
                  new host id"

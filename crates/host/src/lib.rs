@@ -16,6 +16,7 @@ pub use oarlock_raftnode::{self as raftnode, Config, NodeHandle, StateMachine};
 mod builder;
 pub use builder::{HostBuilder, group_config};
 
+mod disaster;
 mod engine;
 
 mod error;
@@ -32,6 +33,8 @@ mod host;
 pub use host::Host;
 
 mod journal;
+
+mod letters;
 
 mod machines;
 pub use machines::Machines;
@@ -54,6 +57,12 @@ pub use metrics::Metrics;
 mod peers;
 mod queue;
 mod record;
+
+mod rescue;
+
+mod rescue_plan;
+pub use rescue_plan::{GroupRescue, Obstacle, RescuePlan};
+
 mod run;
 
 mod status;

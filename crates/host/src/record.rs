@@ -3,7 +3,7 @@
 //! Each host records the newest start of every host that it has met, before it hears that one. A host whose directory
 //! was wiped or rolled back no longer continues that start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
@@ -16,6 +16,7 @@ use prost::Message;
 
 use crate::Error;
 use crate::journal::{Fact, Journal};
+use crate::letters::Stage;
 use crate::members::GroupMember;
 use crate::verdicts::Break;
 
@@ -26,6 +27,8 @@ pub(crate) const RECORD_GROUP: u64 = 0;
 const RECORD_MEMBER: u64 = 1;
 /// How many earlier starts a host remembers. Their nonces take half of what a hello may hold.
 const LINEAGE: usize = 256;
+/// How many of the lost hosts a hello names, besides its receiver.
+const LOST_IN_HELLO: usize = 128;
 
 /// One start of a host.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -74,6 +77,25 @@ struct Stored {
     /// The hosts that were added while this one ran.
     #[prost(btree_map = "uint32, message", tag = "12")]
     added_hosts: BTreeMap<u32, AddedHost>,
+    /// The hosts that a rescue has declared lost, ascending (H17).
+    #[prost(uint32, repeated, tag = "20")]
+    lost: Vec<u32>,
+    /// The host that has told this one that it was declared lost.
+    #[prost(uint32, tag = "21")]
+    lost_by: u32,
+    /// The name of the last restart from copies (H19).
+    #[prost(string, optional, tag = "22")]
+    restore: Option<String>,
+    #[prost(enumeration = "Stage", tag = "23")]
+    stage: i32,
+}
+
+impl Stored {
+    fn add_lost(&mut self, hosts: &[u32]) {
+        self.lost.extend(hosts.iter().filter(|host| **host != self.host));
+        self.lost.sort_unstable();
+        self.lost.dedup();
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -124,6 +146,9 @@ pub(crate) struct Hello {
     yours: Option<Start>,
     #[prost(fixed64, repeated, tag = "4")]
     lineage: Vec<u64>,
+    /// Hosts that were declared lost, so that those which were added later refuse them too.
+    #[prost(uint32, repeated, tag = "5")]
+    lost: Vec<u32>,
 }
 
 impl Hello {
@@ -162,12 +187,14 @@ pub(crate) struct Checked {
 pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>);
 
 impl Record {
-    /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared.
+    /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared. So
+    /// it is by a `restore` that has yet to begin.
     pub(crate) fn open(
         log: &GroupLog,
         host: u32,
         token_id: u64,
         is_trusted: bool,
+        restore: Option<&str>,
     ) -> Result<Self, Error> {
         let groups = log.groups();
         let store = match groups.first() {
@@ -182,6 +209,8 @@ impl Record {
         } else {
             Stored::decode(metadata).map_err(|_| Error::Foreign)?
         };
+        let is_trusted =
+            is_trusted || restore.is_some_and(|it| stored.restore.as_deref() != Some(it));
         match stored {
             Stored { version, .. } if version != RECORD_VERSION => return Err(Error::Foreign),
             Stored { host: found, .. } if found != host => return Err(Error::OtherHost { found }),
@@ -190,12 +219,15 @@ impl Record {
                 return Err(Error::RolledBack { by });
             }
             Stored { wiped_by: by @ 1.., .. } if !is_trusted => return Err(Error::Wiped { by }),
+            Stored { lost_by: by @ 1.., .. } if !is_trusted => {
+                return Err(Error::DeclaredLost { by });
+            }
             _ => {}
         }
         let journal = RwLock::new(Journal::read(&store)?);
         let record = Self(Mutex::new((store, stored)), journal);
-        record.update(|Stored { start, lineage, outdated_by, wiped_by, .. }| {
-            (*outdated_by, *wiped_by) = (0, 0);
+        record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
+            (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
             lineage.truncate(LINEAGE - 1);
             lineage.insert(0, start.nonce);
             (start.number, start.nonce) = (start.number.saturating_add(1), random_id());
@@ -266,12 +298,14 @@ impl Record {
     }
 
     pub(crate) fn hello(&self, peer: u32) -> Bytes {
-        let Stored { start, peers, lineage, .. } = &self.0.lock().1;
+        let Stored { start, peers, lineage, lost, .. } = &self.0.lock().1;
+        let is_named = |(rank, host): &(usize, &u32)| *rank < LOST_IN_HELLO || **host == peer;
         let hello = Hello {
             version: PROTOCOL_VERSION,
             start: *start,
             yours: peers.get(&peer).copied(),
             lineage: lineage.clone(),
+            lost: lost.iter().rev().enumerate().filter(is_named).map(|(_, host)| *host).collect(),
         };
         hello.encode_to_vec().into()
     }
@@ -282,13 +316,17 @@ impl Record {
 
     /// Checks both hosts against what the other knows. If both pass, the peer's start is recorded.
     pub(crate) fn check(&self, peer: u32, hello: &Hello) -> Result<Checked, Error> {
-        self.update(|Stored { start, lineage, peers, .. }| {
+        self.update(|stored| {
+            let Stored { host, start, lineage, peers, lost, .. } = stored;
             let own = hello.yours.map_or(Ok(()), |known| start.follows(lineage, known));
             let theirs = peers
                 .get(&peer)
                 .map_or(Ok(()), |known| hello.start.follows(&hello.lineage, *known));
+            let own = if hello.lost.contains(host) { Err(Break::Lost) } else { own };
+            let theirs = if lost.contains(&peer) { Err(Break::Lost) } else { theirs };
             if own.and(theirs).is_ok() {
                 peers.insert(peer, hello.start);
+                stored.add_lost(&hello.lost);
             }
             Checked { own, theirs: theirs.map(|()| hello.start.number) }
         })
@@ -299,6 +337,38 @@ impl Record {
         self.update(|stored| match found {
             Break::Wiped => stored.wiped_by = peer,
             Break::RolledBack => stored.outdated_by = peer,
+            Break::Lost => stored.lost_by = peer,
+        })
+    }
+
+    /// The hosts that were declared lost.
+    pub(crate) fn lost(&self) -> BTreeSet<u32> {
+        self.0.lock().1.lost.iter().copied().collect()
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        self.0.lock().1.stage()
+    }
+
+    /// Records durably that these hosts are `lost`, and that a restart from copies has reached this `stage`.
+    pub(crate) fn follow_rescue(&self, lost: &[u32], stage: Option<Stage>) -> Result<(), Error> {
+        self.update(|stored| {
+            stored.add_lost(lost);
+            stored.stage = stage.map_or(stored.stage, |it| stored.stage.min(it.into()));
+        })
+    }
+
+    pub(crate) fn has_begun(&self, restore: &str) -> bool {
+        self.0.lock().1.restore.as_deref() == Some(restore)
+    }
+
+    /// Makes this a directory that no host has met, and that has met none. So the hosts from which the copies were
+    /// taken refuse it (H19).
+    pub(crate) fn begin_restore(&self, restore: &str, stage: Stage) -> Result<(), Error> {
+        self.update(|stored| {
+            (stored.restore, stored.stage) = (Some(restore.into()), stage.into());
+            stored.start.birth = random_id();
+            stored.peers.clear();
         })
     }
 

@@ -20,6 +20,8 @@ const UNDISPUTED: &str = " (undisputed)";
 pub(crate) enum Break {
     Wiped,
     RolledBack,
+    /// A rescue has given the host up (H17).
+    Lost,
 }
 
 impl Break {
@@ -27,11 +29,15 @@ impl Break {
         match self {
             Self::Wiped => Error::Wiped { by },
             Self::RolledBack => Error::RolledBack { by },
+            Self::Lost => Error::DeclaredLost { by },
         }
     }
 
     /// The text is part of the protocol, because a refusal carries nothing else.
     fn reason(self, host: u32) -> String {
+        if self == Self::Lost {
+            return format!("host {host} was declared lost by a rescue: use a new host id");
+        }
         let how = if self == Self::Wiped { "not the one it had" } else { "an old copy" };
         format!(
             "the directory of host {host} is {how}: put the right one back, or use a new host id"
@@ -63,7 +69,10 @@ impl Verdict {
             let is_believed = reason.strip_prefix(&found.reason(host))? == UNDISPUTED || !has_met;
             Some(if is_believed { Self::Objects(found) } else { Self::Disputes(found) })
         };
-        verdict(Break::Wiped).or_else(|| verdict(Break::RolledBack)).unwrap_or(Self::Silent)
+        [Break::Wiped, Break::RolledBack, Break::Lost]
+            .into_iter()
+            .find_map(verdict)
+            .unwrap_or(Self::Silent)
     }
 
     pub(crate) const fn objection(self) -> Option<Break> {
@@ -146,6 +155,10 @@ impl Verdicts {
 
     /// Whether this host ends, now that the host `by` objects.
     pub(crate) fn must_give_way(&self, by: u32, found: Break) -> bool {
+        // The lost hosts may be a majority, which would go on acknowledging writes that the rescued groups never get.
+        if found == Break::Lost {
+            return true;
+        }
         let objectors =
             self.peers.values().filter(|it| matches!(it.verdict, Some(Verdict::Objects(_))));
         let is_outvoted = 2 * objectors.count() > self.peers.len();

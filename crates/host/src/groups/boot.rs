@@ -123,6 +123,13 @@ impl<M: Machines> Groups<M> {
         id: u64,
         hosts: &BTreeSet<u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
+        let cluster = self.first_cluster(id, hosts)?;
+        let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
+        self.found(id, hosts, cluster, |log, snapshots| boot(log, snapshots, &how))
+    }
+
+    /// The cluster of a new group without content, if this host may be among its founders.
+    pub(crate) fn first_cluster(&self, id: u64, hosts: &BTreeSet<u32>) -> Result<Cluster, Error> {
         let own = self.engine.guard.host;
         if id == RECORD_GROUP || hosts.contains(&0) {
             return Err(Error::ZeroId);
@@ -130,7 +137,18 @@ impl<M: Machines> Groups<M> {
         if !hosts.contains(&own) {
             return Err(Error::NotAFounder { group: id });
         }
-        let (claim, cluster) = (self.claim(id)?, founders(self.settings.token_id, id, hosts));
+        Ok(founders(self.settings.token_id, id, hosts))
+    }
+
+    /// Starts the founder of `cluster` that `boot` writes, unless it exists.
+    pub(crate) fn found(
+        self: &Arc<Self>,
+        id: u64,
+        hosts: &BTreeSet<u32>,
+        cluster: Cluster,
+        boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        let (own, claim) = (self.engine.guard.host, self.claim(id)?);
         claim.resume_fork()?;
         match self.node(id) {
             Ok(node) if node.cluster().id() == cluster.id() => return Ok(node),
@@ -149,8 +167,7 @@ impl<M: Machines> Groups<M> {
         self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
         self.check_other_founders(id, &cluster, hosts)?;
         let group = GroupMember { id, member: own.into() };
-        let booted =
-            claim.boot(claim.empty_log(group.member)?, &Boot::New { id: group.member, cluster })?;
+        let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
     }
 
@@ -205,6 +222,9 @@ impl<M: Machines> Claim<M> {
         let group = GroupMember { id: self.id, member };
         if cluster.member(member).is_none() || cluster.birth(member).is_some() {
             return Ok(());
+        }
+        if self.groups.is_held(self.id) {
+            return Ok(()); // only the rescue removes it (H18)
         }
         let record = &self.groups.engine.guard.record;
         // With a claim on the cluster id, so that a child is not taken under both its ids at once.
@@ -266,7 +286,10 @@ impl<M: Machines> Claim<M> {
 
     /// Whether the member here is of this cluster's history, or knows none (H12).
     fn shares_history(&self, cluster: &Cluster) -> bool {
+        // A child that was split off here after its rescue elsewhere has seen no election, and so holds nothing new.
+        let is_late = || self.groups.node(self.id).is_ok_and(|node| node.vitals().term <= 1);
         self.history().is_none_or(|own| Some(own) == cluster.history())
+            || cluster.epoch() > 0 && is_late()
     }
 
     /// The log for a member that this host has never started. The table has no entry for the group.
@@ -289,7 +312,8 @@ impl<M: Machines> Claim<M> {
         }
     }
 
-    fn boot(&self, store: GroupStore, how: &Boot) -> Result<Booted, Error> {
+    fn boot(&self, mut store: GroupStore, how: &Boot) -> Result<Booted, Error> {
+        self.groups.refuse_held(&mut store)?;
         self.boot_by(store, |log, snapshots| boot(log, snapshots, how))
     }
 
@@ -331,7 +355,8 @@ impl<M: Machines> Claim<M> {
             _ => false,
         };
         if let Err(error) = started {
-            if self.groups.check_running().is_ok() && !is_removed {
+            let is_held = matches!(error, Error::Held { .. });
+            if self.groups.check_running().is_ok() && !is_removed && !is_held {
                 log::error!("group {} is down: {error:?}", group.id);
             }
             self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
@@ -348,6 +373,7 @@ impl<M: Machines> Claim<M> {
     fn start_node(&self, group: GroupMember, booted: Booted) -> Result<(), Error> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
         let Booted { mut store, snapshots, recovered } = booted;
+        self.groups.refuse_held(&mut store)?;
         store.sync()?; // the boot is durable before the node relies on it (H3)
         let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
         let cluster = recovered.identity().cluster;

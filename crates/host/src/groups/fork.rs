@@ -194,7 +194,10 @@ impl<M: Machines> Claim<M> {
     }
 
     /// Calls the child's state machine.
-    fn guarded<T>(&self, call: impl FnOnce() -> Result<T, ApplyError>) -> Result<T, Error> {
+    pub(super) fn guarded<T>(
+        &self,
+        call: impl FnOnce() -> Result<T, ApplyError>,
+    ) -> Result<T, Error> {
         let called =
             catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err("it panicked".into()));
         called.map_err(|source| Error::Machine { group: self.id, source })

@@ -7,12 +7,18 @@ mod deletion;
 mod drain;
 mod fork;
 mod hand_over;
+
+mod hold;
+pub(crate) use hold::adopt_copy;
+
+mod inspect;
 mod invitations;
 mod leaving;
 mod log_space;
 mod moves;
 mod quotas;
 mod removal;
+mod rescues;
 mod reservations;
 mod search;
 
@@ -20,6 +26,7 @@ mod snapshots;
 pub(crate) use snapshots::SnapshotDirs;
 
 mod summary;
+mod survivors;
 
 mod table;
 pub(crate) use table::{Groups, Settings};

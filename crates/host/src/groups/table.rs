@@ -10,6 +10,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::deletion::Deletions;
 use super::leaving::Leavers;
+use super::rescues::Rescues;
 use super::snapshots::SnapshotDirs;
 use super::summary::missing_voters;
 use super::upkeep::Upkeep;
@@ -83,6 +84,7 @@ pub(crate) struct Groups<M: Machines> {
     calls: Mutex<Option<Vec<Call<M>>>>,
     /// The other hosts as they were listed for this start.
     listed: OnceLock<BTreeMap<u32, String>>,
+    pub(super) rescues: Rescues,
 }
 
 /// The right to start or remove one group's member.
@@ -115,6 +117,7 @@ impl<M: Machines> Groups<M> {
             has_reopened: AtomicBool::new(false),
             upkeep,
             reserved: Mutex::default(),
+            rescues: Rescues::default(),
             leavers: RwLock::default(),
             deletions: Mutex::default(),
             collisions: Mutex::default(),
@@ -286,6 +289,7 @@ impl<M: Machines> Groups<M> {
         let upkeep = self.upkeep.lock().take();
         let calls = self.calls.lock().take();
         drop((upkeep, calls)); // answers the callers that wait
+        self.rescues.abandon();
         let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
         let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
         stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());

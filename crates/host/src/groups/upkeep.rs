@@ -77,6 +77,7 @@ impl<M: Machines> Groups<M> {
         }
         self.take_notes();
         self.follow_calls(now);
+        self.follow_rescues();
 
         // Without the lock, because a caller's waker may call the host.
         let Some(mut due) =

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_raftnode::transport::Transport;
+use oarlock_raftnode::transport::{QueryError, Transport};
 
 /// The answer has the id and the cluster id of each group, ascending, in eight big-endian bytes each.
 pub(super) const QUERY: &str = "oarlock.groups";
@@ -32,6 +32,13 @@ pub(super) struct Catalog {
 impl Catalog {
     pub(super) fn at(urls: &[String]) -> Self {
         Self { urls: urls.to_vec(), ..Self::default() }
+    }
+
+    /// Whether a host answers at the URL, if only with a refusal.
+    pub(super) fn is_reachable(&self, host: u32, transport: &dyn Transport) -> bool {
+        let answer =
+            transport.query(host.into(), &self.urls, QUERY, Bytes::new(), 3 * QUERY_TIMEOUT);
+        matches!(answer, Ok(_) | Err(QueryError::Insecure { .. } | QueryError::Refused { .. }))
     }
 
     /// The cluster id under which the host runs a group. Blocks if it has to ask.

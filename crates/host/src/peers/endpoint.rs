@@ -285,15 +285,14 @@ impl Endpoint {
         let mut peer = PeerInfo::new(from, greeting.cluster);
         (peer.incarnation, peer.hello) = (greeting.incarnation, greeting.hello);
         peer.max_frame = usize::try_from(greeting.max_frame).unwrap_or(usize::MAX);
-        let checked =
-            self.identity.check_dialler(peer.cluster, from, self.member()).map_err(|refusal| {
-                match refusal {
-                    Refusal::WrongCluster { .. } => {
-                        Refusal::rejected("the group was founded with another list of hosts here")
-                    }
-                    other => other,
-                }
-            });
+        let checked = self.identity.check_dialler(peer.cluster, from, self.member()).map_err(
+            |refusal| match refusal {
+                Refusal::WrongCluster { .. } => Refusal::rejected(
+                    "the group was founded with another list of hosts here, or from another backup",
+                ),
+                other => other,
+            },
+        );
         if let Err(refusal) = checked.and_then(|()| handler.admit(&peer)) {
             self.end_session(from);
             self.refuse(from, greeting.run, &refusal);
@@ -341,7 +340,11 @@ impl Endpoint {
                 handler.refused(from, &refusal);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
-            Body::Beat(_) | Body::RemovalQuery(_) | Body::Note(_) | Body::Transfer(_) => {} // the router's
+            Body::Beat(_)
+            | Body::RemovalQuery(_)
+            | Body::Note(_)
+            | Body::Rescue(_)
+            | Body::Transfer(_) => {} // the router's
             _ if !self.is_admitted(from, row.session) => {}
             Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),

@@ -143,6 +143,17 @@ impl Links {
         self.transport.max_frame().saturating_sub(ROW_OVERHEAD)
     }
 
+    /// Whether a host answers at this one's URL, if only with a refusal. May block for some seconds.
+    pub(crate) fn is_reachable(&self, host: u32) -> bool {
+        self.get(host).is_some_and(|link| link.catalog.lock().is_reachable(host, &*self.transport))
+    }
+
+    pub(crate) fn send_rescue_letter(&self, host: u32, letter: Bytes) {
+        let row = Row { body: Some(Body::Rescue(letter)), ..Row::default() };
+        self.push(host, (Lane::Append, Shed::Normal), &row, Vec::new());
+        self.flush_unless_held();
+    }
+
     pub(crate) fn contains(&self, host: u32) -> bool {
         self.hosts.read().contains_key(&host)
     }

@@ -25,6 +25,8 @@ const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
 /// The most notes that wait. Others are sent again.
 const MAX_NOTES: usize = 32_768;
+/// The most letters of rescues that wait. Others are sent again.
+const MAX_LETTERS: usize = 1024;
 /// The most large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
 /// The most groups that one tick checks for a member on a host whose link has changed.
@@ -64,6 +66,8 @@ pub(crate) struct Router {
     pub(crate) notes: Mutex<Vec<Note>>,
     /// By group, the term in which its leader here was asked to hand over, and to which member.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// Each with its sender.
+    pub(crate) rescue_letters: Mutex<Vec<(u32, Bytes)>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
     receiving: AtomicUsize,
@@ -85,6 +89,7 @@ impl Router {
             invitations: Mutex::default(),
             notes: Mutex::default(),
             transfers: Mutex::default(),
+            rescue_letters: Mutex::default(),
             unwoken: Mutex::default(),
             receiving: AtomicUsize::new(0),
         }
@@ -154,6 +159,12 @@ impl Router {
         let sender = member_id(from, row.from);
         match &row.body {
             Some(Body::Beat(beat)) => self.receive_beat(from, beat),
+            Some(Body::Rescue(letter)) => {
+                let mut letters = self.rescue_letters.lock();
+                if letters.len() < MAX_LETTERS {
+                    letters.push((from, letter.clone()));
+                }
+            }
             Some(Body::RemovalQuery(cluster)) => {
                 let endpoint = self.endpoints.read().get(&row.group).cloned();
                 endpoint.inspect(|it| it.answer_removal_query(sender, *cluster, row.session));

@@ -27,7 +27,7 @@ pub(super) struct Row {
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 30")]
+    #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 30")]
     pub(super) body: Option<Body>,
 }
 
@@ -61,6 +61,9 @@ pub(super) enum Body {
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
     Note(NoteBody),
+    /// A letter of a rescue, from host to host, in a row without a group.
+    #[prost(bytes = "bytes", tag = "20")]
+    Rescue(Bytes),
     /// Asks the leader to hand over.
     #[prost(message, tag = "30")]
     Transfer(Transfer),

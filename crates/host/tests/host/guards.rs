@@ -13,7 +13,7 @@ use crate::support::{
     PATIENCE, Sites, append, config, leader, log_options, steady, wait_asleep, wait_for, wait_until,
 };
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("a directory").flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
@@ -21,7 +21,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn replace(dir: &Path, by: &Path) {
+pub(crate) fn replace(dir: &Path, by: &Path) {
     fs::remove_dir_all(dir).expect("it exists");
     copy(by, dir);
 }

@@ -6,6 +6,7 @@ mod admission;
 mod checks;
 mod clients;
 mod damage;
+mod disasters;
 mod fleet;
 mod full_disks;
 #[path = "../host/history.rs"]

@@ -1,0 +1,84 @@
+//! The calls of a [`Host`] after a disaster: restores (H16) and rescues (H17 to H19).
+
+use std::time::Duration;
+
+use oarlock_raftnode::bootstrap::{Admission, found_from_backup};
+use oarlock_raftnode::{Levels, NodeHandle, Pending, SnapshotView};
+
+use crate::machines::Output;
+use crate::rescue::Purpose;
+use crate::{Error, Host, Machines, RescuePlan};
+
+impl<M: Machines> Host<M> {
+    /// Founds a group whose state machines begin with a [backup](NodeHandle::backup), and returns this host's node. The
+    /// member is durable then, and later starts need no backup. It blocks.
+    ///
+    /// Call it on every founder, with the same hosts, [machine level](oarlock_raftnode::Backup::machine_level) and
+    /// content. Founders that differ in any of these refuse each other, and so do the members of the group from which
+    /// the backup was taken. `backup` is written out up to three times, and has to give the same bytes each time. The
+    /// call may be repeated, also after a crash; [`create`](Self::create) refuses a restored group.
+    ///
+    /// The id need not be that of the original group, and must be a new one on a host that has had that group.
+    /// [`Machines::accept`] is not asked.
+    ///
+    /// # Errors
+    /// As for [`create`](Self::create); [`Error::OtherFounders`] also means another backup. [`Error::Boot`]: the backup
+    /// cannot be read or stored. A content that the state machine cannot restore leaves the group down: remove it.
+    pub fn restore(
+        &self,
+        group: u64,
+        founders: impl IntoIterator<Item = u32>,
+        machine_level: u32,
+        backup: &mut dyn SnapshotView,
+    ) -> Result<NodeHandle<Output<M>>, Error> {
+        let (groups, id, hosts) = (self.inner(), self.id().into(), founders.into_iter().collect());
+        let empty = groups.first_cluster(group, &hosts)?;
+        let levels = Levels::new(empty.levels().library, machine_level);
+        let empty = empty.founded_at(levels);
+        let admission = Admission::restore(id, &empty, backup)
+            .map_err(|source| Error::Boot { group, source: source.into() })?;
+        let restored = admission.planned().map_or(&empty, |(_, cluster)| cluster);
+        groups.found(group, &hosts, restored.clone(), |log, snapshots| {
+            found_from_backup(log, snapshots, id, &empty, backup)
+        })
+    }
+
+    /// Finds out what a [rescue](Self::rescue) would do if the hosts `lost` never came back, and changes nothing. The
+    /// plan's `Display` is for the operator.
+    ///
+    /// It asks all listed hosts. If a host is named for the first time, it first gives that two election timeouts to
+    /// answer. Name none after a [restart from copies](crate::HostBuilder::restore_directory) of all directories, or to
+    /// free a group whose other voter was removed.
+    ///
+    /// # Errors
+    /// [`Error::HostAnswers`], [`Error::HostSilent`], [`Error::UnknownHost`], [`Error::RescueInterrupted`],
+    /// [`Error::RescueTimedOut`], [`Error::Stopped`].
+    pub fn plan_rescue(
+        &self,
+        lost: impl IntoIterator<Item = u32>,
+        timeout: Duration,
+    ) -> Pending<RescuePlan, Error> {
+        self.inner().begin_rescue(Purpose::Plan, lost.into_iter().collect(), timeout)
+    }
+
+    /// Brings back every group that has no majority without the lost hosts of a [plan](Self::plan_rescue). Call it on
+    /// one host. It checks everything again, and resolves with what it has done, once the groups serve and their other
+    /// survivors vote again.
+    ///
+    /// All survivors of such a group are stopped. The one with the highest last term, and then index, goes on alone
+    /// with its whole log, under a new history. The others rejoin as new members; [add](Self::add_member) more
+    /// yourself. **Writes that reached no survivor are lost, although they were acknowledged**, and writes that got no
+    /// answer may appear. Groups that have a majority are not touched: [move](Self::move_member) their lost members.
+    ///
+    /// Once a group is rescued, all hosts refuse the lost ones for ever, and those [end](Error::DeclaredLost) when they
+    /// learn of it.
+    ///
+    /// After a crash or an error, members may stay [held](Error::Held). Nothing goes on by itself: repeat both calls,
+    /// on any host, with the hosts that are lost by then.
+    ///
+    /// # Errors
+    /// As for [`plan_rescue`](Self::plan_rescue). [`Error::NotRescued`] comes when all other groups serve.
+    pub fn rescue(&self, plan: &RescuePlan, timeout: Duration) -> Pending<RescuePlan, Error> {
+        self.inner().begin_rescue(Purpose::Rescue, plan.lost.iter().copied().collect(), timeout)
+    }
+}

@@ -1,0 +1,71 @@
+//! The mark by which a member stays stopped for a rescue, also across restarts (H18, H19).
+//!
+//! It is a field behind the metadata of the member's log. So any number of marks share one sync, and the boot that
+//! rescues or releases a member drops the mark in the same batch.
+
+use oarlock_grouplog::{GroupLog, GroupStore};
+use oarlock_raftnode::bootstrap::Metadata;
+use oarlock_raftnode::{LogBatch, LogError, LogStore};
+use prost::Message;
+
+use super::table::Groups;
+use crate::letters::{Condition, Stage};
+use crate::record::{RECORD_GROUP, Record};
+use crate::{Error, Machines};
+
+#[derive(Message)]
+struct Mark {
+    /// [`Condition::Held`] or [`Condition::Copied`].
+    #[prost(enumeration = "Condition", optional, tag = "100")]
+    condition: Option<i32>,
+}
+
+pub(super) fn mark_of(store: &GroupStore) -> Result<Option<Condition>, LogError> {
+    let mark = Mark::decode(store.state()?.metadata).unwrap_or_default();
+    Ok(mark.condition.map(|_| mark.condition()))
+}
+
+/// It is durable after the next sync. A log without an owner stays without one.
+pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), LogError> {
+    let (metadata, mark) = (store.state()?.metadata, Mark { condition: Some(condition.into()) });
+    if metadata.is_empty() {
+        return Ok(());
+    }
+    let metadata = Some([&metadata[..], &mark.encode_to_vec()].concat().into());
+    store.append(&LogBatch { metadata, ..LogBatch::default() })
+}
+
+/// Holds all members as copies, and then gives the directory a new id, unless it has begun this `restore` before.
+pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Result<(), Error> {
+    if record.has_begun(restore) {
+        return Ok(());
+    }
+    let groups = log.groups();
+    for &group in groups.iter().filter(|group| **group != RECORD_GROUP) {
+        mark(&mut log.open_group(group)?, Condition::Copied)?;
+    }
+    log.sync()?;
+    record.begin_restore(restore, if groups.len() > 1 { Stage::Rescuing } else { Stage::Complete })
+}
+
+impl<M: Machines> Groups<M> {
+    /// Refuses to start a member that is held. A child that has never run is held first, while copies are rescued: with
+    /// empty members on the other hosts it would have a majority, beside the newer copy of the same child.
+    pub(super) fn refuse_held(&self, store: &mut GroupStore) -> Result<(), Error> {
+        if mark_of(store)?.is_none() {
+            let state = store.state()?;
+            let is_new_child = state.snapshot.is_some()
+                && Metadata::decode(state.metadata).is_ok_and(|it| it.incarnation == 1);
+            if !is_new_child || self.engine.guard.record.stage() != Stage::Rescuing {
+                return Ok(());
+            }
+            mark(store, Condition::Copied)?;
+            store.sync()?;
+        }
+        Err(Error::Held { group: store.group() })
+    }
+
+    pub(super) fn is_held(&self, group: u64) -> bool {
+        matches!(self.node(group), Err(Error::Down { source, .. }) if matches!(*source, Error::Held { .. }))
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads from the log of a stopped member what a rescue has to know. It writes nothing.
+
+use std::collections::BTreeSet;
+use std::io::{Cursor, Read};
+use std::sync::Arc;
+
+use oarlock_grouplog::GroupStore;
+use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay};
+use oarlock_raftnode::membership::{Cluster, UncommittedTail};
+use oarlock_raftnode::{
+    ApplyError, Committed, RestoreError, SnapshotError, SnapshotHead, SnapshotId, SnapshotSink,
+    SnapshotSource, SnapshotStore, SnapshotView, StateMachine,
+};
+
+use super::hold::mark_of;
+use super::survivors::RESCUE;
+use super::table::Claim;
+use crate::Machines;
+use crate::letters::{Condition, Report, Voters};
+use crate::members::GroupMember;
+
+impl<M: Machines> Claim<M> {
+    pub(super) fn inspect(&self, store: &GroupStore) -> Result<Report, ApplyError> {
+        let _scope = self.groups.engine.log_scope(self.id).enter();
+        let group = GroupMember { id: self.id, member: store.member() };
+        let (snapshots, mode) =
+            (self.groups.settings.snapshots.store(group), self.groups.engine.scheduler.mode);
+        let committed = mode.with_ids(|| {
+            replay(store, &WithContent(Arc::clone(&snapshots)), NoState, UncommittedTail::Discard)
+        })?;
+        let (commit, last_index) = (committed.commit_index, committed.last_index);
+        // The stored commit index may lag, so the voters at either end of the tail may be those in force.
+        let ends =
+            [(UncommittedTail::Discard, 0 < commit), (UncommittedTail::Keep, commit < last_index)];
+        let mut quorums = Vec::new();
+        for (tail, _) in ends.into_iter().filter(|(_, exists)| *exists) {
+            let rescue = Standalone { tail, ..RESCUE };
+            let plan =
+                mode.with_ids(|| plan_standalone_with_data(store, &*snapshots, rescue, commit))?;
+            for end in plan.iter().map(|plan| &plan.configuration) {
+                quorums.extend(
+                    [end.voters(), end.voters_outgoing()].map(|it| Vec::from_iter(it.clone())),
+                );
+            }
+        }
+        Ok(Report {
+            condition: mark_of(store)?.unwrap_or(Condition::Down).into(),
+            last_term: committed.last_term,
+            last_index,
+            commit,
+            ..describe(group, &committed.cluster, quorums)
+        })
+    }
+}
+
+/// The part of a report that follows from a member's committed `cluster`, and from the voters that it needs.
+pub(super) fn describe(
+    group: GroupMember,
+    cluster: &Cluster,
+    mut quorums: Vec<Vec<u64>>,
+) -> Report {
+    quorums.retain(|ids| !ids.is_empty());
+    quorums.dedup();
+    let listed = cluster.members().map(|member| member.id);
+    let members: BTreeSet<_> = listed.chain(quorums.iter().flatten().copied()).collect();
+    Report {
+        group: group.id,
+        member: group.member,
+        cluster: cluster.id(),
+        history: cluster.history().map_or(0, |history| history.id),
+        quorums: quorums.into_iter().map(|ids| Voters { ids }).collect(),
+        members: members.into_iter().collect(),
+        removed: cluster.removed().iter().copied().collect(),
+        ..Report::default()
+    }
+}
+
+/// Lets a replay find the members without the group's state.
+struct NoState;
+
+impl StateMachine for NoState {
+    type Output = ();
+
+    fn apply(&mut self, _: &Committed<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Err("a replay takes no snapshot".into())
+    }
+
+    fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
+        Ok(())
+    }
+
+    fn max_level(&self) -> u32 {
+        u32::MAX
+    }
+}
+
+/// Gives an empty content to the snapshots of a state machine with own data, since a replay refuses a bare head.
+struct WithContent(Arc<dyn SnapshotStore>);
+
+impl SnapshotStore for WithContent {
+    fn create(&self, id: SnapshotId) -> Result<Box<dyn SnapshotSink>, SnapshotError> {
+        self.0.create(id)
+    }
+
+    fn open(&self, id: SnapshotId) -> Result<SnapshotSource, SnapshotError> {
+        let Ok((head, false)) = SnapshotHead::read_any(&mut self.0.open(id)?.content) else {
+            return self.0.open(id);
+        };
+        let mut bytes = Vec::new();
+        head.write_to(&mut bytes).map_err(|source| SnapshotError::io("read", source))?;
+        Ok(SnapshotSource::new(bytes.len() as u64, Cursor::new(bytes)))
+    }
+
+    fn newest(
+        &self,
+        vouched: &dyn Fn(SnapshotId) -> bool,
+    ) -> Result<Option<SnapshotId>, SnapshotError> {
+        self.0.newest(vouched)
+    }
+
+    fn purge(&self, keep_from: u64) -> Result<(), SnapshotError> {
+        self.0.purge(keep_from)
+    }
+}

@@ -1,0 +1,326 @@
+//! Carries out the orders of a rescue, and reports on this host's members (H18).
+//!
+//! No request waits for a member. One that has yet to stop or to apply its log is reported as busy. All orders of a
+//! request share their syncs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_grouplog::{Error as LogFault, GroupStore};
+use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
+use oarlock_raftnode::membership::{ChangeRequest, UncommittedTail};
+use oarlock_raftnode::{NodeHandle, Pending, Role, StateMachine, Status, WaitError};
+use prost::Message;
+
+use super::boot::Booted;
+use super::hold::mark;
+use super::inspect::describe;
+use super::table::{Claim, Entry, Groups, State};
+use crate::journal::Split;
+use crate::letters::{Action, Answer, Condition, Order, Outcome, Report, Request, page_bytes};
+use crate::machines::Output;
+use crate::members::{GroupMember, member_on, next_member};
+use crate::{Error, Machines, host_of};
+
+/// After this time without a request, a host forgets what it has read for a call.
+const CACHE_TIME: Duration = Duration::from_secs(60);
+
+/// The cluster id stays, because splits that are applied again, and repeated calls of `create`, depend on it. Old
+/// members are refused by their hosts' ids, by their own, and by the new history.
+pub(super) const RESCUE: Standalone =
+    Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true };
+
+/// The call that this host serves.
+#[derive(Default)]
+pub(crate) struct Session {
+    call: u64,
+    /// The number of the last request, and its answer.
+    last: Option<(u64, Bytes)>,
+    served: Option<Instant>,
+    /// The members that were asked to stop, and have no mark yet. They outlive the call, so that none stays stopped
+    /// without a later call knowing why.
+    stopping: BTreeSet<GroupMember>,
+    /// The reports on held members, whose logs do not change.
+    held: BTreeMap<GroupMember, Report>,
+    /// Only a node's status has its joint configuration. Each round asks for the next.
+    statuses: BTreeMap<u64, Pending<Status, WaitError>>,
+}
+
+impl Session {
+    /// Returns whether the session was idle for long enough to drop its caches.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        let is_idle = self.served.is_none_or(|served| now >= served + CACHE_TIME);
+        if is_idle {
+            (self.held, self.statuses) = Default::default();
+        }
+        is_idle
+    }
+
+    /// Returns the answer; `None` for a request that was overtaken by its successor.
+    pub(crate) fn serve<M: Machines>(
+        &mut self,
+        groups: &Arc<Groups<M>>,
+        request: &Request,
+    ) -> Option<Bytes> {
+        let interrupted = || Answer::to(request, Outcome::Interrupted);
+        match &self.last {
+            _ if request.call != self.call && request.number > 0 => {
+                return Some(interrupted().letter());
+            }
+            _ if request.call != self.call => {
+                self.call = request.call;
+                self.held.clear();
+            }
+            Some((last, answer)) if request.number == *last => return Some(answer.clone()),
+            Some((last, _)) if request.number < *last => return None,
+            _ => {}
+        }
+        let answer = self.answer(groups, request).unwrap_or_else(|error| {
+            log::warn!("host {} cannot take part in a rescue: {error:?}", groups.engine.guard.host);
+            interrupted()
+        });
+        self.served = Some((groups.engine.scheduler.clock)());
+        Some(self.last.insert((request.number, answer.letter())).1.clone())
+    }
+
+    fn answer<M: Machines>(
+        &mut self,
+        groups: &Arc<Groups<M>>,
+        request: &Request,
+    ) -> Result<Answer, Error> {
+        let (record, linked) = (&groups.engine.guard.record, groups.engine.links.linked());
+        let mut answer = Answer { linked, ..Answer::to(request, Outcome::Done) };
+        if request.lost.iter().any(|host| answer.linked.contains(host)) {
+            return Ok(answer); // the caller gives up
+        }
+        record.follow_rescue(&request.lost, request.stage.map(|_| request.stage()))?;
+        self.carry_out(groups, &request.orders, &mut answer.removed)?;
+        self.hold_stopped(groups)?;
+        let (mut next, mut bytes) = (request.report_from, 0);
+        while bytes < page_bytes(groups.engine.links.transport.max_frame())
+            && let Some(from) = next
+        {
+            let group = groups.member_from(from);
+            let report = group.map(|group| Report {
+                split: groups.split_of(group.id),
+                ..self.report(groups, group)
+            });
+            bytes += report.as_ref().map_or(0, Message::encoded_len);
+            answer.reports.extend(report);
+            next = group.and_then(|group| group.id.checked_add(1));
+        }
+        groups.check_running()?; // a host that stops has an empty table
+        (answer.more_from, answer.stage) = (next, record.stage().into());
+        answer.lost = record.lost().into_iter().collect();
+        Ok(answer)
+    }
+
+    /// An order that does not fit its member any more is skipped. The next reports show that.
+    fn carry_out<M: Machines>(
+        &mut self,
+        groups: &Arc<Groups<M>>,
+        orders: &[Order],
+        removed: &mut BTreeMap<u64, u64>,
+    ) -> Result<(), Error> {
+        let (mut booted, mut retired) = (Vec::new(), Vec::new());
+        for order in orders {
+            let group = GroupMember { id: order.group, member: order.member };
+            let claim_held = || {
+                let is_meant = || groups.member_from(group.id) == Some(group);
+                groups.try_claim(group.id).filter(|_| is_meant() && groups.is_held(group.id))
+            };
+            match order.action() {
+                Action::Probe => {
+                    removed.extend(groups.last_removed(group.id).map(|it| (group.id, it)))
+                }
+                Action::Hold => _ = self.stopping.insert(group),
+                Action::Add => groups.add_successor(group),
+                Action::Retire => retired.extend(claim_held().map(|claim| (claim, group))),
+                action @ (Action::Release | Action::Force) => {
+                    let Some(claim) = claim_held() else { continue };
+                    self.held.remove(&group);
+                    match claim.boot_held(group, action) {
+                        Ok(member) => booted.push((claim, group, member)),
+                        Err(error) => _ = self.held.insert(group, unreadable(group, &error)),
+                    }
+                }
+            }
+        }
+        if !booted.is_empty() {
+            groups.engine.log.sync()?;
+        }
+        for (claim, group, member) in booted {
+            let _ = claim.start(group, Ok(member)); // the table has the error
+        }
+        let members: Vec<_> = retired.iter().map(|(_, group)| *group).collect();
+        if !members.is_empty() {
+            groups.engine.guard.record.change_removals(&members, &[])?;
+        }
+        members.into_iter().for_each(|group| groups.stop_for_removal(group));
+        Ok(())
+    }
+
+    /// Asks the members that are to be held to stop, and marks those that have.
+    fn hold_stopped<M: Machines>(&mut self, groups: &Arc<Groups<M>>) -> Result<(), Error> {
+        let mut marked = Vec::new();
+        for group in self.stopping.clone() {
+            let Some(claim) = groups.try_claim(group.id) else { continue };
+            if groups.member_from(group.id) != Some(group) || groups.is_held(group.id) {
+                self.stopping.remove(&group);
+            } else if let Some(mut store) = claim.stopped_log() {
+                mark(&mut store, Condition::Held)?;
+                marked.push((claim, group));
+            } else if let Ok(node) = groups.node(group.id) {
+                drop(node.request_shutdown(Duration::ZERO));
+            }
+        }
+        if !marked.is_empty() {
+            groups.engine.log.sync()?;
+        }
+        for (_claim, group) in marked {
+            let state = State::Down(Arc::new(Error::Held { group: group.id }));
+            groups.set(group.id, Some(Entry { group, state }));
+            self.stopping.remove(&group);
+        }
+        Ok(())
+    }
+
+    fn report<M: Machines>(&mut self, groups: &Arc<Groups<M>>, group: GroupMember) -> Report {
+        let busy = Report { group: group.id, member: group.member, ..Report::default() };
+        if self.stopping.contains(&group) {
+            return busy;
+        }
+        if let Some(node) = groups.node(group.id).ok().filter(|node| node.end().is_none()) {
+            return self.report_running(groups, group, &node).unwrap_or(busy);
+        }
+        if let Some(report) = self.held.get(&group) {
+            return report.clone();
+        }
+        let Some(claim) = groups.try_claim(group.id) else { return busy };
+        let Some(store) = claim.stopped_log() else { return busy };
+        let report = claim.inspect(&store).unwrap_or_else(|error| unreadable(group, &error));
+        if report.is_held() {
+            self.held.insert(group, report.clone());
+        }
+        report
+    }
+
+    /// `None` if the member is busy.
+    fn report_running<M: Machines>(
+        &mut self,
+        groups: &Groups<M>,
+        group: GroupMember,
+        node: &NodeHandle<Output<M>>,
+    ) -> Option<Report> {
+        let (vitals, asked) = (node.vitals(), self.statuses.remove(&group.id));
+        let cluster = node.cluster();
+        let mut quorums = vec![cluster.voters().map(|it| it.id).collect()];
+        if vitals.leader == 0 {
+            let (status, next) = match asked {
+                Some(asked) if !asked.is_ready() => (None, asked),
+                asked => (asked.and_then(|it| it.wait().ok()), node.request_status()),
+            };
+            self.statuses.insert(group.id, next);
+            // A member that still applies its log, such as a rescued one, knows only earlier members.
+            let status = status.filter(|it| it.applied >= it.commit.max(vitals.commit))?;
+            quorums = vec![status.voters, status.voters_outgoing];
+        }
+        let log = match &groups.table.read().get(&group.id)?.state {
+            State::Started { log, .. } => Arc::clone(log),
+            State::Down(_) | State::Removing(_) => return None,
+        };
+        let last_index = log.last_index();
+        let condition =
+            if vitals.role == Role::Leader { Condition::Leading } else { Condition::Running };
+        Some(Report {
+            condition: condition.into(),
+            last_term: if last_index == 0 { 0 } else { log.term(last_index).ok()? },
+            last_index,
+            commit: vitals.commit,
+            ..describe(group, &cluster, quorums)
+        })
+    }
+}
+
+fn unreadable(GroupMember { id, member }: GroupMember, error: &dyn std::fmt::Debug) -> Report {
+    log::warn!(
+        "a rescue cannot use the member of group {id} on host {}: {error:?}",
+        host_of(member)
+    );
+    Report { group: id, member, condition: Condition::Unreadable.into(), ..Report::default() }
+}
+
+impl<M: Machines> Groups<M> {
+    /// Whether a member is neither leaving nor being destroyed.
+    fn is_kept(&self, entry: &Entry<Output<M>>) -> bool {
+        !matches!(entry.state, State::Removing(_)) && !self.is_leaving(entry.group.id)
+    }
+
+    /// The member of the first group from `id` on that is kept.
+    fn member_from(&self, id: u64) -> Option<GroupMember> {
+        let table = self.table.read();
+        table.range(id..).map(|(_, entry)| entry).find(|it| self.is_kept(it)).map(|it| it.group)
+    }
+
+    /// Also of a member that is busy or cannot be read, since it decides about the parent.
+    fn split_of(self: &Arc<Self>, id: u64) -> Option<Split> {
+        let started = self.replica(id).map(|replica| replica.endpoint.cluster_id());
+        let cluster = started.or_else(|| self.try_claim(id)?.cluster_id())?;
+        self.engine.guard.record.journal().origin(id, cluster)?.split
+    }
+
+    /// The member of a group that was removed here last, or 0. `None` while the group is claimed.
+    fn last_removed(self: &Arc<Self>, id: u64) -> Option<u64> {
+        let _claim = self.try_claim(id)?;
+        if let Some(entry) = self.table.read().get(&id) {
+            return Some(if self.is_kept(entry) { 0 } else { entry.group.member });
+        }
+        match self.engine.log.open_group(id) {
+            Err(LogFault::Removed { member, .. }) => Some(member),
+            _ => Some(0),
+        }
+    }
+
+    /// Asks for a future voter with at least this id. All survivors rejoin at once, whatever the limit of learners is.
+    fn add_successor(&self, lowest: GroupMember) {
+        let Ok(node) = self.node(lowest.id) else { return };
+        let (cluster, host) = (node.cluster(), host_of(lowest.member));
+        if member_on(&cluster, host).is_none() {
+            let mut member = next_member(&cluster, host, None);
+            member.id = member.id.max(lowest.member);
+            let request = ChangeRequest::add_future_voter(member).with_max_learners(u64::MAX);
+            drop(node.request_change(request.expecting(&cluster)));
+        }
+    }
+}
+
+impl<M: Machines> Claim<M> {
+    /// The member's log, unless its node or its jobs may still use it.
+    fn stopped_log(&self) -> Option<GroupStore> {
+        let is_stopped = self.groups.replica(self.id).is_none_or(|it| it.is_finished());
+        is_stopped.then(|| self.groups.engine.log.open_group(self.id).ok())?
+    }
+
+    /// Boots a held member, which drops its mark.
+    fn boot_held(&self, group: GroupMember, action: Action) -> Result<Booted, Error> {
+        let how = if action == Action::Force {
+            // Own data that is ahead of its log would skip the entries of the rescue.
+            self.guarded(|| {
+                let machine = self.groups.machines.open(group.into())?;
+                Ok(match machine.keeps_own_data() {
+                    true => Boot::StandaloneWithData {
+                        rescue: RESCUE,
+                        applied: machine.applied_index(),
+                    },
+                    false => Boot::Standalone(RESCUE),
+                })
+            })?
+        } else {
+            Boot::Restart
+        };
+        let store = self.groups.engine.log.open_group(self.id)?;
+        self.boot_by(store, |log, snapshots| boot(log, snapshots, &how))
+    }
+}

@@ -1,0 +1,244 @@
+//! What hosts send each other in a rescue. `docs/host-format.md` describes it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+use crate::host_of;
+use crate::journal::Split;
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Letter {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) request: Option<Request>,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) answer: Option<Answer>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Request {
+    /// A random number for each call.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) call: u64,
+    /// Counts the call's requests to this host, from 0.
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    /// The hosts to refuse for ever, before any order is carried out.
+    #[prost(uint32, repeated, tag = "3")]
+    pub(crate) lost: Vec<u32>,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) orders: Vec<Order>,
+    /// The first group to report on after the orders.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) report_from: Option<u64>,
+    /// The stage that a restart from copies has reached.
+    #[prost(enumeration = "Stage", optional, tag = "6")]
+    pub(crate) stage: Option<i32>,
+}
+
+/// How far a restart from copies has come. It only ever falls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+pub(crate) enum Stage {
+    Complete = 0,
+    /// No group is founded, because it may exist on hosts that have yet to invite this one.
+    Rejoining = 1,
+    /// Besides, the child of a split is held like a copy: a newer copy may have it already.
+    Rescuing = 2,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Order {
+    #[prost(uint64, tag = "1")]
+    pub(crate) group: u64,
+    #[prost(enumeration = "Action", tag = "2")]
+    pub(crate) action: i32,
+    /// The member that is meant; for [`Action::Add`], the lowest id that the new one may get.
+    #[prost(uint64, tag = "3")]
+    pub(crate) member: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(crate) enum Action {
+    /// Says which member of the group was removed here last.
+    Probe = 0,
+    Hold = 1,
+    /// Starts a held member as it is.
+    Release = 2,
+    /// Starts a held member as the only one.
+    Force = 3,
+    /// Removes a held member.
+    Retire = 4,
+    Add = 5,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Answer {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) call: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(enumeration = "Outcome", tag = "3")]
+    pub(crate) outcome: i32,
+    #[prost(uint32, repeated, tag = "4")]
+    pub(crate) linked: Vec<u32>,
+    /// The hosts that this one refuses for ever.
+    #[prost(uint32, repeated, tag = "5")]
+    pub(crate) lost: Vec<u32>,
+    #[prost(enumeration = "Stage", tag = "6")]
+    pub(crate) stage: i32,
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) reports: Vec<Report>,
+    /// The first group that did not fit.
+    #[prost(uint64, optional, tag = "8")]
+    pub(crate) more_from: Option<u64>,
+    /// For each probed group, the member that was removed last, or 0.
+    #[prost(btree_map = "uint64, uint64", tag = "9")]
+    pub(crate) removed: BTreeMap<u64, u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(crate) enum Outcome {
+    /// The host has restarted, has served another call since, or cannot write.
+    Interrupted = 0,
+    /// Ask again.
+    Working = 1,
+    Done = 2,
+}
+
+/// One member.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Report {
+    #[prost(uint64, tag = "1")]
+    pub(crate) group: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) member: u64,
+    #[prost(enumeration = "Condition", tag = "3")]
+    pub(crate) condition: i32,
+    #[prost(fixed64, tag = "4")]
+    pub(crate) cluster: u64,
+    /// The committed history, or 0.
+    #[prost(fixed64, tag = "5")]
+    pub(crate) history: u64,
+    #[prost(uint64, tag = "6")]
+    pub(crate) last_term: u64,
+    #[prost(uint64, tag = "7")]
+    pub(crate) last_index: u64,
+    #[prost(uint64, tag = "8")]
+    pub(crate) commit: u64,
+    /// It needs a majority of each: both halves of a joint configuration, at both ends of the uncommitted tail.
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) quorums: Vec<Voters>,
+    /// With learners.
+    #[prost(uint64, repeated, tag = "10")]
+    pub(crate) members: Vec<u64>,
+    /// The members whose removal is committed.
+    #[prost(uint64, repeated, tag = "11")]
+    pub(crate) removed: Vec<u64>,
+    /// The split that has made the group.
+    #[prost(message, optional, tag = "12")]
+    pub(crate) split: Option<Split>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Voters {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(crate) ids: Vec<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub(crate) enum Condition {
+    /// It starts, stops, or applies its log, so what it knows of the members may be outdated.
+    Busy = 0,
+    Leading = 1,
+    Running = 2,
+    /// It does not run, and its next start would be an ordinary one.
+    Down = 3,
+    /// A rescue has stopped it durably.
+    Held = 4,
+    /// It is held, and may have forgotten votes, so it must never run as it is.
+    Copied = 5,
+    Unreadable = 6,
+}
+
+impl Request {
+    pub(crate) fn letter(self) -> Bytes {
+        Letter { request: Some(self), answer: None }.encode_to_vec().into()
+    }
+}
+
+impl Answer {
+    pub(crate) fn to(request: &Request, outcome: Outcome) -> Self {
+        let Request { call, number, .. } = *request;
+        Self { call, number, outcome: outcome.into(), ..Self::default() }
+    }
+
+    pub(crate) fn letter(self) -> Bytes {
+        Letter { request: None, answer: Some(self) }.encode_to_vec().into()
+    }
+}
+
+impl Report {
+    pub(crate) const fn host(&self) -> u32 {
+        host_of(self.member)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.condition(), Condition::Held | Condition::Copied)
+    }
+}
+
+/// The bytes of orders or reports after which a letter is full, if a frame has at most `max_frame`.
+pub(crate) fn page_bytes(max_frame: usize) -> usize {
+    (max_frame / 4).min(64 << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn letters_keep_their_bytes() {
+        let request = Request {
+            call: u64::from_le_bytes(*b"the-call"),
+            number: 2,
+            lost: vec![3],
+            orders: vec![Order { group: 7, action: Action::Force.into(), member: 1 }],
+            report_from: Some(0),
+            stage: Some(Stage::Rejoining.into()),
+        };
+        let report = Report {
+            group: 7,
+            member: 1,
+            condition: Condition::Held.into(),
+            cluster: u64::from_le_bytes(*b"cluster-"),
+            history: u64::from_le_bytes(*b"history-"),
+            last_term: 2,
+            last_index: 9,
+            commit: 8,
+            quorums: vec![Voters { ids: vec![1, 3] }],
+            members: vec![1, 3],
+            removed: vec![2],
+            split: Some(Split { parent: 6, cluster: 0, index: 5 }),
+        };
+        let answer = Answer {
+            linked: vec![4],
+            lost: vec![3],
+            stage: Stage::Rescuing.into(),
+            reports: vec![report],
+            more_from: Some(8),
+            removed: [(6, 1)].into(),
+            ..Answer::to(&request, Outcome::Done)
+        };
+        assert_eq!(
+            request.letter()[..],
+            *b"\x0a\x1a\x09the-call\x10\x02\x1a\x01\x03\x22\x06\x08\x07\x10\x03\x18\x01\x28\x00\x30\x01"
+        );
+        assert_eq!(
+            answer.letter()[..],
+            *b"\x12\x50\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x31\x08\x07\x10\x01\x18\x04\
+               \x21cluster-\x29history-\x30\x02\x38\x09\x40\x08\x4a\x04\x0a\x02\x01\x03\x52\x02\x01\x03\x5a\x01\x02\
+               \x62\x04\x08\x06\x18\x05\x40\x08\x4a\x04\x08\x06\x10\x01"
+        );
+    }
+}

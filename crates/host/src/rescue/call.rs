@@ -1,0 +1,293 @@
+//! The rounds of one call, and its requests to each host.
+//!
+//! A host serves the requests of one call in their order, and that call no more once another has reached it. Orders
+//! rest only on reports from after the first round, which has reached every host. So of two calls, the later one sees
+//! all that the earlier one has done, on every host (H18).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use oarlock_raftnode::hosted::random_id;
+
+use super::judge::{Judge, Round, Survey};
+use crate::engine::Engine;
+use crate::letters::{Answer, Order, Outcome, Request, Stage, page_bytes};
+use crate::run::Mode;
+use crate::verdicts::PROBE_TIMEOUT;
+use crate::{Error, Obstacle, RescuePlan};
+
+/// For so many election timeouts the named hosts may answer: a link ends within one, and begins within another.
+const GRACE_TIMEOUTS: u32 = 2;
+/// More than an order takes.
+const ORDER_BYTES: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Plan,
+    Rescue,
+}
+
+pub(crate) struct Call {
+    id: u64,
+    purpose: Purpose,
+    judge: Judge,
+    /// The lost hosts that some host refuses already, or that this call has begun to refuse.
+    banned: BTreeSet<u32>,
+    /// Empty before the first round.
+    hosts: BTreeMap<u32, Exchange>,
+    survey: Survey,
+    /// The last round that was judged.
+    round: Round,
+    rounds: u64,
+    /// The rounds in a row in which no group was on its way to a leader, and those in which nothing was left to do.
+    settled_rounds: u32,
+    quiet_rounds: u32,
+    /// The highest stage in this round's answers, and the one that the hosts are told.
+    stage: Stage,
+    next_stage: Option<Stage>,
+    /// When the next round begins; `None` during one.
+    next_round: Option<Instant>,
+    began: Instant,
+    deadline: Instant,
+}
+
+/// The requests to one host.
+struct Exchange {
+    number: u64,
+    orders: Vec<Order>,
+    /// The first group that it has yet to report on in this round.
+    report_from: Option<u64>,
+    /// The request that has no answer, and when to repeat it.
+    open: Option<(Bytes, Instant)>,
+    heard: Instant,
+}
+
+impl Call {
+    pub(crate) fn new(
+        engine: &Engine,
+        purpose: Purpose,
+        named: BTreeSet<u32>,
+        deadline: Instant,
+    ) -> Self {
+        let (now, banned) = ((engine.scheduler.clock)(), engine.guard.record.lost());
+        let grace = if named.is_subset(&banned) { 0 } else { GRACE_TIMEOUTS };
+        Self {
+            id: engine.scheduler.mode.with_ids(random_id),
+            purpose,
+            judge: Judge::new(&named | &banned),
+            banned,
+            hosts: BTreeMap::new(),
+            survey: Survey::new(),
+            round: Round::default(),
+            rounds: 0,
+            settled_rounds: 0,
+            quiet_rounds: 0,
+            stage: Stage::Complete,
+            next_stage: None,
+            next_round: Some(now + engine.links.timing.election_timeout() * grace),
+            began: now,
+            deadline,
+        }
+    }
+
+    /// Takes the answers that have come, and sends what is due. It may block. Returns the outcome once there is one.
+    pub(crate) fn advance(
+        &mut self,
+        engine: &Engine,
+        answers: Vec<(u32, Answer)>,
+    ) -> Result<Option<RescuePlan>, Error> {
+        let now = (engine.scheduler.clock)();
+        if now >= self.deadline {
+            let groups = [&self.round.unsettled[..], &self.round.rejoining].concat();
+            return Err(Error::RescueTimedOut { groups });
+        }
+        if let Some(begin) = self.next_round {
+            if now < begin {
+                return Ok(None);
+            }
+            self.begin_round(engine)?;
+        }
+        answers.into_iter().try_for_each(|(from, answer)| self.take(from, answer, now))?;
+        if self.hosts.values().any(|it| it.report_from.is_some()) {
+            return self.ask(engine).map(|()| None);
+        }
+        self.next_round = Some(now + engine.links.timing.retry());
+        self.rounds += 1;
+        let survey = std::mem::take(&mut self.survey);
+        if self.rounds == 1 {
+            return Ok(None);
+        }
+        let hosts = self.hosts.keys().copied().collect();
+        self.round = self.judge.judge(&survey, &hosts, self.stage)?;
+        match self.purpose {
+            Purpose::Plan => Ok(self.conclude_plan(now >= self.began + patience(engine))),
+            Purpose::Rescue => self.conclude_rescue(),
+        }
+    }
+
+    fn begin_round(&mut self, engine: &Engine) -> Result<(), Error> {
+        if self.rounds == 0 {
+            self.check_named(engine)?;
+            let asked = engine.links.ids().into_iter().chain([engine.guard.host]);
+            let exchange = || Exchange {
+                number: 0,
+                orders: Vec::new(),
+                report_from: None,
+                open: None,
+                heard: self.began,
+            };
+            self.hosts = asked
+                .filter(|it| !self.judge.lost.contains(it))
+                .map(|it| (it, exchange()))
+                .collect();
+        }
+        let now = (engine.scheduler.clock)();
+        for (host, exchange) in &mut self.hosts {
+            exchange.orders = self.round.orders.remove(host).unwrap_or_default();
+            (exchange.report_from, exchange.heard) = (Some(0), now);
+        }
+        (self.next_round, self.stage) = (None, Stage::Complete);
+        Ok(())
+    }
+
+    /// A host that refuses this one, as for its certificate, has no link, and lives all the same (H17).
+    fn check_named(&self, engine: &Engine) -> Result<(), Error> {
+        let may_block = engine.scheduler.mode == Mode::Threads;
+        let lives = |host: &&u32| {
+            **host == engine.guard.host || may_block && engine.links.is_reachable(**host)
+        };
+        let living = self.judge.lost.difference(&self.banned).find(lives);
+        living.map_or(Ok(()), |&host| Err(Error::HostAnswers { host }))
+    }
+
+    fn take(&mut self, from: u32, answer: Answer, now: Instant) -> Result<(), Error> {
+        let is_awaited = |it: &&mut Exchange| {
+            it.open.is_some() && (self.id, it.number) == (answer.call, answer.number)
+        };
+        let Some(exchange) = self.hosts.get_mut(&from).filter(is_awaited) else { return Ok(()) };
+        exchange.heard = now;
+        match answer.outcome() {
+            Outcome::Working => return Ok(()),
+            Outcome::Interrupted => return Err(Error::RescueInterrupted),
+            Outcome::Done => {}
+        }
+        (exchange.number, exchange.open) = (exchange.number + 1, None);
+        if exchange.orders.is_empty() {
+            exchange.report_from = answer.more_from;
+        }
+        // An earlier call may have told only some hosts.
+        for &host in &answer.lost {
+            self.judge.lost.insert(host);
+            self.banned.insert(host);
+            if self.hosts.remove(&host).is_some() && self.rounds > 0 {
+                return Err(Error::RescueInterrupted);
+            }
+        }
+        if let Some(&host) = answer.linked.iter().find(|it| self.judge.lost.contains(it)) {
+            return Err(Error::HostAnswers { host });
+        }
+        if let Some(&host) = answer.linked.iter().find(|it| !self.hosts.contains_key(it)) {
+            return Err(Error::UnknownHost { host });
+        }
+        self.stage = self.stage.max(answer.stage());
+        let removed = answer.removed.into_iter();
+        self.judge.tombstones.extend(removed.map(|(group, member)| ((group, from), member)));
+        for report in answer.reports.into_iter().filter(|it| it.host() == from) {
+            self.survey.entry(report.group).or_default().push(report);
+        }
+        Ok(())
+    }
+
+    /// Sends each host its next request, or repeats the open one.
+    fn ask(&mut self, engine: &Engine) -> Result<(), Error> {
+        let now = (engine.scheduler.clock)();
+        let page = (page_bytes(engine.links.transport.max_frame()) / ORDER_BYTES).max(1);
+        let is_rescue = self.purpose == Purpose::Rescue;
+        for (&host, exchange) in self.hosts.iter_mut().filter(|(_, it)| it.report_from.is_some()) {
+            if now >= exchange.heard + patience(engine) {
+                return Err(Error::HostSilent { host });
+            }
+            let (letter, due) = exchange.open.get_or_insert_with(|| {
+                let orders = exchange.orders.drain(..page.min(exchange.orders.len())).collect();
+                let request = Request {
+                    call: self.id,
+                    number: exchange.number,
+                    lost: self.banned.iter().copied().filter(|_| is_rescue).collect(),
+                    orders,
+                    report_from: exchange.report_from.filter(|_| exchange.orders.is_empty()),
+                    stage: self.next_stage.map(Into::into),
+                };
+                (request.letter(), now)
+            });
+            if now >= *due {
+                *due = now + engine.links.timing.election_timeout() / 2;
+                send(engine, host, letter.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn conclude_plan(&mut self, is_overdue: bool) -> Option<RescuePlan> {
+        self.round.keep_only_probes();
+        if !self.round.orders.is_empty() || !self.round.busy.is_empty() && !is_overdue {
+            return None;
+        }
+        let Round { rescues, mut refused, busy, .. } = std::mem::take(&mut self.round);
+        refused.extend(busy.into_iter().map(|(group, host)| (group, Obstacle::Busy { host })));
+        refused.sort_by_key(|(group, _)| *group);
+        Some(RescuePlan {
+            lost: self.judge.lost.iter().copied().collect(),
+            groups: rescues,
+            refused,
+        })
+    }
+
+    /// A child may be split off after its place in a round's reports, so only two rounds show that nothing is left.
+    fn conclude_rescue(&mut self) -> Result<Option<RescuePlan>, Error> {
+        let Round { orders, unsettled, rejoining, refused, .. } = &self.round;
+        if !self.judge.forced.is_empty() {
+            self.banned.clone_from(&self.judge.lost);
+        }
+        // A refused parent defers its children on its hosts.
+        let has_rejoined = rejoining.is_empty() || !refused.is_empty();
+        let is_quiet = unsettled.is_empty() && has_rejoined && orders.is_empty();
+        self.settled_rounds = if unsettled.is_empty() { self.settled_rounds + 1 } else { 0 };
+        self.quiet_rounds = if is_quiet { self.quiet_rounds + 1 } else { 0 };
+        // A rescued member that is down may still have splits to apply.
+        let may_split = refused.iter().any(|(_, why)| matches!(why, Obstacle::Down { .. }));
+        match self.stage {
+            Stage::Rescuing if self.settled_rounds < 2 => return Ok(None),
+            Stage::Rescuing if may_split => {}
+            Stage::Rescuing => {
+                self.next_stage = Some(Stage::Rejoining);
+                return Ok(None);
+            }
+            _ if self.quiet_rounds < 2 => return Ok(None),
+            Stage::Rejoining => {
+                self.next_stage = Some(Stage::Complete);
+                return Ok(None);
+            }
+            Stage::Complete => {}
+        }
+        if !refused.is_empty() {
+            return Err(Error::NotRescued { groups: refused.clone() });
+        }
+        let groups = std::mem::take(&mut self.judge.forced).into_values().collect();
+        let lost = self.judge.lost.iter().copied().collect();
+        Ok(Some(RescuePlan { lost, groups, refused: Vec::new() }))
+    }
+}
+
+/// How long a host may be silent, and how long a plan waits for members that are busy.
+fn patience(engine: &Engine) -> Duration {
+    PROBE_TIMEOUT.max(engine.links.timing.election_timeout() * 5)
+}
+
+pub(crate) fn send(engine: &Engine, to: u32, letter: Bytes) {
+    if to == engine.guard.host {
+        engine.router.rescue_letters.lock().push((to, letter));
+    } else {
+        engine.links.send_rescue_letter(to, letter);
+    }
+}

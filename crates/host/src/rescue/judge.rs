@@ -1,0 +1,262 @@
+//! Derives a round's orders from the reports of all survivors (H17 to H19). It does no I/O.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::journal::Split;
+use crate::letters::{Action, Condition, Order, Report, Stage};
+use crate::members::{generation_of, member_id};
+use crate::{Error, GroupRescue, Obstacle, host_of};
+
+/// The reports of one round, by group.
+pub(super) type Survey = BTreeMap<u64, Vec<Report>>;
+
+pub(super) struct Judge {
+    pub(super) lost: BTreeSet<u32>,
+    /// By group and host, the member that was removed there last, or 0. Only for hosts that were probed.
+    pub(super) tombstones: BTreeMap<(u64, u32), u64>,
+    /// The groups that this call has ordered to go on from one survivor.
+    pub(super) forced: BTreeMap<u64, GroupRescue>,
+    /// The rescued groups that are not complete, with the hosts whose new members do not vote yet.
+    incomplete: BTreeMap<u64, BTreeSet<u32>>,
+    /// By child. A single report may lack it.
+    splits: BTreeMap<u64, Split>,
+}
+
+/// What follows from one survey.
+#[derive(Default)]
+pub(super) struct Round {
+    /// By host.
+    pub(super) orders: BTreeMap<u32, Vec<Order>>,
+    /// The groups that have yet to be forced.
+    pub(super) rescues: Vec<GroupRescue>,
+    pub(super) refused: Vec<(u64, Obstacle)>,
+    /// The groups that cannot be judged yet, each with the host that they wait for.
+    pub(super) busy: Vec<(u64, u32)>,
+    /// The groups that are on their way to a leader.
+    pub(super) unsettled: Vec<u64>,
+    /// Those that have one, and wait for their other members.
+    pub(super) rejoining: Vec<u64>,
+}
+
+impl Round {
+    fn order(&mut self, host: u32, group: u64, action: Action, member: u64) {
+        self.orders.entry(host).or_default().push(Order { group, action: action.into(), member });
+    }
+
+    fn order_each<'a>(&mut self, action: Action, reports: impl IntoIterator<Item = &'a Report>) {
+        reports.into_iter().for_each(|it| self.order(it.host(), it.group, action, it.member));
+    }
+
+    /// Lets the held members go on that still belong to the group of `best`. Copies never do.
+    fn release(&mut self, best: &Report, reports: &[Report]) {
+        let belongs = |it: &&Report| it.condition() == Condition::Held && !best.supersedes(it);
+        self.order_each(Action::Release, reports.iter().filter(belongs));
+    }
+
+    pub(super) fn keep_only_probes(&mut self) {
+        self.orders.retain(|_, orders| {
+            orders.retain(|order| order.action() == Action::Probe);
+            !orders.is_empty()
+        });
+    }
+}
+
+impl Report {
+    /// Of equal logs, that of a voter goes first, and then that on the lowest host.
+    fn rank(&self) -> impl Ord + use<> {
+        let votes = self.quorums.iter().all(|it| it.ids.contains(&self.member));
+        (self.last_term, self.last_index, votes, Reverse(self.host()))
+    }
+
+    /// Whether this member's log says that the group has no more use for the `other`.
+    fn supersedes(&self, other: &Self) -> bool {
+        let is_stray = other.last_index == 0 && !self.members.contains(&other.member);
+        self.member != other.member
+            && self.cluster == other.cluster
+            && (self.removed.contains(&other.member) || is_stray)
+    }
+
+    /// Whether one of the `reports` is a copy that still counts as a member.
+    fn needs_copy(&self, reports: &[Report]) -> bool {
+        reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
+    }
+}
+
+impl Judge {
+    pub(super) fn new(lost: BTreeSet<u32>) -> Self {
+        let (tombstones, forced, incomplete, splits) = Default::default();
+        Self { lost, tombstones, forced, incomplete, splits }
+    }
+
+    /// `survey` has the reports of all `hosts`, the slowest of which is at this `stage`.
+    pub(super) fn judge(
+        &mut self,
+        survey: &Survey,
+        hosts: &BTreeSet<u32>,
+        stage: Stage,
+    ) -> Result<Round, Error> {
+        let (mut round, lacking) = (Round::default(), self.lacking_splits(survey));
+        for (&group, reports) in survey {
+            let leads = |it: &&Report| {
+                it.condition() == Condition::Leading
+                    && self.has_majority(it, reports)
+                    && !it.needs_copy(reports)
+            };
+            if let Some(leader) = reports.iter().filter(leads).max_by_key(|it| it.rank()) {
+                self.complete(leader, reports, stage, &mut round);
+            } else if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
+                round.busy.push((group, busy.host()));
+                round.unsettled.push(group);
+            } else if let Some(best) = reports.iter().max_by_key(|it| it.rank())
+                && self.knows_absent_members(best, reports, hosts, &mut round)?
+            {
+                self.revive(best, reports, lacking.get(&group).copied(), &mut round);
+            }
+        }
+        Ok(round)
+    }
+
+    /// The parents of which no survivor is known to have the split of a surviving child, each with such a child.
+    fn lacking_splits(&mut self, survey: &Survey) -> BTreeMap<u64, u64> {
+        self.splits.extend(survey.values().flatten().filter_map(|it| Some((it.group, it.split?))));
+        let lacking =
+            self.splits.iter().filter_map(|(child, &Split { parent, cluster, index })| {
+                let children = survey.get(child)?;
+                // An entry above the commit index may be another one, unless this host has the child.
+                let has_split = |it: &Report| {
+                    let has_child = children.iter().any(|own| own.host() == it.host());
+                    it.cluster != cluster
+                        || index <= if has_child { it.last_index } else { it.commit }
+                };
+                (!survey.get(&parent)?.iter().any(has_split)).then_some((parent, *child))
+            });
+        lacking.collect()
+    }
+
+    /// Whether a member runs, or may yet: a founder or a child that was never here can still start by itself.
+    fn survives(&self, group: u64, member: u64, reports: &[Report]) -> bool {
+        let host = host_of(member);
+        let may_come = || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member);
+        let present = reports.iter().find(|it| it.host() == host);
+        !self.lost.contains(&host) && present.map_or_else(may_come, |it| it.member == member)
+    }
+
+    fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
+        let survives = |id: &&u64| self.survives(of.group, **id, reports);
+        let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();
+        !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
+    }
+
+    /// Whether it is known which of the members without a report were removed. If not, their hosts are asked.
+    fn knows_absent_members(
+        &self,
+        best: &Report,
+        reports: &[Report],
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) -> Result<bool, Error> {
+        let is_open = |host: &u32| {
+            !self.lost.contains(host)
+                && !self.tombstones.contains_key(&(best.group, *host))
+                && reports.iter().all(|it| it.host() != *host)
+        };
+        let open: BTreeSet<_> = best.members.iter().copied().map(host_of).filter(is_open).collect();
+        if let Some(&host) = open.difference(hosts).next() {
+            return Err(Error::UnknownHost { host });
+        }
+        open.iter().for_each(|host| round.order(*host, best.group, Action::Probe, 0));
+        round.unsettled.extend((!open.is_empty()).then_some(best.group));
+        Ok(open.is_empty())
+    }
+
+    /// Takes the next step for a group without a leader. `child` has a split that its survivors lack.
+    fn revive(&mut self, best: &Report, reports: &[Report], child: Option<u64>, round: &mut Round) {
+        let (group, host) = (best.group, best.host());
+        let has_majority = self.has_majority(best, reports);
+        if has_majority && !best.needs_copy(reports) {
+            round.release(best, reports);
+            if self.incomplete.contains_key(&group) || reports.iter().any(Report::is_held) {
+                match best.condition() {
+                    Condition::Down => round.refused.push((group, Obstacle::Down { host })),
+                    _ => round.unsettled.push(group),
+                }
+            }
+            return;
+        }
+        let lacks_split = child.map(|child| Obstacle::LacksSplit { host, child });
+        if let Some(obstacle) = obstacle(best, reports, has_majority).or(lacks_split) {
+            round.release(best, reports); // so that backups can be taken
+            return round.refused.push((group, obstacle));
+        }
+        let others = reports.iter().filter(|it| !best.removed.contains(&it.member));
+        let listed = best.members.iter().filter(|id| self.survives(group, **id, reports));
+        let mut rejoining: BTreeSet<_> =
+            others.map(Report::host).chain(listed.copied().map(host_of)).collect();
+        rejoining.remove(&host);
+        let rescue = GroupRescue {
+            group,
+            host,
+            last_term: best.last_term,
+            last_index: best.last_index,
+            uncommitted: best.last_index.saturating_sub(best.commit),
+            rejoining: rejoining.iter().copied().collect(),
+        };
+        round.unsettled.push(group);
+        round.rescues.push(rescue.clone());
+        // Logs are compared only when none of them can change any more, whoever crashes (H18).
+        if !reports.iter().all(Report::is_held) {
+            return round.order_each(Action::Hold, reports.iter().filter(|it| !it.is_held()));
+        }
+        round.order_each(Action::Force, [best]);
+        let has_left = |it: &&Report| it.host() != host && !rejoining.contains(&it.host());
+        round.order_each(Action::Retire, reports.iter().filter(has_left));
+        self.forced.insert(group, rescue);
+        self.incomplete.insert(group, rejoining);
+    }
+
+    /// Replaces the survivors that a rescue has left behind. Each keeps its data until the rescued member leads, and
+    /// has added its successor, so that a later call still finds what is left to do.
+    fn complete(&mut self, leader: &Report, reports: &[Report], stage: Stage, round: &mut Round) {
+        let group = leader.group;
+        round.release(leader, reports);
+        let outdated = || reports.iter().filter(|it| it.is_held() && leader.supersedes(it));
+        let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
+        let votes = |id| leader.quorums.iter().any(|it| it.ids.contains(&id));
+        let mut hosts = self.incomplete.remove(&group).unwrap_or_default();
+        hosts.retain(|host| !member_on(*host).is_some_and(votes));
+        hosts.extend(outdated().map(Report::host));
+        if hosts.is_empty() {
+            return;
+        }
+        round.rejoining.push(group);
+        if stage != Stage::Rescuing {
+            round
+                .order_each(Action::Retire, outdated().filter(|it| member_on(it.host()).is_some()));
+            if let Some(&host) = hosts.iter().find(|host| member_on(**host).is_none()) {
+                // The rescued log may not know the last member there, whose tombstone would refuse the new one.
+                let present = reports.iter().find(|it| it.host() == host).map(|it| it.member);
+                let last = present.max(self.tombstones.get(&(group, host)).copied()).unwrap_or(0);
+                let lowest = member_id(host, generation_of(last).saturating_add(1));
+                round.order(leader.host(), group, Action::Add, lowest);
+            }
+        }
+        self.incomplete.insert(group, hosts);
+    }
+}
+
+fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
+    if let Some(unreadable) = reports.iter().find(|it| it.condition() == Condition::Unreadable) {
+        return Some(Obstacle::Unreadable { host: unreadable.host() });
+    }
+    let is_foreign = |it: &&Report| {
+        let differs = it.history != 0 && best.history != 0 && it.history != best.history;
+        it.cluster != best.cluster || differs && !best.supersedes(it)
+    };
+    if let Some(other) = reports.iter().find(is_foreign) {
+        return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
+    }
+    // Term 1 is that of the founding. A child or a restored group has its content at index 1.
+    let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
+    (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
+}

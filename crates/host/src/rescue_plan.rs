@@ -1,0 +1,104 @@
+//! [`RescuePlan`]: what a rescue would do, or has done.
+
+use std::fmt;
+
+/// What a [rescue](crate::Host::rescue) would do, or has done. Its text has a line for each group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RescuePlan {
+    /// The hosts that are lost for good, with those of earlier rescues.
+    pub lost: Vec<u32>,
+    /// The groups that go on from one survivor, ascending. A plan lacks the children of splits that the rescue commits.
+    pub groups: Vec<GroupRescue>,
+    /// The groups that cannot be rescued, ascending.
+    pub refused: Vec<(u64, Obstacle)>,
+}
+
+/// The rescue of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupRescue {
+    /// The group.
+    pub group: u64,
+    /// The host of its most advanced survivor.
+    pub host: u32,
+    /// The term of that survivor's last entry.
+    pub last_term: u64,
+    /// The index of that entry. Later ones are lost.
+    pub last_index: u64,
+    /// The number of entries that are kept although they are not known to be committed.
+    pub uncommitted: u64,
+    /// The other hosts, which get new voters in place of their members.
+    pub rejoining: Vec<u32>,
+}
+
+/// Why a group cannot be rescued. Its data stays as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// No survivor has ever received anything from a leader.
+    #[error("its survivor on host {host} is empty: remove it, and restore the group from a backup")]
+    Empty {
+        /// The host of the most advanced survivor.
+        host: u32,
+    },
+    /// The group would own keys that its child owns too.
+    #[error(
+        "its survivor on host {host} lacks the split of group {child}: remove it, and restore the group from a \
+         backup without the child's part"
+    )]
+    LacksSplit {
+        /// The host of the most advanced survivor.
+        host: u32,
+        /// The child, which has a survivor.
+        child: u64,
+    },
+    /// A survivor's log, snapshot or own data cannot be used, and it may be the most advanced.
+    #[error(
+        "its survivor on host {host} cannot be read, as that host has logged: mend it, or remove it"
+    )]
+    Unreadable {
+        /// The survivor's host.
+        host: u32,
+    },
+    /// The survivors belong to two groups with one id.
+    #[error("its survivors on hosts {} and {} are of two histories: remove the wrong one", hosts[0], hosts[1])]
+    TwoHistories {
+        /// The hosts of two that differ.
+        hosts: [u32; 2],
+    },
+    /// The rescued member does not run, so the other survivors are kept.
+    #[error("its rescued member on host {host} is down: mend the cause, and restart it")]
+    Down {
+        /// The member's host.
+        host: u32,
+    },
+    /// A survivor has not applied its log, or has not stopped, in time. Only a plan says so; a rescue waits.
+    #[error(
+        "its survivor on host {host} is busy: wait, or restart that host if its state machine hangs"
+    )]
+    Busy {
+        /// The survivor's host.
+        host: u32,
+    },
+}
+
+impl fmt::Display for RescuePlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { lost, groups, refused } = self;
+        write!(
+            f,
+            "lost hosts: {lost:?}; groups rescued: {}, refused: {}",
+            groups.len(),
+            refused.len()
+        )?;
+        for GroupRescue { group, host, last_term, last_index, uncommitted, rejoining } in groups {
+            write!(
+                f,
+                "\ngroup {group} goes on from host {host} at index {last_index} of term {last_term}; uncommitted \
+                 entries kept: {uncommitted}; hosts that rejoin: {rejoining:?}"
+            )?;
+        }
+        refused.iter().try_for_each(|(group, why)| write!(f, "\ngroup {group} is refused: {why}"))
+    }
+}

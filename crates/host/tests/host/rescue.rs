@@ -1,0 +1,131 @@
+//! Backups, lost majorities and cold copies.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use oarlock_host::grouplog::{LogBatch, LogStore};
+use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};
+use oarlock_host::{Error, Host, RescuePlan};
+use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
+
+use crate::guards::{copy, replace};
+use crate::support::{
+    Lists, PATIENCE, Sites, add_voter, append, log_options, wait_for, wait_until,
+};
+
+fn rescue(host: &Host<Lists>, lost: &[u32]) -> Result<RescuePlan, Error> {
+    host.rescue(&host.plan_rescue(lost.to_vec(), PATIENCE).wait()?, PATIENCE).wait()
+}
+
+#[test]
+fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
+    let sites = Sites::new(3);
+    let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
+    let original = hosts[0].create(1, [1]).expect("it is founded");
+    append(&hosts[0], 1, 5);
+    let backup = || original.backup(PATIENCE).wait().expect("it runs");
+    for host in &hosts[1..] {
+        let mut backup = backup();
+        host.restore(1, [2, 3], backup.machine_level(), &mut backup).expect("it is founded");
+    }
+    assert_eq!(append(&hosts[2], 1, 6), 2);
+    append(&hosts[0], 1, 7);
+    let newer = hosts[1].restore(1, [2, 3], 0, &mut backup());
+    assert!(matches!(newer, Err(Error::OtherFounders { group: 1 })), "{newer:?}");
+    drop(hosts.pop());
+    append(&sites.start(3), 1, 8);
+    assert_eq!(sites.lists(3).commands(1)[..2], [5, 6]);
+}
+
+#[test]
+fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
+    let sites = Sites::new(4);
+    let (mut hosts, spare) = (sites.found(1..=3, |it| it), sites.start(4));
+    (1..=3).for_each(|group| _ = append(&hosts[0], group, 5));
+    drop(hosts.pop());
+    assert!(matches!(rescue(&spare, &[2, 3]), Err(Error::HostAnswers { host: 2 })));
+    drop(hosts.pop());
+    assert_eq!(rescue(&spare, &[2, 3]).expect("both others answer").groups.len(), 3);
+    for group in 1..=3 {
+        hosts[0].create(group, 1..=3).expect("a program may repeat its calls");
+        add_voter(&hosts[0], group, 4);
+        append(&spare, group, 6);
+        assert_eq!(sites.lists(4).commands(group)[0], 5);
+    }
+    let returned = sites.start(2);
+    let failure = wait_for("it ends (H17)", || returned.wait_failure(PATIENCE / 100));
+    assert!(matches!(*failure, Error::DeclaredLost { .. }), "{failure}");
+}
+
+#[test]
+fn a_host_whose_certificate_is_refused_is_not_lost() {
+    let mut sites = Sites::new(2);
+    sites.urls.iter_mut().for_each(|(_, url)| *url = url.replace("http", "https"));
+    let hosts = [1, 2].map(|host| {
+        let [ca, cert, key] =
+            ["ca", "pem", "key"].map(|it| sites.dir.path().join(format!("{host}.{it}")));
+        let authority = Authority::new(&host.to_string()).expect("a CA");
+        authority.write_ca(&ca).expect("a file");
+        let issued = authority.issue(&Request::new(["127.0.0.1"])).expect("a certificate");
+        issued.write(&cert, &key).expect("files");
+        let tls = Tls::load(TlsOptions::new(cert, key).trusted_ca(ca)).expect("it loads");
+        let builder = sites.builder(host).transport(TcpOptions::new().tls(tls));
+        builder.start(sites.lists(host)).expect("it starts")
+    });
+    let planned = hosts[0].plan_rescue([2], PATIENCE).wait();
+    assert!(matches!(planned, Err(Error::HostAnswers { host: 2 })), "{planned:?} (H17)");
+}
+
+#[test]
+fn hosts_restart_from_copies_of_different_ages() {
+    let sites = Sites::new(3);
+    let mut hosts = sites.found(1..=2, |it| it);
+    let copy_of = |host: u32| sites.dir.path().join(format!("copy-{host}"));
+    for host in 1..=3 {
+        append(&hosts[0], 1, host.into());
+        append(&hosts[0], 2, host.into());
+        drop(hosts.remove(0));
+        copy(&sites.path(host), &copy_of(host));
+        hosts.push(sites.start(host));
+        wait_until("the others have met the later start", || hosts[2].status().linked.len() == 2);
+    }
+    hosts.clear();
+    for host in 1..=3 {
+        replace(&sites.path(host), &copy_of(host));
+        let builder = sites.builder(host).restore_directory("the first");
+        hosts.push(builder.start(sites.lists(host)).expect("it starts"));
+    }
+    assert_eq!(rescue(&hosts[0], &[]).expect("all answer").groups.len(), 2);
+    for group in 1..=2 {
+        append(&hosts[0], group, 4);
+        let mut commands = sites.lists(1).commands(group);
+        commands.dedup();
+        assert_eq!(commands, [1, 2, 3, 4]);
+    }
+}
+
+/// The fields of `docs/host-format.md`, byte for byte.
+#[test]
+fn the_lost_hosts_the_restore_and_the_mark_of_a_copy_keep_their_bytes() {
+    let sites = Sites::new(2);
+    let start = |builder: oarlock_host::HostBuilder| {
+        let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
+        builder.start_manual(sites.lists(1), Instant::now, connect)
+    };
+    let metadata = |group, suffix: &[u8]| {
+        let log = log_options().open(sites.path(1).join("log")).expect("it is closed");
+        let mut store = log.open_group(group).expect("it exists");
+        let metadata = [&store.state().expect("no fault").metadata[..], suffix].concat();
+        let batch = LogBatch { metadata: Some(metadata.clone().into()), ..LogBatch::default() };
+        store.append(&batch).and_then(|()| store.sync()).expect("no fault");
+        metadata
+    };
+    start(sites.builder(1)).expect("it starts").host().create(7, [1]).expect("it is founded");
+    metadata(0, b"\xa2\x01\x01\x02\xa8\x01\x03");
+    assert!(matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 })));
+    let process = start(sites.builder(1).restore_directory("x")).expect("it starts");
+    assert!(process.handler().hello(2).ends_with(b"\x2a\x01\x02"));
+    drop(process);
+    assert!(metadata(0, b"").ends_with(b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02"));
+    assert!(metadata(7, b"").ends_with(b"\xa0\x06\x05"));
+}
