@@ -117,7 +117,7 @@ fn start_host(
         .start(Ranges::new(Store::open(dir, is_founder)?))?;
     if is_founder {
         match host.create(FIRST_RANGE, FOUNDERS) {
-            Ok(_) | Err(Error::Removed { .. }) => {} // it may have moved away
+            Ok(_) | Err(Error::Removed { .. } | Error::Down { .. }) => {} // moved away, or for `watch`
             Err(error) => return Err(error.into()),
         }
     }
@@ -142,6 +142,7 @@ fn watch(host: &Host<Ranges>) -> Result<(), Failure> {
     for range in host.status().down {
         match host.group(range).map(|node| node.end()) {
             Ok(Some(NodeEnd::Failed(error))) => return Err(error.into()),
+            Err(Error::Down { source, .. }) if matches!(*source, Error::Held { .. }) => {}
             Err(error @ Error::Down { .. }) => return Err(error.into()),
             _ => {} // it has moved away
         }

@@ -33,12 +33,16 @@ pub fn split_large_ranges(host: &Host<Ranges>, max_keys: u64) -> Result<(), Fail
     Ok(())
 }
 
-/// Makes the moves that are due, one at a time.
+/// Makes the moves that are due, one at a time, and lets rescued ranges grow again.
 pub fn move_misplaced_ranges(host: &Host<Ranges>) {
     let linked = host.status().linked;
     for range in host.groups().into_iter().filter(|range| leads(host, *range)) {
         let Ok(node) = host.group(range) else { continue };
-        let hosts = node.cluster().members().map(|member| host_of(member.id)).collect();
+        let hosts: BTreeSet<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
+        let may_grow = hosts.len() < REPLICAS && node.cluster().learners().count() == 0;
+        if let Some(to) = linked.iter().find(|it| may_grow && !hosts.contains(it)) {
+            let _ = host.add_member(range, *to).map(|it| it.wait()); // or in a later round
+        }
         let Some((from, to)) = next_move(range, &hosts, &linked) else { continue };
         match host.move_member(range, from, to, MOVE_TIMEOUT).wait() {
             Ok(()) => log::info!("range {range} has moved from host {from} to host {to}"),

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 use std::{io, thread};
 
 use oarlock_host::{Host, host_of};
@@ -14,6 +15,8 @@ use crate::Failure;
 use crate::machines::Ranges;
 use crate::protocol::{Connection, MAX_KEY, MAX_LINE, OK};
 use crate::router::{Action, Router, serve_here};
+
+const RESCUE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A host serves clients at its address, and Raft at the next port.
 pub fn raft_url(address: SocketAddr) -> String {
@@ -63,6 +66,14 @@ impl Server {
             ["stop"] => {
                 self.is_stopping.store(true, Relaxed);
                 Ok(OK.into())
+            }
+            [verb @ ("plan" | "rescue"), ref lost @ ..] => {
+                let lost = lost.iter().map(|id| id.parse()).collect::<Result<Vec<_>, _>>()?;
+                let mut plan = self.host.plan_rescue(lost, RESCUE_TIMEOUT).wait()?;
+                if verb == "rescue" {
+                    plan = self.host.rescue(&plan, RESCUE_TIMEOUT).wait()?;
+                }
+                Ok(plan.to_string())
             }
             ["hello", id, address] => {
                 let (id, address, mut others) = (id.parse()?, address.parse()?, self.others.lock());
@@ -120,6 +131,8 @@ fn parse<'a>(words: &[&'a str]) -> Result<(&'a str, Action<'a>), &'static str> {
         ["get", key] => Ok((key, Action::Get)),
         ["put", key, value] => Ok((key, Action::Put(value))),
         ["split", key] => Ok((key, Action::Split)),
-        _ => Err("say `put KEY VALUE`, `get KEY`, `split KEY`, `status` or `stop`"),
+        _ => {
+            Err("say `put KEY VALUE`, `get KEY`, `split KEY`, `status`, `plan`, `rescue` or `stop`")
+        }
     }
 }

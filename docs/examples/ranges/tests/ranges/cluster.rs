@@ -55,14 +55,14 @@ impl Cluster {
         let [_, b, c, d] = process::id().to_be_bytes();
         let own = Ipv4Addr::new(127, b + 1, c, d);
         let ip = if cfg!(target_os = "linux") { own } else { Ipv4Addr::LOCALHOST };
-        let addresses = (1..=4).map(|id| (id, (ip, PORT.fetch_add(2, Relaxed)).into())).collect();
+        let addresses = (1..=5).map(|id| (id, (ip, PORT.fetch_add(2, Relaxed)).into())).collect();
         let mut cluster =
             Self { dir: tempfile::tempdir()?, addresses, flags, running: BTreeMap::new() };
         cluster.run(hosts)?;
         Ok(cluster)
     }
 
-    /// Only host 4 has itself in its list: the founders hear of it by its `hello`.
+    /// A host lists no later ones: the others hear of those by their `hello`.
     pub fn run(&mut self, hosts: &[u32]) -> Result {
         for &host in hosts {
             let known = self.addresses.range(..=host.max(3));

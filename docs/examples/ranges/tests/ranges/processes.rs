@@ -193,3 +193,26 @@ fn a_host_that_stops_hands_its_ranges_over() -> Result {
     assert!(members.iter().all(|it| it.leader != leader), "{members:?}");
     Ok(())
 }
+
+#[test]
+fn two_of_three_hosts_are_lost_for_good_and_the_ranges_are_rescued_and_grow_back() -> Result {
+    let mut cluster = Cluster::start(&[1, 2, 3], &[])?;
+    cluster.settled()?;
+    cluster.kill(&[3])?; // so that every write reaches the survivor
+    let mut allowed = write_and_split(&cluster, "old")?;
+    assert!(cluster.call(1, "rescue 2 3")?.contains("host 2 is named as lost, and answers"));
+    cluster.kill(&[2])?;
+    for request in ["plan 2 3", "rescue 2 3"] {
+        let answer = cluster.call(1, request)?;
+        assert!(
+            answer.starts_with("lost hosts: [2, 3]; groups rescued: 5, refused: 0"),
+            "{answer}"
+        );
+    }
+    cluster.insist(1, "put z new")?;
+    allowed.insert("z".into(), vec!["value new".into()]);
+    cluster.kill(&[1])?;
+    cluster.run(&[1, 4, 5])?;
+    assert_eq!(cluster.settled()?.len(), 5);
+    cluster.check(&allowed)
+}
