@@ -9,6 +9,7 @@ mod looped;
 mod open;
 mod processes;
 mod ranges;
+mod rescue;
 mod split;
 mod sweeps;
 mod writes;
@@ -40,6 +41,7 @@ const GROUPS: Bench = Bench {
         idle::DEATH,
         idle::RETURN,
         split::SPLIT,
+        rescue::RESCUE,
     ],
     real_time: false,
     peer_version: |_| None,
