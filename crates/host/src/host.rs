@@ -152,7 +152,8 @@ impl<M: Machines> Host<M> {
         self.0.groups.ids()
     }
 
-    /// Starts a group again whose node has ended, or did not start, with a new state machine.
+    /// Starts a group again whose node has ended, or did not start, with a new state machine. That includes a member
+    /// that has failed after its [removal](Self::remove), which then completes its splits and leaves.
     ///
     /// # Errors
     /// [`Error::Running`]; as for [`group`](Self::group).
@@ -165,9 +166,12 @@ impl<M: Machines> Host<M> {
     /// [data](Machines::destroy) are destroyed.
     ///
     /// The node first applies what its log has, and stays while a split's child is not on a majority yet. That usually
-    /// takes up to two seconds, in which handles that you have kept still work. If its last entries are not committed,
-    /// it waits until its group has a majority again, or until most voters are gone or on hosts that were
-    /// [removed](Self::remove_host).
+    /// takes up to two seconds. If its last entries are not committed, it waits until its group has a majority again,
+    /// or until most voters are gone or on hosts that were [removed](Self::remove_host). Until the node stops, handles
+    /// that you have kept still work, and **their proposals can be acknowledged**: drop them before this call.
+    ///
+    /// A member that fails meanwhile with entries to apply keeps its data. [`restart`](Self::restart) it, or call this
+    /// again to give up its data. A member that is paused waits for [`rename_child`](Self::rename_child).
     ///
     /// The other members count this one as failed. To delete a group, use
     /// [`remove_everywhere`](Self::remove_everywhere). To shrink one, use [`NodeHandle::change_members`]: a member that

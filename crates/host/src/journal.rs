@@ -29,15 +29,12 @@ pub(crate) struct Fact {
     #[prost(fixed64, tag = "2")]
     cluster: u64,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Kind", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10")]
     kind: Option<Kind>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum Kind {
-    /// Without a group: all that an earlier version has left is described.
-    #[prost(message, tag = "3")]
-    Begun(()),
     /// The last index that a version without a journal has left in the group's log.
     #[prost(uint64, tag = "4")]
     Inherited(u64),
@@ -55,6 +52,26 @@ pub(crate) enum Kind {
     /// Whether this host has yet to tell others of a deletion that was called here.
     #[prost(bool, tag = "9")]
     Undelivered(bool),
+    #[prost(message, tag = "10")]
+    Pause(Pause),
+}
+
+/// A member waits before a split whose child's id is taken, or has passed it.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Pause {
+    #[prost(uint64, tag = "1")]
+    pub(crate) member: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_over: bool,
+}
+
+impl Fact {
+    /// Whether it keeps a member that a version without a journal would mistake for an ordinary one.
+    pub(crate) const fn keeps_member(&self) -> bool {
+        matches!(self.kind, Some(Kind::Leaving(_) | Kind::Pause(Pause { is_over: false, .. })))
+    }
 }
 
 impl Kind {
@@ -98,15 +115,16 @@ pub(crate) struct Creation {
 /// All facts, in memory.
 #[derive(Default)]
 pub(crate) struct Journal {
-    pub(crate) has_begun: bool,
     /// These three are by cluster id and group.
     inherited: BTreeMap<(u64, u64), u64>,
     origins: BTreeMap<(u64, u64), Origin>,
     booted: BTreeSet<(u64, u64)>,
     /// Parent and child.
     children: BTreeSet<(u64, u64)>,
-    /// The last member of each group that has begun to leave, and its cluster id.
+    /// The members that are leaving, and their cluster ids, by group.
     leaving: BTreeMap<u64, (u64, u64)>,
+    /// The same for the pauses that are not over.
+    pub(crate) pauses: BTreeMap<u64, (Pause, u64)>,
     /// Group, cluster id and history id.
     deleted: BTreeSet<(u64, u64, u64)>,
     /// Group and cluster id.
@@ -140,7 +158,6 @@ impl Journal {
     pub(crate) fn add(&mut self, facts: Vec<Fact>) {
         for Fact { group, cluster, kind } in facts {
             match kind {
-                Some(Kind::Begun(())) => self.has_begun = true,
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
                 Some(Kind::Origin(origin)) => {
                     self.children.extend(origin.split.map(|split| (split.parent, group)));
@@ -151,9 +168,33 @@ impl Journal {
                 Some(Kind::Deleted(history)) => _ = self.deleted.insert((group, cluster, history)),
                 Some(Kind::Undelivered(true)) => _ = self.undelivered.insert((group, cluster)),
                 Some(Kind::Undelivered(false)) => _ = self.undelivered.remove(&(group, cluster)),
-                None => {}
+                Some(Kind::Pause(pause)) if !pause.is_over => {
+                    _ = self.pauses.insert(group, (pause, cluster))
+                }
+                Some(Kind::Pause(over))
+                    if self.pauses.get(&group).is_some_and(|it| it.0.index == over.index) =>
+                {
+                    self.pauses.remove(&group);
+                }
+                Some(Kind::Pause(_)) | None => {}
             }
         }
+    }
+
+    /// The groups whose member is leaving or paused.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &u64> {
+        self.leaving.keys().chain(self.pauses.keys())
+    }
+
+    /// No fact says that a member has gone, because its tombstone does.
+    pub(crate) fn retain_kept(&mut self, exists: impl Fn(u64, u64) -> bool) {
+        self.leaving.retain(|group, (member, _)| exists(*group, *member));
+        self.pauses.retain(|group, (pause, _)| exists(*group, pause.member));
+    }
+
+    pub(crate) fn forget_kept(&mut self, group: u64) {
+        self.leaving.remove(&group);
+        self.pauses.remove(&group);
     }
 
     /// Whether a version without a journal may have applied this split.
@@ -179,7 +220,7 @@ impl Journal {
         self.children.range((parent, 0)..=(parent, u64::MAX)).map(|(_, child)| *child).collect()
     }
 
-    /// Group, member and cluster id. Most of them have left since.
+    /// Group, member and cluster id.
     pub(crate) fn leaving(&self) -> Vec<(u64, u64, u64)> {
         self.leaving.iter().map(|(group, (member, cluster))| (*group, *member, *cluster)).collect()
     }
@@ -204,15 +245,15 @@ mod tests {
     use super::*;
 
     /// A fact of each kind, byte for byte, as `docs/host-format.md` gives the fields, and one of a later version.
-    const ENTRY: &[u8] = b"\x0a\x02\x1a\x00\
-        \x0a\x0d\x08\x01\x11parent..\x20\x09\
+    const ENTRY: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x20\x09\
         \x0a\x27\x08\x02\x11child...\x2a\x1a\x0a\x0d\x08\x01\x11parent..\x18\x09\
             \x12\x07\x08\x01\x12\x03\x01\x02\x03\x18\x01\
         \x0a\x0d\x08\x02\x11child...\x32\x00\
         \x0a\x0d\x08\x01\x11parent..\x38\x03\
         \x0a\x14\x08\x01\x11parent..\x41history.\
-        \x0a\x0d\x08\x01\x11parent..\x48\x01";
-    const LATER: &[u8] = b"\x0a\x02\x50\x01";
+        \x0a\x0d\x08\x01\x11parent..\x48\x01\
+        \x0a\x11\x08\x01\x11parent..\x52\x04\x08\x03\x10\x09";
+    const LATER: &[u8] = b"\x0a\x02\x78\x01";
 
     #[test]
     fn version_1_of_the_facts_is_read_and_written_unchanged() {
@@ -225,9 +266,10 @@ mod tests {
         let creation = Some(Creation { group: 1, founders: vec![1, 2, 3] });
         let origin = Origin { split: Some(split), creation, is_renamed: true };
         assert_eq!((journal.origin(2, child), journal.children(1)), (Some(&origin), vec![2]));
-        assert!(journal.has_begun && journal.has_booted(child) && !journal.has_booted(parent));
+        assert!(journal.has_booted(child) && !journal.has_booted(parent));
         assert!(journal.is_inherited(split) && !journal.is_inherited(Split { index: 10, ..split }));
         assert_eq!(journal.leaving(), [(1, 3, parent)]);
+        assert_eq!(journal.pauses[&1], (Pause { member: 3, index: 9, is_over: false }, parent));
         assert_eq!(journal.deletions(1, parent).collect::<Vec<_>>(), [history]);
         assert_eq!(journal.undelivered, [(1, parent)].into());
     }

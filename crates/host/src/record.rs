@@ -21,6 +21,8 @@ use crate::members::GroupMember;
 use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
+/// The version while a member is leaving or paused, so that a release without a journal refuses the directory (H14).
+const KEEPING_VERSION: u32 = 2;
 const PROTOCOL_VERSION: u32 = 1;
 /// The group that holds the record, and its member.
 pub(crate) const RECORD_GROUP: u64 = 0;
@@ -77,6 +79,9 @@ struct Stored {
     /// The hosts that were added while this one ran.
     #[prost(btree_map = "uint32, message", tag = "12")]
     added_hosts: BTreeMap<u32, AddedHost>,
+    /// Whether the journal describes all that earlier starts have left. A release without a journal drops this field.
+    #[prost(bool, tag = "13")]
+    has_journal: bool,
     /// The hosts that a rescue has declared lost, ascending (H17).
     #[prost(uint32, repeated, tag = "20")]
     lost: Vec<u32>,
@@ -212,7 +217,9 @@ impl Record {
         let is_trusted =
             is_trusted || restore.is_some_and(|it| stored.restore.as_deref() != Some(it));
         match stored {
-            Stored { version, .. } if version != RECORD_VERSION => return Err(Error::Foreign),
+            Stored { version, .. } if !matches!(version, RECORD_VERSION | KEEPING_VERSION) => {
+                return Err(Error::Foreign);
+            }
             Stored { host: found, .. } if found != host => return Err(Error::OtherHost { found }),
             Stored { token_id: found, .. } if found != token_id => return Err(Error::OtherToken),
             Stored { outdated_by: by @ 1.., .. } if !is_trusted => {
@@ -224,8 +231,13 @@ impl Record {
             }
             _ => {}
         }
-        let journal = RwLock::new(Journal::read(&store)?);
-        let record = Self(Mutex::new((store, stored)), journal);
+        let mut journal = Journal::read(&store)?;
+        journal.retain_kept(|id, member| {
+            groups.binary_search(&id).is_ok()
+                && !stored.removals.contains_key(&id)
+                && !log.open_group(id).is_ok_and(|it| it.member() != member)
+        });
+        let record = Self(Mutex::new((store, stored)), RwLock::new(journal));
         record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
             (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
             lineage.truncate(LINEAGE - 1);
@@ -240,6 +252,8 @@ impl Record {
         let (store, stored) = &mut *self.0.lock();
         let mut next = stored.clone();
         let result = change(&mut next);
+        let keeps = self.1.read().kept().any(|id| !next.removals.contains_key(id));
+        next.version = if keeps { KEEPING_VERSION } else { RECORD_VERSION };
         if next != *stored {
             let metadata = Some(next.encode_to_vec().into());
             store.append(&LogBatch { metadata, ..LogBatch::default() })?;
@@ -263,12 +277,29 @@ impl Record {
     /// Returns when the facts are durable. After an error, they may be.
     pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
         if !facts.is_empty() {
-            let (store, _) = &mut *self.0.lock();
+            let (store, stored) = &mut *self.0.lock();
+            let keeps = facts.iter().any(Fact::keeps_member);
+            let version = if keeps { KEEPING_VERSION } else { stored.version };
+            if version != stored.version {
+                let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
+                store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+            }
             Journal::write(store, &facts)?;
             store.sync()?;
+            stored.version = version;
             self.1.write().add(facts);
         }
         Ok(())
+    }
+
+    pub(crate) fn has_journal(&self) -> bool {
+        self.0.lock().1.has_journal
+    }
+
+    /// Adds facts, marks the journal as up to date, and gives the record the version that it needs then.
+    pub(crate) fn update_journal(&self, facts: Vec<Fact>) -> Result<(), Error> {
+        self.add(facts)?;
+        self.update(|stored| stored.has_journal = true)
     }
 
     /// Records durably that a host has another URL than the `listed` one, or forgets that.
@@ -381,7 +412,9 @@ impl Record {
         self.update(|Stored { removals, .. }| {
             removals.extend(decided.iter().map(|group| (group.id, group.member)));
             completed.iter().for_each(|group| _ = removals.remove(&group.id));
-        })
+        })?;
+        decided.iter().for_each(|group| self.1.write().forget_kept(group.id));
+        Ok(())
     }
 
     /// Records durably that a fork begins, with the child's cluster, or that it has ended (H9).

@@ -75,6 +75,7 @@ impl<M: Machines> Groups<M> {
             );
             self.engine.scheduler.unsettled.lock().insert(group.id);
         }
+        self.begin_journal()?;
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
             if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
@@ -86,7 +87,6 @@ impl<M: Machines> Groups<M> {
                 }
             }
         }
-        self.begin_journal(booted.iter().filter_map(|(booted, ..)| booted.as_ref().ok()))?;
         self.engine.log.sync()?;
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
@@ -104,18 +104,22 @@ impl<M: Machines> Groups<M> {
 
     /// The tombstones of a version without a journal do not say whose they are. So the splits that it has left keep
     /// their effect: they take any tombstone for that of their child (H14).
-    fn begin_journal<'a>(&self, members: impl Iterator<Item = &'a Booted>) -> Result<(), Error> {
-        let record = &self.engine.guard.record;
-        if record.journal().has_begun {
+    fn begin_journal(&self) -> Result<(), Error> {
+        let (log, record) = (&self.engine.log, &self.engine.guard.record);
+        if record.has_journal() {
             return Ok(());
         }
-        let has_removed = self.engine.log.stats().tombstones > 0 || !record.removals().is_empty();
-        let inherit = |Booted { store, recovered, .. }: &Booted| {
-            Kind::Inherited(store.reader().last_index())
-                .about(store.group(), recovered.identity().cluster)
-        };
-        let inherited = members.filter(|_| has_removed).map(inherit);
-        record.add(inherited.chain([Kind::Begun(()).about(RECORD_GROUP, 0)]).collect())
+        let has_removed = log.stats().tombstones > 0 || !record.removals().is_empty();
+        let mut inherited = Vec::new();
+        for id in log.groups().into_iter().filter(|id| has_removed && *id != RECORD_GROUP) {
+            let store = log.open_group(id)?;
+            if let Ok(metadata) = Metadata::decode(store.state()?.metadata) {
+                inherited.push(
+                    Kind::Inherited(store.reader().last_index()).about(id, metadata.cluster_id),
+                );
+            }
+        }
+        record.update_journal(inherited)
     }
 
     pub(crate) fn create(
@@ -189,7 +193,8 @@ impl<M: Machines> Groups<M> {
 
     pub(crate) fn restart(self: &Arc<Self>, id: u64) -> Result<NodeHandle<Output<M>>, Error> {
         let claim = self.claim(id)?;
-        if self.is_leaving(id) && !self.collisions.lock().contains_key(&id) {
+        let is_leaving = self.is_leaving(id);
+        if is_leaving && self.runs(id) {
             return Err(Error::Removed { group: id });
         }
         let group = match self.table.read().get(&id) {
@@ -207,7 +212,13 @@ impl<M: Machines> Groups<M> {
             }
             Some(entry) => entry.group,
         };
-        claim.start(group, claim.boot(self.engine.log.open_group(id)?, &Boot::Restart))
+        let started =
+            claim.start(group, claim.boot(self.engine.log.open_group(id)?, &Boot::Restart));
+        if is_leaving {
+            claim.begin_leaving();
+            return self.started_node(id);
+        }
+        started
     }
 }
 
@@ -215,7 +226,7 @@ impl<M: Machines> Claim<M> {
     /// Starts the member that another host has greeted. Only a member that has never run begins empty (H4).
     pub(super) fn join(
         &self,
-        Invitation { member, members, descriptor, origin }: Invitation,
+        Invitation { from, member, members, descriptor, origin }: Invitation,
     ) -> Result<(), Error> {
         self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
@@ -230,7 +241,7 @@ impl<M: Machines> Claim<M> {
         // With a claim on the cluster id, so that a child is not taken under both its ids at once.
         let Some(_cluster) = self.groups.try_claim(cluster.id()) else { return Ok(()) };
         let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
-        if is_deleted || self.has_rival(&cluster)? {
+        if is_deleted || self.has_rival(&cluster, from)? {
             return Ok(());
         }
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
@@ -239,7 +250,8 @@ impl<M: Machines> Claim<M> {
             Some(earlier)
                 if cluster.is_removed(earlier)
                     && self.is_of(&cluster)
-                    && self.shares_history(&cluster) =>
+                    && self.shares_history(&cluster)
+                    && !self.groups.is_paused(self.id) =>
             {
                 self.begin_removal()
             }

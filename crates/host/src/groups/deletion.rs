@@ -12,7 +12,7 @@ use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::{Cluster, Member};
 
-use super::table::Groups;
+use super::table::{Groups, State};
 use crate::journal::{Kind, is_of_history};
 use crate::members::host_of;
 use crate::peers::{Note, Subject};
@@ -22,6 +22,8 @@ use crate::{Error, Machines};
 const MAX_UNRECORDED: usize = 16_384;
 /// The most deletions that one visit repeats.
 const MAX_PER_VISIT: usize = 1024;
+/// The longest pause between two attempts of a caller that waits.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Deletions {
@@ -69,10 +71,15 @@ impl<M: Machines> Groups<M> {
         let (own, cluster) = (self.engine.guard.host, endpoint.cluster_id());
         let (key, members) = ((group, cluster), node.cluster());
         let (mut next, deadline) = (self.after(Duration::ZERO), self.after(timeout));
-        let mut resolver = Some(resolver);
+        let (mut resolver, mut history) = (Some(resolver), None);
+        let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
         self.deletions.lock().orders.entry(key).or_default();
         self.follow_call(move |groups, now| {
-            let history = endpoint.history().or_else(|| node.cluster().history());
+            let confirmed = groups.deletions.lock().orders.get(&key).map(|it| it.confirmed.len());
+            if std::mem::replace(&mut seen, confirmed) == confirmed && now < next.min(deadline) {
+                return true;
+            }
+            history = history.or_else(|| endpoint.history()).or_else(|| node.cluster().history());
             let order = groups.deletions.lock().orders.get_mut(&key).map(|order| {
                 order.history = history.map_or(order.history, |it| it.id);
                 order.clone()
@@ -84,7 +91,7 @@ impl<M: Machines> Groups<M> {
                 true => Err(Error::Unconfirmed { group, hosts }),
                 false => {
                     if now >= next {
-                        next = now + groups.engine.links.timing.retry();
+                        (next, pause) = (now + pause, MAX_PAUSE.min(2 * pause));
                         groups.send_order(key, &linked);
                     }
                     return true;
@@ -181,6 +188,7 @@ impl<M: Machines> Groups<M> {
                 self.queue_deletion(note);
                 self.answer_leaver(note);
             }
+            Subject::RivalWon => self.yield_to_rival(note),
             Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
         }
     }
@@ -214,7 +222,7 @@ impl<M: Machines> Groups<M> {
         has_job.then(|| std::mem::take(unrecorded))
     }
 
-    /// Records these deletions with one sync, lets their members leave, and confirms.
+    /// Records these deletions together, lets their members leave, and confirms.
     fn record_deletions(self: &Arc<Self>, notes: &[Note]) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         let ids: BTreeSet<u64> = notes.iter().map(|note| note.group).collect();
@@ -223,16 +231,25 @@ impl<M: Machines> Groups<M> {
         let claims: BTreeMap<_, _> =
             claims.filter(|it| it.resume_fork().is_ok()).map(|it| (it.id, it)).collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut failed = BTreeSet::new();
         for note @ &Note { subject, group, cluster, history, .. } in notes {
             let Some(claim) = claims.get(&group) else { continue };
-            let member = self.table.read().get(&group).map(|entry| entry.group.member);
+            let member = self
+                .table
+                .read()
+                .get(&group)
+                .map(|it| (it.group, matches!(it.state, State::Removing(_))));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
             match member {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
                 None if subject != Subject::Delete => continue,
-                Some(member) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
-                    facts.push(Kind::Leaving(member).about(group, cluster));
-                    leaving.insert(group, claim);
+                Some((own, false)) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
+                    if self.is_able(group) {
+                        facts.push(Kind::Leaving(own.member).about(group, cluster));
+                        leaving.insert(group, claim);
+                    } else {
+                        failed.insert(own);
+                    }
                 }
                 _ => {}
             }
@@ -249,6 +266,10 @@ impl<M: Machines> Groups<M> {
         }
         record.add_durably(facts)?;
         leaving.into_values().for_each(|claim| claim.begin_leaving());
+        if !failed.is_empty() {
+            record.change_removals(&Vec::from_iter(failed.clone()), &[])?;
+            failed.into_iter().for_each(|group| self.stop_for_removal(group));
+        }
         let _hold = self.engine.links.hold();
         recorded.into_iter().for_each(|note| self.tell(note.answer(Subject::Confirmed)));
         Ok(())

@@ -16,7 +16,7 @@ use oarlock_raftnode::{ApplyError, StateMachine};
 
 use super::table::{Claim, Groups, State};
 use crate::group::{FirstState, Fork, MakeChild, first_state};
-use crate::journal::{Kind, Origin, Split};
+use crate::journal::{Kind, Origin, Pause, Split};
 use crate::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
 use crate::record::RECORD_GROUP;
 use crate::{Error, Group, Machines};
@@ -51,9 +51,15 @@ impl<M: Machines> Fork for Groups<M> {
                      is taken here: call `Host::rename_child({id})`"
                 );
                 self.collisions.lock().insert(id, (cluster.id(), origin));
+                let (record, pause) = (
+                    &self.engine.guard.record,
+                    Pause { member: parent.member, index, is_over: false },
+                );
+                if record.journal().pauses.get(&id) != Some(&(pause, split.cluster)) {
+                    record.add_durably(vec![Kind::Pause(pause).about(id, split.cluster)])?;
+                }
             }
-            Ok(_) => _ = self.collisions.lock().remove(&parent.id),
-            Err(_) => {}
+            _ => _ = self.collisions.lock().remove(&parent.id),
         }
         if founded.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
@@ -87,9 +93,33 @@ impl<M: Machines> Groups<M> {
         let (cluster, origin) = collision.ok_or(Error::NotPaused { group: parent })?;
         let (id, origin) = (renamed_id(cluster), Origin { is_renamed: true, ..origin });
         self.engine.guard.record.add_durably(vec![Kind::Origin(origin).about(id, cluster)])?;
-        match self.restart(parent) {
-            Ok(_) | Err(Error::Removed { .. }) => Ok(id), // a parent that is leaving splits first
-            Err(error) => Err(error),
+        self.restart(parent).map(|_| id)
+    }
+
+    /// Whether the member has yet to pass a split that has paused it, also in an earlier start.
+    pub(super) fn is_paused(&self, id: u64) -> bool {
+        let index =
+            self.engine.guard.record.journal().pauses.get(&id).map(|(pause, _)| pause.index);
+        index.is_some_and(|index| !self.has_applied(id, index))
+    }
+
+    fn has_applied(&self, id: u64, index: u64) -> bool {
+        self.started_node(id).is_ok_and(|node| node.vitals().applied >= index)
+    }
+
+    /// Records the end of the pauses whose members have gone on, by the split or by a snapshot.
+    pub(super) fn follow_pauses(self: &Arc<Self>) {
+        let pauses = self.engine.guard.record.journal().pauses.clone();
+        let passed =
+            pauses.into_iter().filter(|(id, (pause, _))| self.has_applied(*id, pause.index));
+        let end = |(id, (pause, cluster))| {
+            Kind::Pause(Pause { is_over: true, ..pause }).about(id, cluster)
+        };
+        let facts: Vec<_> = passed.map(end).collect();
+        if !facts.is_empty() {
+            // After an error, the next visit or the next change of the record makes up for it.
+            let guard = Arc::clone(&self.engine.guard);
+            self.engine.jobs.short.push(Box::new(move || _ = guard.record.update_journal(facts)));
         }
     }
 }

@@ -8,11 +8,19 @@ use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::membership::Cluster;
 
 use super::table::{Claim, Groups};
-use crate::journal::{Creation, Kind, Origin};
+use crate::journal::{Creation, Kind, Origin, is_of_history};
 use crate::machines::Output;
 use crate::members::{founders, generation_of};
-use crate::peers::Invitation;
-use crate::{Error, Machines};
+use crate::peers::{Invitation, Note, Subject};
+use crate::{Error, Group, Machines};
+
+/// While so many long jobs wait, invitations are dropped. They are sent again.
+const MAX_WAITING_JOBS: usize = 4096;
+
+/// Whether a child has committed an entry, which takes a majority.
+fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
+    child.vitals().commit > Group::FORK_INDEX
+}
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn create_everywhere(
@@ -44,6 +52,9 @@ impl<M: Machines> Groups<M> {
 
     /// Queues the job for an invitation.
     pub(super) fn take_invitation(self: &Arc<Self>, id: u64, invitation: Invitation) {
+        if self.engine.jobs.long.len() >= MAX_WAITING_JOBS {
+            return;
+        }
         let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
         // A founder begins with the keys of all its group's descendants, so it comes before each of them.
         let missed = invitation.origin.creation.clone().filter(|it| {
@@ -54,8 +65,7 @@ impl<M: Machines> Groups<M> {
         let Some(Creation { group: first, founders }) = missed else {
             return self.queue_join(id, invitation);
         };
-        let groups = Arc::clone(self);
-        self.engine.jobs.long.push(Box::new(move || {
+        self.in_unclaimed_job(id, move |groups| {
             let is_new = |it: Cluster| it.birth(own.into()).is_none();
             if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
                 return; // it has run, on another directory
@@ -71,7 +81,23 @@ impl<M: Machines> Groups<M> {
                 }
             }
             groups.queue_join(id, invitation);
-        }));
+        });
+    }
+
+    /// Removes the member of a child that serves under its other id (H14).
+    pub(super) fn yield_to_rival(self: &Arc<Self>, Note { group, cluster, history, to, .. }: Note) {
+        self.in_job(group, move |claim| {
+            let is_meant = |node: NodeHandle<_>| {
+                let own = node.cluster();
+                (node.id(), own.id()) == (to, cluster) && is_of_history(own.history(), history) && !has_committed(&node)
+            };
+            if claim.groups.started_node(group).is_ok_and(is_meant)
+                && let Err(error) = claim.begin_removal()
+            {
+                let host = claim.groups.engine.guard.host;
+                log::warn!("host {host} cannot remove group {group}, which serves under another id: {error:?}");
+            }
+        });
     }
 
     fn queue_join(self: &Arc<Self>, id: u64, invitation: Invitation) {
@@ -111,14 +137,34 @@ impl<M: Machines> Claim<M> {
     }
 
     /// Whether this host has taken the same child under its other id, and so must not help this one to a majority
-    /// (H14). Once this one has had a leader, the other never gets one, and is removed.
-    pub(super) fn has_rival(&self, cluster: &Cluster) -> Result<bool, Error> {
+    /// (H14). Once this one has had a leader, the other never gets one, and is removed. If the other has had one,
+    /// the `inviter` is told, because the winner's hellos may reach another group on its host.
+    pub(super) fn has_rival(&self, cluster: &Cluster, inviter: u64) -> Result<bool, Error> {
         let journal = self.groups.engine.guard.record.journal();
         let rival = journal.ids_of(cluster.id()).map(|(id, _)| id).find(|id| *id != self.id);
         drop(journal);
         let Some(rival) = rival else { return Ok(false) };
+        if let Ok(node) = self.groups.started_node(rival)
+            && let winner = node.cluster()
+            && winner.id() == cluster.id()
+            && has_committed(&node)
+        {
+            let (subject, history) = (Subject::RivalWon, winner.history().map_or(0, |it| it.id));
+            let (group, cluster, from) = (self.id, cluster.id(), node.id());
+            self.groups.engine.links.send_note(Note {
+                subject,
+                group,
+                cluster,
+                history,
+                from,
+                to: inviter,
+            });
+            return Ok(true);
+        }
         let has_won = cluster.members().any(|member| cluster.birth(member.id).is_some());
-        let Some(rival) = self.groups.try_claim(rival).filter(|_| has_won) else { return Ok(true) };
+        let Some(rival) = self.groups.try_claim(rival).filter(|_| has_won) else {
+            return Ok(true);
+        };
         rival.resume_fork()?;
         if rival.is_of(cluster) {
             rival.begin_removal()?;

@@ -37,7 +37,7 @@ pub(super) struct Leavers {
 
 #[derive(Clone, Default)]
 pub(super) struct Leaver {
-    /// The last index at its removal, or at the host's start.
+    /// The last index at its removal, or at its last start.
     last_index: u64,
     visits: u32,
     quiet_visits: u32,
@@ -46,31 +46,53 @@ pub(super) struct Leaver {
     unconcerned: BTreeSet<u64>,
 }
 
-/// A member that can still apply entries: it runs, or is paused by a collision.
-struct Able<R> {
+/// A member that was started. Its node may have ended since.
+struct Started<R> {
     node: NodeHandle<R>,
     replica: Arc<Replica>,
     last_index: u64,
-    is_paused: bool,
+}
+
+impl<R: Send + 'static> Started<R> {
+    /// The id of the history that it knows; 0 for none.
+    fn history(&self) -> u64 {
+        self.replica
+            .endpoint
+            .history()
+            .or_else(|| self.node.cluster().history())
+            .map_or(0, |it| it.id)
+    }
 }
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn remove(self: &Arc<Self>, id: u64) -> Result<(), Error> {
         let claim = self.claim(id)?;
         if self.is_leaving(id) {
-            return Ok(());
+            // In this order, because a collision is noted before the node ends.
+            let has_failed = !self.runs(id) && !self.collisions.lock().contains_key(&id);
+            return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
-        let is_alone_and_done = |it: &Able<Output<M>>| {
+        let is_alone_and_done = |it: Started<Output<M>>| {
             it.node.cluster().members().len() == 1 && it.node.vitals().applied >= it.last_index
         };
-        let Some(Able { node, replica, .. }) = self.able(id).filter(|it| !is_alone_and_done(it))
-        else {
+        let stays = self.is_able(id) && !self.started_member(id).is_some_and(is_alone_and_done);
+        let member = self.table.read().get(&id).map(|entry| entry.group.member);
+        let (true, Some(member), Some(cluster)) = (stays, member, claim.cluster_id()) else {
             return claim.begin_removal();
         };
-        let leaving = Kind::Leaving(node.id()).about(id, replica.endpoint.cluster_id());
-        self.engine.guard.record.add_durably(vec![leaving])?;
+        self.engine.guard.record.add_durably(vec![Kind::Leaving(member).about(id, cluster)])?;
         claim.begin_leaving();
         Ok(())
+    }
+
+    pub(super) fn runs(&self, id: u64) -> bool {
+        self.started_member(id).is_some_and(|it| it.node.end().is_none())
+    }
+
+    /// Whether the member can still apply entries. Only such a one stays after its removal.
+    pub(super) fn is_able(&self, id: u64) -> bool {
+        // In this order, because a pause is recorded before the node ends.
+        self.runs(id) || self.is_paused(id)
     }
 
     pub(super) fn is_leaving(&self, id: u64) -> bool {
@@ -91,16 +113,14 @@ impl<M: Machines> Groups<M> {
         Ok(())
     }
 
-    fn able(&self, id: u64) -> Option<Able<Output<M>>> {
+    fn started_member(&self, id: u64) -> Option<Started<Output<M>>> {
         let (node, replica, log) = match &self.table.read().get(&id)?.state {
             State::Started { node, replica, log } => {
                 (node.clone(), Arc::clone(replica), Arc::clone(log))
             }
             State::Down(_) | State::Removing(_) => return None,
         };
-        // In this order, because a collision is noted before the node ends.
-        let (runs, is_paused) = (node.end().is_none(), self.collisions.lock().contains_key(&id));
-        (runs || is_paused).then(|| Able { node, replica, last_index: log.last_index(), is_paused })
+        Some(Started { node, replica, last_index: log.last_index() })
     }
 
     /// Whether a child here has committed nothing yet. Until then, its data may be on this host alone.
@@ -112,7 +132,12 @@ impl<M: Machines> Groups<M> {
 
     fn may_leave(&self, id: u64) -> bool {
         let Some(leaver) = self.leavers.read().members.get(&id).cloned() else { return false };
-        let Some(Able { node, last_index, is_paused, .. }) = self.able(id) else { return true };
+        // One that is down may have a split to apply. One that has ended is judged by what it had applied.
+        let Some(Started { node, last_index, .. }) =
+            self.started_member(id).filter(|_| !self.is_paused(id))
+        else {
+            return false;
+        };
         let (vitals, cluster) = (node.vitals(), node.cluster());
         let is_gone = |member: u64| {
             member != node.id()
@@ -120,7 +145,7 @@ impl<M: Machines> Groups<M> {
         };
         let voters_left = cluster.voters().filter(|voter| !is_gone(voter.id)).count();
         if leaver.visits > 0 && 2 * voters_left <= cluster.voters().count() {
-            return is_paused || vitals.applied >= vitals.commit.min(last_index);
+            return vitals.applied >= vitals.commit.min(last_index);
         }
         let awaited = if leaver.visits < BUSY_VISITS {
             last_index
@@ -157,7 +182,6 @@ impl<M: Machines> Groups<M> {
     }
 
     fn ask_peers(self: &Arc<Self>, group: u64) {
-        let Some(Able { node, replica, .. }) = self.able(group) else { return };
         let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
             leaver.quiet_visits = leaver.quiet_visits.saturating_add(1);
             leaver.visits = leaver.visits.saturating_add(1);
@@ -166,15 +190,17 @@ impl<M: Machines> Groups<M> {
         if visits == Some(WARN_VISITS) {
             log::warn!(
                 "host {} keeps the removed group {group}, which may have a split to complete: start its other hosts, \
-                 and resume its paused members",
+                 and resume its members that are paused or have failed, by `Host::rename_child` or `Host::restart`",
                 self.engine.guard.host
             );
         }
+        let Some(own) = self.started_member(group) else { return };
+        let (known, Started { node, replica, .. }) = (own.history(), own);
         let (cluster, from) = (replica.endpoint.cluster_id(), node.id());
         let deleted = self.engine.guard.record.journal().deletions(group, cluster).max();
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
         // The history may have begun since the deletion.
-        let history = deleted.map_or(0, |id| replica.endpoint.history().map_or(id, |it| it.id));
+        let history = if known == 0 { deleted.unwrap_or(0) } else { known };
         if deleted == Some(0) && history != 0 {
             self.tell(Note { subject: Subject::Deleted, group, cluster, history, from, to: from });
         }
@@ -192,13 +218,17 @@ impl<M: Machines> Groups<M> {
             State::Removing(_) => false,
         };
         let is_here = self.table.read().get(&note.group).is_some_and(is_here);
-        let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(note.group);
-        let needs = |it: Able<_>| {
+        let (own, is_leaving) = (self.started_member(note.group), self.is_leaving(note.group));
+        // A group that was founded twice has the same member ids twice (H12).
+        let is_namesake = note.history != 0
+            && own.as_ref().is_some_and(|it| ![0, note.history].contains(&it.history()));
+        let leaves_too = note.subject == Subject::LeavingDeleted || is_leaving;
+        let needs = |it: Started<_>| {
             leaves_too && it.node.vitals().applied < it.last_index
                 || self.has_young_child(note.group)
         };
-        let subject = match self.able(note.group).is_some_and(needs) {
-            _ if !is_here => Subject::Gone,
+        let subject = match (is_leaving || self.is_able(note.group)) && own.is_none_or(needs) {
+            _ if !is_here || is_namesake => Subject::Gone,
             true => Subject::Needed,
             false => Subject::NotNeeded,
         };
@@ -246,13 +276,13 @@ impl<M: Machines> Groups<M> {
 }
 
 impl<M: Machines> Claim<M> {
-    /// Hides a member whose removal is in the journal.
+    /// Hides a member whose removal is in the journal. After a restart, its wait begins anew.
     pub(super) fn begin_leaving(&self) {
         let is_kept = |entry: &Entry<_>| !matches!(entry.state, State::Removing(_));
         if self.groups.table.read().get(&self.id).is_some_and(is_kept) {
-            let last_index = self.groups.able(self.id).map_or(0, |it| it.last_index);
+            let last_index = self.groups.started_member(self.id).map_or(0, |it| it.last_index);
             let leaver = Leaver { last_index, ..Leaver::default() };
-            self.groups.leavers.write().members.entry(self.id).or_insert(leaver);
+            self.groups.leavers.write().members.insert(self.id, leaver);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The table of a host's groups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -53,7 +53,10 @@ pub(super) struct Entry<R> {
     pub(super) state: State<R>,
 }
 
-/// A caller that waits. It is called at each tick, until it returns `false`.
+/// The most callers that one tick follows.
+const MAX_CALLS_PER_TICK: usize = 1024;
+
+/// A caller that waits. The ticks call it in turn, until it returns `false`.
 type Call<M> = Box<dyn FnMut(&Arc<Groups<M>>, Instant) -> bool + Send>;
 
 pub(crate) struct Groups<M: Machines> {
@@ -81,7 +84,7 @@ pub(crate) struct Groups<M: Machines> {
     /// For each parent that is paused, the cluster id and the origin of the child whose id is taken.
     pub(super) collisions: Mutex<BTreeMap<u64, (u64, Origin)>>,
     /// `None` once the host stops.
-    calls: Mutex<Option<Vec<Call<M>>>>,
+    calls: Mutex<Option<VecDeque<Call<M>>>>,
     /// The other hosts as they were listed for this start.
     listed: OnceLock<BTreeMap<u32, String>>,
     pub(super) rescues: Rescues,
@@ -121,7 +124,7 @@ impl<M: Machines> Groups<M> {
             leavers: RwLock::default(),
             deletions: Mutex::default(),
             collisions: Mutex::default(),
-            calls: Mutex::new(Some(Vec::new())),
+            calls: Mutex::new(Some(VecDeque::new())),
             listed: OnceLock::new(),
         })
     }
@@ -149,13 +152,16 @@ impl<M: Machines> Groups<M> {
         call: impl FnMut(&Arc<Self>, Instant) -> bool + Send + 'static,
     ) {
         if let Some(calls) = &mut *self.calls.lock() {
-            calls.push(Box::new(call));
+            calls.push_back(Box::new(call));
         }
     }
 
     /// Without the lock, because a caller's waker may call the host.
     pub(super) fn follow_calls(self: &Arc<Self>, now: Instant) {
-        let Some(mut due) = self.calls.lock().as_mut().map(std::mem::take) else { return };
+        let take = |calls: &mut VecDeque<Call<M>>| {
+            calls.drain(..calls.len().min(MAX_CALLS_PER_TICK)).collect::<VecDeque<_>>()
+        };
+        let Some(mut due) = self.calls.lock().as_mut().map(take) else { return };
         let _hold = (!due.is_empty()).then(|| self.engine.links.hold());
         due.retain_mut(|call| call(self, now));
         if let Some(calls) = &mut *self.calls.lock() {
@@ -184,14 +190,24 @@ impl<M: Machines> Groups<M> {
 
     /// Runs `work` in a job with the group's claim. It is dropped if the group has such a job, or is claimed by then.
     pub(super) fn in_job(self: &Arc<Self>, id: u64, work: impl FnOnce(&Claim<M>) + Send + 'static) {
+        self.in_unclaimed_job(id, move |groups| {
+            if let Some(claim) = groups.try_claim(id) {
+                work(&claim);
+            }
+        });
+    }
+
+    /// The same for work that takes its own claims.
+    pub(super) fn in_unclaimed_job(
+        self: &Arc<Self>,
+        id: u64,
+        work: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
         if self.with_job.lock().insert(id) {
             let groups = Arc::clone(self);
             self.engine.jobs.long.push(Box::new(move || {
-                let _scope = groups.engine.log_scope(id).enter();
                 groups.with_job.lock().remove(&id);
-                if let Some(claim) = groups.try_claim(id) {
-                    work(&claim);
-                }
+                work(&groups);
             }));
         }
     }

@@ -122,6 +122,7 @@ impl<M: Machines> Groups<M> {
                     .long
                     .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
             }
+            self.follow_pauses();
             self.follow_leavers();
             self.follow_orders();
             self.end_reservations();

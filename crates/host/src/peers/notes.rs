@@ -27,7 +27,7 @@ pub(crate) enum Subject {
     Confirmed = 2,
     /// The group is deleted. That concerns only a host with a member.
     Deleted = 3,
-    /// The sender is about to leave. One of the last three answers it.
+    /// The sender is about to leave. One of the subjects 6 to 8 answers it.
     Leaving = 4,
     /// The same, because the group is deleted.
     LeavingDeleted = 5,
@@ -36,6 +36,8 @@ pub(crate) enum Subject {
     /// The member has yet to split, or a child that is not on a majority.
     Needed = 7,
     NotNeeded = 8,
+    /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
+    RivalWon = 9,
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +45,7 @@ pub(crate) struct Note {
     pub(crate) subject: Subject,
     pub(crate) group: u64,
     pub(crate) cluster: u64,
-    /// The id of the history in which the group was deleted; 0 for none.
+    /// The id of the history in which the group was deleted, or else that of the sender; 0 for none.
     pub(crate) history: u64,
     /// Members. Of those of a deletion, only the hosts count.
     pub(crate) from: u64,

@@ -44,6 +44,8 @@ pub(crate) trait Admission: Send + Sync + 'static {
 
 /// A hello that asks this host to start a member.
 pub(crate) struct Invitation {
+    /// The member that has sent it.
+    pub(crate) from: u64,
     pub(crate) member: u64,
     /// The group's members, encoded.
     pub(crate) members: Bytes,
@@ -211,8 +213,8 @@ impl Router {
         {
             let [members, descriptor] =
                 [members, &greeting.descriptor].map(|it| Bytes::copy_from_slice(it));
-            let member = member_id(self.host, row.to);
-            invitations.insert(row.group, Invitation { member, members, descriptor, origin });
+            let (from, member) = (member_id(from, row.from), member_id(self.host, row.to));
+            invitations.insert(row.group, Invitation { from, member, members, descriptor, origin });
         }
     }
 }

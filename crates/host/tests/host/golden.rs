@@ -77,6 +77,6 @@ fn an_added_host_is_read_from_the_record() {
 #[test]
 fn a_record_of_a_later_version_is_refused() {
     let sites = Sites::new(1);
-    plant(&sites, [b"\x08\x02", &RECORD[2..]].concat());
+    plant(&sites, [b"\x08\x03", &RECORD[2..]].concat());
     assert!(matches!(sites.builder(1).start(sites.lists(1)), Err(Error::Foreign)));
 }

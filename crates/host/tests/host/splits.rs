@@ -1,5 +1,6 @@
 //! Groups that fork. The simulation has the crashes, and state machines with their own data.
 
+use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::{NodeEnd, NodeError};
 use oarlock_host::{Error, Group, Host};
 
@@ -124,7 +125,6 @@ fn a_tombstone_counts_only_for_the_split_whose_child_it_was() {
 
 #[test]
 fn a_split_of_a_version_without_a_journal_keeps_its_effect() {
-    use oarlock_host::grouplog::{LogBatch, LogStore};
     use oarlock_host::raftnode::SnapshotMark;
 
     let sites = Sites::new(1);
@@ -135,6 +135,7 @@ fn a_split_of_a_version_without_a_journal_keeps_its_effect() {
     let forget = LogBatch { install: Some(mark), ..LogBatch::default() };
     journal.append(&forget).and_then(|()| journal.sync()).expect("no fault");
     drop((journal, log));
+    rewrite_as_without_a_journal(&sites);
     for length in 2..=3 {
         let host = sites.start(1);
         assert_eq!((append(&host, 1, 6), host.groups()), (length, vec![1]));
@@ -142,6 +143,140 @@ fn a_split_of_a_version_without_a_journal_keeps_its_effect() {
     let host = sites.start(1);
     append(&host, 1, 6);
     host.group(1).expect("it runs").propose(split(2)).wait().expect_err("a new one collides (H14)");
+}
+
+/// The record of host 1, which is stopped.
+fn record(sites: &Sites) -> Vec<u8> {
+    let log = crate::support::log_options().open(sites.path(1).join("log")).expect("it opens");
+    log.open_group(0).expect("it exists").state().expect("no fault").metadata.to_vec()
+}
+
+/// Leaves the record as a start of such a version does: of version 1, and without the field 13.
+fn rewrite_as_without_a_journal(sites: &Sites) {
+    let record = record(sites);
+    let fields = record[2..].strip_suffix(b"\x68\x01").expect("it has the mark");
+    let metadata = Some([b"\x08\x01", fields].concat().into());
+    let log = crate::support::log_options().open(sites.path(1).join("log")).expect("it opens");
+    let mut store = log.open_group(0).expect("it exists");
+    store
+        .append(&LogBatch { metadata, ..LogBatch::default() })
+        .and_then(|()| store.sync())
+        .expect("no fault");
+}
+
+#[test]
+fn a_split_that_was_made_during_a_downgrade_keeps_its_effect() {
+    let sites = Sites::new(1);
+    let host = host_with_a_removed_child(&sites);
+    host.group(1).expect("it runs").propose(split(2)).wait().expect_err("it collides");
+    drop(host);
+    rewrite_as_without_a_journal(&sites);
+    let host = sites.start(1);
+    assert_eq!((append(&host, 1, 6), host.groups()), (2, vec![1]));
+}
+
+/// Waits for some visits, each of which would have removed a member that may leave.
+fn outlast_removals(sites: &Sites, host: &Host<Lists>) {
+    for _ in 0..2 {
+        let group = host.new_group_id();
+        host.create(group, [host.id()]).and_then(|_| host.remove(group)).expect("it is new");
+        wait_until("a later removal is complete", || {
+            sites.lists(host.id()).has_destroyed(group)
+                && matches!(host.group(group), Err(Error::NotFound { .. }))
+        });
+    }
+}
+
+#[test]
+fn a_directory_with_a_paused_member_is_closed_to_versions_without_a_journal() {
+    let sites = Sites::new(1);
+    let host = host_with_a_removed_child(&sites);
+    host.group(1).expect("it runs").propose(split(2)).wait().expect_err("it collides");
+    drop(host);
+    assert_eq!(record(&sites)[..2], [8, 2], "a downgrade would give up the keys (H14)");
+    sites.lists(1).set(1, Quirk::FailsToOpen, true);
+    drop(sites.start(1));
+    assert_eq!(record(&sites)[..2], [8, 2], "a start has forgotten the pause (H14)");
+    sites.lists(1).set(1, Quirk::FailsToOpen, false);
+    let host = sites.start(1);
+    wait_for("it is renamed", || host.rename_child(1).ok());
+    append(&host, 1, 6);
+    outlast_removals(&sites, &host);
+    drop(host);
+    assert_eq!(record(&sites)[..2], [8, 1]);
+}
+
+#[test]
+fn a_member_that_fails_after_its_removal_waits_for_a_restart_or_a_second_removal() {
+    let sites = Sites::new(1);
+    let (host, lists) = (sites.start(1), sites.lists(1));
+    for group in [1, 3] {
+        let node = host.create(group, [1]).expect("it is founded");
+        append(&host, group, 5);
+        lists.set(group, Quirk::HangsInApply, true);
+        let _write = node.propose(vec![0; 8]);
+        wait_until("it hangs", || lists.has_shown(group, Quirk::HangsInApply));
+        let (commit, _split) = (node.vitals().commit, node.propose(split(group + 1)));
+        wait_until("the split is committed", || node.vitals().commit > commit);
+        host.remove(group).expect("it exists");
+        lists.set(group, Quirk::PanicsInApply, true);
+        lists.set(group, Quirk::HangsInApply, false);
+        wait_for("it fails", || node.end());
+        lists.set(group, Quirk::PanicsInApply, false);
+        lists.set(group, Quirk::FailsToOpen, true);
+    }
+    outlast_removals(&sites, &host);
+    drop(host);
+    assert!(!lists.has_destroyed(1), "it is destroyed before its split (H13)");
+    assert_eq!(record(&sites)[..2], [8, 2], "a downgrade would bring the members back");
+
+    let host = sites.start(1);
+    outlast_removals(&sites, &host);
+    lists.set(1, Quirk::FailsToOpen, false);
+    host.restart(1).expect("it is kept (H13)");
+    host.remove(3).expect("it is kept (H13)");
+    wait_until("both leave", || host.status().removals == 0);
+    assert_eq!((host.groups(), append(&host, 2, 7)), (vec![2], 3));
+    drop(host);
+    assert_eq!(record(&sites)[..2], [8, 1]);
+}
+
+/// Group 1 of three hosts splits onto the id 2, which belongs to another child on host 3. That host pauses its member.
+fn collide_on_host_3(sites: &Sites) -> Vec<Host<Lists>> {
+    let hosts = sites.found(1..=1, |it| it);
+    let other = hosts[2].create(5, [3]).expect("it is founded");
+    append(&hosts[2], 5, 9);
+    other.propose(split(2)).wait().expect("it splits");
+    append(&hosts[2], 1, 5);
+    let parent = hosts[0].group(1).expect("it runs");
+    wait_until("it splits", || {
+        let _ = parent.propose_by(split(2), std::time::Instant::now() + PATIENCE / 12).wait();
+        parent.read_index().wait().is_ok() && hosts[0].group(2).is_ok()
+    });
+    wait_for("host 3 pauses", || hosts[2].group(1).ok()?.end());
+    hosts
+}
+
+#[test]
+fn a_paused_member_keeps_its_data_although_it_is_removed_and_all_others_are_gone() {
+    let sites = Sites::new(3);
+    let host = collide_on_host_3(&sites).remove(2);
+    (1..=2).for_each(|other| host.remove_host(other));
+    (0..2).for_each(|_| host.remove(1).expect("it exists"));
+    outlast_removals(&sites, &host);
+    assert!(!sites.lists(3).has_destroyed(1), "(H14)");
+    let child = host.rename_child(1).expect("it is paused");
+    wait_until("it splits", || host.group(child).is_ok());
+}
+
+#[test]
+fn a_renamed_child_that_has_lost_is_removed_although_the_winner_cannot_invite_its_host() {
+    let sites = Sites::new(3);
+    let hosts = collide_on_host_3(&sites);
+    let loser = wait_for("it is renamed", || hosts[2].rename_child(1).ok());
+    wait_until("the loser is removed (H14)", || sites.lists(3).has_destroyed(loser));
+    append(&hosts[0], 2, 6);
+    assert_eq!((sites.lists(1).commands(2)[0], append(&hosts[2], 2, 6)), (5, 2));
 }
 
 #[test]

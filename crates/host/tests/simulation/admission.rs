@@ -172,6 +172,34 @@ fn a_deletion_in_another_history_destroys_no_member() {
 }
 
 #[test]
+fn a_removed_member_does_not_wait_for_a_namesake_of_another_history() {
+    let mut fleet = Fleet::new(3, 1);
+    fleet.start(&[1, 2]);
+    fleet.found(1, &[1]);
+    fleet.add_voter(1, 1, 2);
+    let [_, earlier] = [1, 2].map(|host| fleet.wipe(host));
+    // Host 3 never meets the second directory of host 2, and so hears the first.
+    fleet.network.0.lock().cuts = [(2, 3), (3, 2)].into_iter().collect();
+    fleet.start(&[1, 2, 3]);
+    fleet.found(1, &[1]);
+    (2..=3).for_each(|host| fleet.add_voter(1, 1, host));
+    let node = fleet.node(3, 1).expect("it runs");
+    let _transfer = fleet.node(1, 1).expect("it runs").transfer_leader(node.id());
+    fleet.until("host 3 leads", |it| it.leader(&[3], 1).is_some());
+    fleet.stop(1);
+    fleet.mount(2, earlier);
+    let _uncommitted = node.propose(crate::ledger::encode(crate::ledger::ORIGINAL + 1, 7));
+    fleet.steps(2);
+    fleet.partition(&[]);
+    fleet.start(&[2]);
+    fleet.ledger.lock().deleted.insert(1);
+    fleet.host(3).remove_host(1);
+    fleet.host(3).remove(1).expect("it exists");
+    fleet.until("it has left (H13)", |it| it.host(3).status().removals == 0);
+    assert_eq!(fleet.host(2).groups(), [1]);
+}
+
+#[test]
 fn the_members_of_a_child_derive_one_history_from_their_parents() {
     let [one, other] = [1, 2].map(|seed| {
         let mut fleet = founded(&[1, 2], seed);
