@@ -79,7 +79,8 @@ impl Log for Scoped {
         match group {
             0 => logger.log(&scoped.args(format_args!("host {host}: {text}")).build()),
             _ => {
-                logger.log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build())
+                logger
+                    .log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build());
             }
         }
     }

@@ -13,8 +13,8 @@ const MAX_CRATE_LINES: usize = 9000;
 const MAX_SERVER_LINES: usize = 3200;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
-/// share, and they read the private state of the boot and of the log.
-const MAX_CORE_LINES: usize = 9900;
+/// share, and they read the private state of the boot and of the log. So are the answers to slow and full disks.
+const MAX_CORE_LINES: usize = 10_100;
 
 /// The same for the API. Its services, their admission and the JSON gateway in front of them are tested together,
 /// against one backend without a cluster, so that no path to a method escapes the admission.

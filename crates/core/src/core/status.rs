@@ -71,6 +71,7 @@ impl Core {
             promise_ms: self.lease.promise_of(raft.id),
             leased: self.is_leased(),
             disk_stalled: self.stall.is_stalled(),
+            disk_full: self.full_disk.is_full(),
             ..Status::default()
         }
     }

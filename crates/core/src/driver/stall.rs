@@ -12,7 +12,7 @@ pub fn has_stalled(waits: [Option<Duration>; 2], election_timeout: Duration) -> 
 /// twice as long as another, because it waits for the sync in progress and then for its own.
 pub const SLOWER_FACTOR: u32 = 3;
 
-/// Measures how long a member takes to make a leader's entries durable, for one entry at a time (O49).
+/// Measures how long a member takes to make a leader's entries durable, for one entry at a time.
 #[derive(Debug, Default)]
 pub struct WriteLatency {
     /// The entry that is measured, and when it was written.

@@ -262,6 +262,9 @@ pub struct Status {
     /// What the last snapshot has [found wrong](crate::SnapshotView::fault) with the state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_fault: Option<String>,
+    /// Whether the disk is nearly full, so that this member refuses commands.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
 }
 
 /// Implements `Debug` with ids in hexadecimal, as in all other output.
@@ -292,6 +295,7 @@ debug!(Status {
     lists voters voters_outgoing learners;
     rest term role commit applied durable first_index last_index snapshot_index log_bytes apply_backlog peers
         links levels promise_ms leased quarantined disk_stalled handshake_skipped comparison stats snapshot_fault
+        disk_full
 });
 
 #[cfg(test)]

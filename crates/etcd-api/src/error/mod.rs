@@ -73,6 +73,9 @@ pub(crate) enum Error {
     /// Keys and values exceed the quota.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    /// The disk of this member or of the leader is nearly full. Another member may take the request.
+    #[error("oarlock: the disk is nearly full: try another member, and free some space")]
+    DiskFull,
     /// The lease would last longer than etcd allows.
     #[error("etcdserver: too large lease TTL")]
     LeaseTooLong,
@@ -173,6 +176,7 @@ impl Error {
             | Self::TimedOut
             | Self::Stopped
             | Self::Unhealthy
+            | Self::DiskFull
             | Self::ChangePending
             | Self::LeaderTooOld(_)
             | Self::Level(_) => Code::Unavailable,

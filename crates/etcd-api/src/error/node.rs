@@ -15,7 +15,7 @@ impl From<ProposeError> for Error {
             | ProposeError::Transferring => Self::LeaderChanged,
             ProposeError::Busy(Busy::LearnerBehind) => Self::LearnerNotReady,
             ProposeError::Busy(Busy::NoSuccessor) => Self::Unhealthy,
-            ProposeError::Busy(Busy::DiskFull) => Self::NoSpace,
+            ProposeError::Busy(Busy::DiskFull) => Self::DiskFull,
             ProposeError::Busy(_) => Self::TooManyRequests,
             ProposeError::TooLarge { .. } => Self::TooLarge,
             ProposeError::ConfChangePending => Self::ChangePending,

@@ -53,7 +53,7 @@ pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
 }
 
 /// A member is healthy if it can serve, as in etcd: no alarm is raised, there is a leader, and a linearizable read
-/// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm.
+/// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm and a full disk.
 async fn health<B: Backend>(
     State(Checked { backend, quota }): State<Checked<B>>,
     RawQuery(query): RawQuery,
@@ -74,6 +74,10 @@ async fn health<B: Backend>(
         String::new()
     } else if backend.vitals().leader == 0 {
         "RAFT NO LEADER".to_owned()
+    } else if !asked("exclude=NOSPACE")
+        && backend.problems().await.contains(&Error::DiskFull.to_string())
+    {
+        "DISK FULL".to_owned()
     } else {
         match read(&backend).await {
             Ok(()) => String::new(),

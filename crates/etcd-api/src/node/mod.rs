@@ -229,7 +229,8 @@ impl Backend for Node {
             let (id, seconds) = (peer.id, peer.stuck_ms / 1000);
             format!("oarlock: member {name} ({id:x}) has taken no entries for {seconds} s")
         });
-        lost.into_iter().chain(stalled).chain(refused).chain(stuck).collect()
+        let full = status.disk_full.then(|| Error::DiskFull.to_string());
+        lost.into_iter().chain(stalled).chain(full).chain(refused).chain(stuck).collect()
     }
 
     fn cluster(&self) -> Arc<Cluster> {

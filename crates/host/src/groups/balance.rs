@@ -1,4 +1,4 @@
-//! Evens out the leaders of the groups that have a voter here (H24).
+//! Evens out the leaders of the groups that have a voter here (H23).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Moves all members off a host, a few at a time (H23).
+//! Moves all members off a host, a few at a time (H22).
 //!
 //! A drain stores nothing. Each round looks at what is left, so a later call takes up the moves that it finds.
 

@@ -45,7 +45,8 @@ impl<M: Machines> Groups<M> {
         space.full_visits = is_full.then(|| space.full_visits.map_or(0, |visits| visits + 1));
         match space.full_visits {
             Some(visits) if visits.is_multiple_of(FULL_DISK_VISITS) => {
-                self.settings.log_bytes.min((log.live_bytes() / 2).max(log.wal().batch_limit()))
+                let segment = log.wal().batch_limit().min(log.wal().size() / 8); // the first ones are smaller
+                self.settings.log_bytes.min((log.live_bytes() / 2).max(segment))
             }
             _ => self.settings.log_bytes,
         }

@@ -1,4 +1,4 @@
-//! Decides which leaders move where (H24).
+//! Decides which leaders move where (H23).
 //!
 //! Groups with the same hosts form a *class*. Each of those hosts sees the whole class, so all compute the same quotas
 //! without a message. Once part of a plan is carried out, the plan is the rest of it. So hosts that plan at different
@@ -111,7 +111,7 @@ mod tests {
             while !left.transfers.is_empty() {
                 let done = left.transfers.remove(random.usize(..left.transfers.len()));
                 seats[done.group as usize].leader = done.to;
-                assert_eq!(plan(&seats, |_| false, |_| false), left, "seed {seed} (H24)");
+                assert_eq!(plan(&seats, |_| false, |_| false), left, "seed {seed} (H23)");
             }
             for hosts in lists {
                 let class: Vec<_> = seats.iter().filter(|it| it.hosts == hosts).cloned().collect();

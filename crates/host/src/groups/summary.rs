@@ -19,7 +19,7 @@ pub(super) fn sound_followers<R: Send + 'static>(
     voters
 }
 
-/// The hosts of the voters that this member knows to be out of service, ascending (H25).
+/// The hosts of the voters that this member knows to be out of service, ascending (H24).
 pub(super) fn missing_voters<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,

@@ -1,4 +1,4 @@
-//! A voter's request that its leader hand the leadership to some voter (H24).
+//! A voter's request that its leader hand the leadership to some voter (H23).
 
 use super::endpoint::Endpoint;
 use super::router::Router;

@@ -36,7 +36,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
         is_done.store(true, Relaxed);
         ended.expect("the members have moved");
         let second = hosts[2].drain(3, |_| vec![4], PATIENCE);
-        let Err(Error::NotDrained { stayed, .. }) = first.wait() else { panic!("(H23)") };
+        let Err(Error::NotDrained { stayed, .. }) = first.wait() else { panic!("(H22)") };
         assert!(matches!(stayed[..], [(12, Stayed::NotDestroyed)]), "{stayed:?}");
         sites.lists(3).set(12, Quirk::FailsToDestroy, false);
         second.wait().expect("nothing is left");

@@ -41,7 +41,7 @@ fn finish(fleet: &mut Fleet, call: Pending<(), Error>) -> Result<(), Error> {
 fn stayed(fleet: &mut Fleet, call: Pending<(), Error>) -> Vec<(u64, Stayed)> {
     match finish(fleet, call) {
         Err(Error::NotDrained { stayed, .. }) => stayed,
-        other => panic!("{other:?} (H23)"),
+        other => panic!("{other:?} (H22)"),
     }
 }
 
@@ -75,23 +75,23 @@ fn a_drain_has_few_moves_under_way_and_resumes_after_a_crash() {
     fleet.partition(&[4]);
     fleet.steps(40);
     let begun = moving(&fleet);
-    assert!((1..=32).contains(&begun), "{begun} moves (H23)");
+    assert!((1..=32).contains(&begun), "{begun} moves (H22)");
 
     fleet.start(&[3]);
     let resumed = fleet.host(3).drain(3, |_| vec![5], Duration::from_secs(4));
     let left = stayed(&mut fleet, resumed);
     let waiting = left.iter().filter(|(_, why)| matches!(why, Stayed::Moving { to: 4 })).count();
-    assert!(waiting >= begun && moving(&fleet) <= 32, "{left:?} (H23)");
+    assert!(waiting >= begun && moving(&fleet) <= 32, "{left:?} (H22)");
 
     fleet.partition(&[]);
     let last = fleet.host(3).drain(3, |_| vec![5], LONG);
     fleet.until("it is drained", |it| {
-        assert!(moving(it) <= 32, "(H23)");
+        assert!(moving(it) <= 32, "(H22)");
         last.is_ready()
     });
     last.wait().expect("all run");
     let status = fleet.host(3).status();
-    assert_eq!((status.groups, status.removals), (0, 0), "(H23)");
+    assert_eq!((status.groups, status.removals), (0, 0), "(H22)");
     assert_eq!([4, 5].map(|it| fleet.host(it).groups().len()), [waiting, 80 - waiting]);
 }
 
@@ -152,7 +152,7 @@ fn a_drain_takes_along_a_child_that_is_split_off_meanwhile() {
     let _split = fleet.node(1, 1).expect("it runs").propose(encode(ORIGINAL, CHILD));
     fleet.until("it has split", |it| it.node(3, CHILD).is_some());
     finish(&mut fleet, call).expect("all run");
-    assert_eq!([3, 4].map(|it| fleet.host(it).groups()), [vec![], vec![1, CHILD]], "(H23)");
+    assert_eq!([3, 4].map(|it| fleet.host(it).groups()), [vec![], vec![1, CHILD]], "(H22)");
 }
 
 #[test]
@@ -186,19 +186,19 @@ fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_gr
         }
         calls.into_iter().for_each(|call| finish(&mut fleet, call).expect("all run"));
         let (even, after) = (leading(&fleet), terms(&fleet, 1));
-        assert!(even.iter().all(|it| matches!(it, 10 | 11)), "{led:?} to {even:?} (H24)");
+        assert!(even.iter().all(|it| matches!(it, 10 | 11)), "{led:?} to {even:?} (H23)");
         let moved: BTreeSet<u64> =
             (1..=42).filter(|it| before[*it as usize - 1] != after[*it as usize - 1]).collect();
         let needed: usize = led.iter().zip(&even).map(|(was, is)| was.saturating_sub(*is)).sum();
         let transfers = after.iter().sum::<u64>() - before.iter().sum::<u64>();
-        assert_eq!((moved.len(), transfers), (needed, needed as u64), "{callers:?} (H24)");
-        assert!(woken.is_subset(&moved), "{woken:?} (H24)");
+        assert_eq!((moved.len(), transfers), (needed, needed as u64), "{callers:?} (H23)");
+        assert!(woken.is_subset(&moved), "{woken:?} (H23)");
 
         for host in 1..=4 {
             let again = fleet.host(host).balance_leaders(LONG);
             finish(&mut fleet, again).expect("it is even");
         }
-        assert_eq!(terms(&fleet, 1), after, "(H24)");
+        assert_eq!(terms(&fleet, 1), after, "(H23)");
     }
 }
 
@@ -250,7 +250,7 @@ fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none(
     let other = leader % 3 + 1;
     drop(fleet.node(other, 2).expect("it runs").request_shutdown(Duration::ZERO));
     fleet.steps(20);
-    assert_eq!([leader, other].map(|host| short(&fleet, host)), [[2], [2]], "(H25)");
+    assert_eq!([leader, other].map(|host| short(&fleet, host)), [[2], [2]], "(H24)");
     assert_eq!(fleet.host(leader).group_status(2).expect("it runs").missing, [other]);
     fleet.host(other).restart(2).expect("it has ended");
 
@@ -259,11 +259,11 @@ fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none(
     rest(&mut fleet);
     let passes = fleet.host(1).status().passes;
     for host in [1, 2] {
-        assert_eq!(short(&fleet, host), [1, 2, 3, 4, 5, 6], "(H25)");
+        assert_eq!(short(&fleet, host), [1, 2, 3, 4, 5, 6], "(H24)");
         assert_eq!(fleet.host(host).group_status(1).expect("it runs").missing, [3]);
     }
     fleet.steps(20);
-    assert_eq!(fleet.host(1).status().passes, passes, "(H25)");
+    assert_eq!(fleet.host(1).status().passes, passes, "(H24)");
 
     fleet.start(&[3]);
     fleet.until("none is short", |it| (1..=3).all(|host| short(it, host).is_empty()));

@@ -89,7 +89,7 @@ impl World {
         } else if states.len() > 1 || states.contains(&None) {
             Some("has different states")
         } else {
-            (!members.iter().all(sleeps)).then_some("does not sleep (H7), or misses a voter (H25)")
+            (!members.iter().all(sleeps)).then_some("does not sleep (H7), or misses a voter (H24)")
         }
     }
 

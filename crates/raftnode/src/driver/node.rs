@@ -127,6 +127,8 @@ pub(super) struct Node {
     own_urls_compared: bool,
     /// When this node, if it leads then, begins the next comparison of states.
     next_comparison: Instant,
+    /// While the disk is nearly full: when the log is compacted next, and the pause after that.
+    full_disk_compaction: Option<(Instant, std::time::Duration)>,
     fingerprint: Option<comparison::OwnFingerprint>,
     /// When to send or expire the waiting questions next.
     next_questions: Instant,
@@ -193,6 +195,7 @@ impl Node {
             publisher: Publisher::new(now),
             own_urls_compared: false,
             next_comparison: shared.after(shared.config.comparison_interval),
+            full_disk_compaction: None,
             fingerprint: None,
             next_questions: now,
             leaving: None,

@@ -11,6 +11,16 @@ use crate::support::{TestCluster, config, wait_for};
 
 #[test]
 fn a_node_on_a_full_disk_refuses_by_name_reads_and_goes_on_after_its_compaction() {
+    fill_and_recover(1);
+}
+
+/// The disk then becomes full while the last entries of a segment are not applied.
+#[test]
+fn a_node_that_pipelined_writes_have_filled_goes_on_too() {
+    fill_and_recover(6);
+}
+
+fn fill_and_recover(in_flight: usize) {
     let mut cluster = TestCluster::new(1, config().max_request_bytes(4 << 10));
     let (id, disk) = (cluster.leader(), SimDisk::new());
     cluster.stop(id);
@@ -23,7 +33,8 @@ fn a_node_on_a_full_disk_refuses_by_name_reads_and_goes_on_after_its_compaction(
     let node = cluster.handle(id);
     let write = || {
         let _ = wal.prepare(); // as the maintainer does
-        node.propose("x".repeat(2000)).wait()
+        let pending: Vec<_> = (0..in_flight).map(|_| node.propose("x".repeat(2000))).collect();
+        pending.into_iter().try_for_each(|it| it.wait().map(drop))
     };
     let error = (0..200).find_map(|_| write().err());
     assert_eq!(error, Some(ProposeError::Busy(Busy::DiskFull)), "(O50)");

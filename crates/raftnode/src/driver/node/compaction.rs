@@ -1,5 +1,7 @@
 //! Passes the tasks of the [`Compactor`](oarlock_core::driver::snapshot::Compactor) to the other threads.
 
+use std::time::Duration;
+
 use oarlock_core::driver::snapshot::{CompactionTask, SnapshotNotice, Written};
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeError, Role, WaitError};
@@ -9,6 +11,10 @@ use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::requests::conditions::Condition;
 use crate::driver::snapshots;
+
+/// The pause between two compactions on a full disk doubles from the first up to the second.
+const FIRST_FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
+const MAX_FULL_DISK_PAUSE: Duration = Duration::from_secs(30);
 
 impl Node {
     pub(super) fn request_snapshot(&self, index: u64) {
@@ -49,17 +55,26 @@ impl Node {
         self.is_compaction_due = true;
     }
 
-    /// Compacts the log when the disk becomes nearly full (O50). A host does that for its longest logs, and warns once.
+    /// Compacts the log while the disk is nearly full (O50). A host does that for its longest logs, and warns once.
+    ///
+    /// One attempt is not enough: the entries that fill the last segment may not be applied yet, or the snapshot may
+    /// fail.
     pub(super) fn follow_space(&mut self) {
-        let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) else {
-            return;
-        };
-        let (id, me) = (Hex(self.shared.id), self.shared.own_label());
-        if is_full {
-            log::warn!(id:%; "the disk of member {me} is nearly full, so it refuses commands: free some space");
+        if let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) {
+            let (id, me) = (Hex(self.shared.id), self.shared.own_label());
+            if is_full {
+                log::warn!(id:%; "the disk of member {me} is nearly full, so it refuses commands: free some space");
+            } else {
+                log::info!(id:%; "the disk of member {me} has room again");
+            }
+            self.full_disk_compaction = is_full.then(|| (self.shared.now(), FIRST_FULL_DISK_PAUSE));
+        }
+        if let Some((due, pause)) = self.full_disk_compaction
+            && due <= self.shared.now()
+        {
+            self.full_disk_compaction =
+                Some((self.shared.after(pause), MAX_FULL_DISK_PAUSE.min(2 * pause)));
             self.request_compaction(self.applied());
-        } else {
-            log::info!(id:%; "the disk of member {me} has room again");
         }
     }
 
