@@ -39,6 +39,7 @@ const ALONE: &[&str] = &[
     "grouplog-protobuf-codec",
     "host,service",
     "host-tls",
+    "host-metrics",
     "service-testing,service-tls",
     "server",
 ];

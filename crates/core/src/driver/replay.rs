@@ -52,9 +52,10 @@ pub enum ReplayError {
     Apply(#[from] NodeError),
 }
 
-/// Gives `state`, which must be empty, the newest snapshot and the entries after it, as a start would: a command that
-/// is twice in the log is applied once. It writes nothing, so `store` may be read-only. The log of a state machine that
-/// [keeps its own data](StateMachine::keeps_own_data) lacks that data, and cannot be replayed.
+/// Gives `state` the newest snapshot and the entries after it, as a start would: a command that is twice in the log is
+/// applied once, and none that its [`applied_index`](StateMachine::applied_index) covers. It writes nothing, so `store`
+/// may be read-only. The log of a state machine that [keeps its own data](StateMachine::keeps_own_data) lacks that
+/// data, so an empty `state` cannot replay it.
 ///
 /// The stored commit index may lag, so only [`UncommittedTail::Keep`] includes every acknowledged command of this log.
 /// It may also include commands that the cluster never committed. Either way, another member may hold more.
@@ -77,9 +78,10 @@ pub fn replay<S: StateMachine>(
     // The core decides which changes of the members take effect. It gets no tick and no message.
     let view = recovered.view(Arc::clone(&reader), 0).map_err(StartError::Log)?;
     let mut core = Core::new(&Config::new(), &recovered, view)?;
-    let mut applier = Applier::new(&core, &recovered, 0, reads);
+    let contained = state.applied_index();
+    let mut applier = Applier::new(&core, &recovered, contained, reads);
     let mut machine = Machine::new(state, needed.machine);
-    if let Some(id) = recovered.snapshot_id() {
+    if let Some(id) = recovered.snapshot_id().filter(|id| id.index > contained) {
         let (_, mut content) = open_snapshot(snapshots, id).map_err(StartError::from)?;
         machine.state.restore(id, &mut *content).map_err(StartError::Restore)?;
     }

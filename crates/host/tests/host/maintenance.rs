@@ -24,7 +24,10 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let commands = (0..).take_while(|_| !is_done.load(Relaxed));
-            commands.map(|it| append(&hosts[0], it % 12 + 1, it)).count() as u64
+            commands.fold(0, |count, it| {
+                append(&hosts[0], it % 12 + 1, it);
+                count + 1_u64
+            })
         });
         let first = hosts[2].drain(3, |_| vec![4], PATIENCE);
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

@@ -111,6 +111,11 @@ impl StateMachine for NoState {
         Ok(())
     }
 
+    /// So no snapshot is opened, which has no content if the application keeps its own data.
+    fn applied_index(&self) -> u64 {
+        u64::MAX
+    }
+
     fn max_level(&self) -> u32 {
         u32::MAX
     }

@@ -6,6 +6,7 @@ mod comparison;
 mod first_program;
 mod members;
 mod nesting;
+mod own_data;
 mod processes;
 mod rescue;
 mod simulation;
