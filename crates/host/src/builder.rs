@@ -163,8 +163,8 @@ impl HostBuilder {
     }
 
     /// Says that the directory is a cold copy, and that all hosts restart from such copies. Give every host the same
-    /// `name` for this restore, such as the date, also those whose directories were not lost. Later starts with that
-    /// name are ordinary ones, so the setting may stay.
+    /// `name` for this restore, such as the date, also those whose directories are empty or were not lost. Later
+    /// starts with that name are ordinary ones, so the setting may stay.
     ///
     /// Copies differ in age, and have forgotten votes. So every member is [held](Error::Held), and no group can be
     /// founded, until [`Host::rescue`] has continued each group from its most advanced copy. Hosts that did not get the

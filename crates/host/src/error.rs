@@ -323,7 +323,7 @@ pub enum Error {
         /// The group.
         group: u64,
     },
-    /// The directory is a [copy](crate::HostBuilder::restore_directory), and a newer one may have the group.
+    /// Some host restarts from a [copy](crate::HostBuilder::restore_directory), which may have the group.
     #[error("no group is founded while the hosts restart from copies: call `Host::rescue` first")]
     Restoring,
     /// A rescue has named this host as lost. Its directory is refused from then on, but for

@@ -105,6 +105,9 @@ impl Guard {
         let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
         let mut verdicts = self.verdicts.lock();
         while !self.is_stopped.load(Relaxed) {
+            if verdicts.has_restoring_peer() {
+                return Err(Error::Restoring);
+            }
             let (answers, objection) = verdicts.answers(may_wait);
             match admission.decide(&answers) {
                 Ok(Decision::Start) => return Ok(()),
@@ -117,6 +120,12 @@ impl Guard {
             }
         }
         Err(Error::Stopped)
+    }
+
+    /// The stage for a rescue's caller, who has to end a restore also for a host that has only heard of it.
+    pub(crate) fn stage(&self) -> Stage {
+        let has_heard = self.verdicts.lock().has_restoring_peer();
+        self.record.stage().max(if has_heard { Stage::Rejoining } else { Stage::Complete })
     }
 
     /// Takes a peer's verdict, and ends this host if it has to give way.
@@ -158,15 +167,19 @@ impl Admission for Guard {
             return Err(Refusal::Stopping);
         }
         let hello = Hello::read(hello)?;
-        let Checked { own, theirs } = self.record.check(peer, &hello).map_err(|error| {
-            if matches!(error, Error::Record(LogError::NoSpace { .. })) {
-                return Refusal::Busy;
-            }
-            self.fail(error);
-            Refusal::Stopping
-        })?;
+        let Checked { own, theirs, is_restoring } =
+            self.record.check(peer, &hello).map_err(|error| {
+                if matches!(error, Error::Record(LogError::NoSpace { .. })) {
+                    return Refusal::Busy;
+                }
+                self.fail(error);
+                Refusal::Stopping
+            })?;
         match (own, theirs) {
-            (Ok(()), Ok(_)) => self.heed(peer, Verdict::Admits),
+            (Ok(()), Ok(_)) => {
+                self.verdicts.lock().set_restoring(peer, is_restoring);
+                self.heed(peer, Verdict::Admits);
+            }
             (Ok(()), Err(_)) => {} // the right host may still answer at its URL
             (Err(found), Ok(_)) => self.heed(peer, Verdict::Objects(found)),
             (Err(found), Err(_)) => self.heed(peer, Verdict::Disputes(found)),

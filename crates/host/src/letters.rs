@@ -70,6 +70,8 @@ pub(crate) enum Action {
     /// Removes a held member.
     Retire = 4,
     Add = 5,
+    /// Leaves a tombstone for a founder that is not here, and answers as a probe does.
+    Bury = 6,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -138,6 +140,9 @@ pub(crate) struct Report {
     /// The split that has made the group.
     #[prost(message, optional, tag = "12")]
     pub(crate) split: Option<Split>,
+    /// The member is removed, and stays with entries that it may not have applied (H13). It takes no orders.
+    #[prost(bool, tag = "13")]
+    pub(crate) is_leaving: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -220,6 +225,7 @@ mod tests {
             members: vec![1, 3],
             removed: vec![2],
             split: Some(Split { parent: 6, cluster: 0, index: 5 }),
+            is_leaving: true,
         };
         let answer = Answer {
             linked: vec![4],
@@ -236,9 +242,9 @@ mod tests {
         );
         assert_eq!(
             answer.letter()[..],
-            *b"\x12\x50\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x31\x08\x07\x10\x01\x18\x04\
+            *b"\x12\x52\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x33\x08\x07\x10\x01\x18\x04\
                \x21cluster-\x29history-\x30\x02\x38\x09\x40\x08\x4a\x04\x0a\x02\x01\x03\x52\x02\x01\x03\x5a\x01\x02\
-               \x62\x04\x08\x06\x18\x05\x40\x08\x4a\x04\x08\x06\x10\x01"
+               \x62\x04\x08\x06\x18\x05\x68\x01\x40\x08\x4a\x04\x08\x06\x10\x01"
         );
     }
 }

@@ -17,11 +17,12 @@ use prost::Message;
 use crate::Error;
 use crate::journal::{Fact, Journal};
 use crate::letters::Stage;
-use crate::members::GroupMember;
+use crate::members::{GroupMember, token_id};
 use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
-/// The version while a member is leaving or paused, so that a release without a journal refuses the directory (H14).
+/// The version while a member is leaving or paused (H14), or a rescue has left something to obey (H17). A release that
+/// knows neither refuses the directory.
 const KEEPING_VERSION: u32 = 2;
 const PROTOCOL_VERSION: u32 = 1;
 /// The group that holds the record, and its member.
@@ -93,9 +94,33 @@ struct Stored {
     restore: Option<String>,
     #[prost(enumeration = "Stage", tag = "23")]
     stage: i32,
+    /// Whether the log of a member may have the mark of a rescue.
+    #[prost(bool, tag = "24")]
+    has_marks: bool,
 }
 
 impl Stored {
+    fn binds_to_rescue(&self) -> bool {
+        self.has_marks
+            || self.stage() != Stage::Complete
+            || !self.lost.is_empty()
+            || self.lost_by != 0
+    }
+
+    fn restore_id(&self) -> Option<u64> {
+        self.restore.as_deref().map(token_id)
+    }
+
+    /// Takes the stage of an admitted peer. Returns whether that is in a restore which is not known to be complete.
+    fn hear_stage(&mut self, hello: &Hello) -> bool {
+        let is_same = hello.restore.is_some() && hello.restore == self.restore_id();
+        // A host without copies, which was added with the setting when the restore was over.
+        if is_same && hello.stage() == Stage::Complete && !self.has_marks {
+            self.set_stage(Stage::Complete);
+        }
+        hello.stage() != Stage::Complete && !(is_same && self.stage() == Stage::Complete)
+    }
+
     fn add_lost(&mut self, hosts: &[u32]) {
         self.lost.extend(hosts.iter().filter(|host| **host != self.host));
         self.lost.sort_unstable();
@@ -154,6 +179,11 @@ pub(crate) struct Hello {
     /// Hosts that were declared lost, so that those which were added later refuse them too.
     #[prost(uint32, repeated, tag = "5")]
     lost: Vec<u32>,
+    #[prost(enumeration = "Stage", tag = "6")]
+    stage: i32,
+    /// Derived from the name of the last restart from copies.
+    #[prost(fixed64, optional, tag = "7")]
+    restore: Option<u64>,
 }
 
 impl Hello {
@@ -186,6 +216,8 @@ pub(crate) struct Checked {
     pub(crate) own: Result<(), Break>,
     /// The number of the peer's start.
     pub(crate) theirs: Result<u64, Break>,
+    /// Whether the peer passes, and waits for the end of a restart from copies.
+    pub(crate) is_restoring: bool,
 }
 
 /// The journal has a lock of its own, so that its readers wait for no sync.
@@ -253,7 +285,8 @@ impl Record {
         let mut next = stored.clone();
         let result = change(&mut next);
         let keeps = self.1.read().kept().any(|id| !next.removals.contains_key(id));
-        next.version = if keeps { KEEPING_VERSION } else { RECORD_VERSION };
+        next.version =
+            if keeps || next.binds_to_rescue() { KEEPING_VERSION } else { RECORD_VERSION };
         if next != *stored {
             let metadata = Some(next.encode_to_vec().into());
             store.append(&LogBatch { metadata, ..LogBatch::default() })?;
@@ -329,7 +362,7 @@ impl Record {
     }
 
     pub(crate) fn hello(&self, peer: u32) -> Bytes {
-        let Stored { start, peers, lineage, lost, .. } = &self.0.lock().1;
+        let stored @ Stored { start, peers, lineage, lost, stage, .. } = &self.0.lock().1;
         let is_named = |(rank, host): &(usize, &u32)| *rank < LOST_IN_HELLO || **host == peer;
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -337,6 +370,8 @@ impl Record {
             yours: peers.get(&peer).copied(),
             lineage: lineage.clone(),
             lost: lost.iter().rev().enumerate().filter(is_named).map(|(_, host)| *host).collect(),
+            stage: *stage,
+            restore: stored.restore_id(),
         };
         hello.encode_to_vec().into()
     }
@@ -359,7 +394,8 @@ impl Record {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
             }
-            Checked { own, theirs: theirs.map(|()| hello.start.number) }
+            let is_restoring = own.and(theirs).is_ok() && stored.hear_stage(hello);
+            Checked { own, theirs: theirs.map(|()| hello.start.number), is_restoring }
         })
     }
 
@@ -389,15 +425,24 @@ impl Record {
         })
     }
 
+    pub(crate) fn has_marks(&self) -> bool {
+        self.0.lock().1.has_marks
+    }
+
+    /// Records durably that members are about to be marked, or that none is any more.
+    pub(crate) fn set_marks(&self, has_marks: bool) -> Result<(), Error> {
+        self.update(|stored| stored.has_marks = has_marks)
+    }
+
     pub(crate) fn has_begun(&self, restore: &str) -> bool {
         self.0.lock().1.restore.as_deref() == Some(restore)
     }
 
     /// Makes this a directory that no host has met, and that has met none. So the hosts from which the copies were
     /// taken refuse it (H19).
-    pub(crate) fn begin_restore(&self, restore: &str, stage: Stage) -> Result<(), Error> {
+    pub(crate) fn begin_restore(&self, restore: &str) -> Result<(), Error> {
         self.update(|stored| {
-            (stored.restore, stored.stage) = (Some(restore.into()), stage.into());
+            (stored.restore, stored.stage) = (Some(restore.into()), Stage::Rescuing.into());
             stored.start.birth = random_id();
             stored.peers.clear();
         })

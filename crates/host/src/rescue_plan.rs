@@ -81,6 +81,15 @@ pub enum Obstacle {
         /// The survivor's host.
         host: u32,
     },
+    /// The most advanced survivor was [removed](crate::Host::remove), and may have a split left to apply.
+    #[error(
+        "its removed member on host {host} may have a split to apply: bring back a majority, or give that up there, \
+         by `Host::remove` if the member is down, and by `Host::remove_host` for the lost hosts if it runs"
+    )]
+    Leaving {
+        /// The member's host.
+        host: u32,
+    },
 }
 
 impl fmt::Display for RescuePlan {

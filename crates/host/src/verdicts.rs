@@ -91,6 +91,8 @@ struct Peer {
     /// Whether its first verdict was an objection, which it has not withdrawn.
     has_always_objected: bool,
     has_admitted: bool,
+    /// Whether its last hello was from a restart from copies, of whose end this host has not heard (H19).
+    is_restoring: bool,
     /// When it counts as silent.
     deadline: Option<Instant>,
 }
@@ -115,6 +117,18 @@ impl Verdicts {
 
     pub(crate) fn remove(&mut self, host: u32) {
         self.peers.remove(&host);
+    }
+
+    pub(crate) fn set_restoring(&mut self, host: u32, is_restoring: bool) {
+        self.peers.entry(host).and_modify(|peer| peer.is_restoring = is_restoring);
+    }
+
+    pub(crate) fn end_restore(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.is_restoring = false);
+    }
+
+    pub(crate) fn has_restoring_peer(&self) -> bool {
+        self.peers.values().any(|peer| peer.is_restoring)
     }
 
     /// Returns whether the verdict is news.

@@ -244,7 +244,8 @@ impl<M: Machines> Groups<M> {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
                 None if subject != Subject::Delete => continue,
                 Some((own, false)) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
-                    if self.is_able(group) {
+                    // A held member may have a split to apply too, and a rescue says so (H18).
+                    if self.is_able(group) || self.is_held(group) {
                         facts.push(Kind::Leaving(own.member).about(group, cluster));
                         leaving.insert(group, claim);
                     } else {

@@ -8,7 +8,7 @@ use oarlock_raftnode::bootstrap::Metadata;
 use oarlock_raftnode::{LogBatch, LogError, LogStore};
 use prost::Message;
 
-use super::table::Groups;
+use super::table::{Groups, State};
 use crate::letters::{Condition, Stage};
 use crate::record::{RECORD_GROUP, Record};
 use crate::{Error, Machines};
@@ -41,11 +41,12 @@ pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Resu
         return Ok(());
     }
     let groups = log.groups();
+    record.set_marks(groups.len() > 1)?; // the record is a group too
     for &group in groups.iter().filter(|group| **group != RECORD_GROUP) {
         mark(&mut log.open_group(group)?, Condition::Copied)?;
     }
     log.sync()?;
-    record.begin_restore(restore, if groups.len() > 1 { Stage::Rescuing } else { Stage::Complete })
+    record.begin_restore(restore)
 }
 
 impl<M: Machines> Groups<M> {
@@ -63,6 +64,18 @@ impl<M: Machines> Groups<M> {
             store.sync()?;
         }
         Err(Error::Held { group: store.group() })
+    }
+
+    /// Opens the directory to earlier releases again, once no member is marked and none can be.
+    pub(super) fn forget_marks(&self) -> Result<(), Error> {
+        let record = &self.engine.guard.record;
+        if !record.has_marks() || record.stage() != Stage::Complete {
+            return Ok(());
+        }
+        let is_held = |state: &State<_>| matches!(state, State::Down(error) if matches!(**error, Error::Held { .. }));
+        let has_marks = self.table.read().values().any(|entry| is_held(&entry.state));
+        self.check_running()?; // a host that stops has an empty table
+        record.set_marks(has_marks)
     }
 
     pub(super) fn is_held(&self, group: u64) -> bool {

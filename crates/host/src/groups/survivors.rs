@@ -3,8 +3,8 @@
 //! No request waits for a member. One that has yet to stop or to apply its log is reported as busy. All orders of a
 //! request share their syncs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,9 +19,12 @@ use super::hold::mark;
 use super::inspect::describe;
 use super::table::{Claim, Entry, Groups, State};
 use crate::journal::Split;
-use crate::letters::{Action, Answer, Condition, Order, Outcome, Report, Request, page_bytes};
+use crate::letters::{
+    Action, Answer, Condition, Order, Outcome, Report, Request, Stage, page_bytes,
+};
 use crate::machines::Output;
 use crate::members::{GroupMember, member_on, next_member};
+use crate::run::Replica;
 use crate::{Error, Machines, host_of};
 
 /// After this time without a request, a host forgets what it has read for a call.
@@ -40,8 +43,8 @@ pub(crate) struct Session {
     last: Option<(u64, Bytes)>,
     served: Option<Instant>,
     /// The members that were asked to stop, and have no mark yet. They outlive the call, so that none stays stopped
-    /// without a later call knowing why.
-    stopping: BTreeSet<GroupMember>,
+    /// without a later call knowing why. Each has the replica that was meant, since a restart ends the matter.
+    stopping: BTreeMap<GroupMember, Weak<Replica>>,
     /// The reports on held members, whose logs do not change.
     held: BTreeMap<GroupMember, Report>,
     /// Only a node's status has its joint configuration. Each round asks for the next.
@@ -96,15 +99,23 @@ impl Session {
             return Ok(answer); // the caller gives up
         }
         record.follow_rescue(&request.lost, request.stage.map(|_| request.stage()))?;
+        if request.stage == Some(Stage::Complete.into()) {
+            groups.engine.guard.verdicts.lock().end_restore();
+        }
         self.carry_out(groups, &request.orders, &mut answer.removed)?;
-        self.hold_stopped(groups)?;
+        // Once in a round, since both look at many members.
+        if request.report_from == Some(0) {
+            groups.forget_marks()?;
+            self.hold_stopped(groups)?;
+        }
         let (mut next, mut bytes) = (request.report_from, 0);
         while bytes < page_bytes(groups.engine.links.transport.max_frame())
             && let Some(from) = next
         {
-            let group = groups.member_from(from);
+            let group = groups.reported_from(from);
             let report = group.map(|group| Report {
                 split: groups.split_of(group.id),
+                is_leaving: groups.is_leaving(group.id),
                 ..self.report(groups, group)
             });
             bytes += report.as_ref().map_or(0, Message::encoded_len);
@@ -112,7 +123,7 @@ impl Session {
             next = group.and_then(|group| group.id.checked_add(1));
         }
         groups.check_running()?; // a host that stops has an empty table
-        (answer.more_from, answer.stage) = (next, record.stage().into());
+        (answer.more_from, answer.stage) = (next, groups.engine.guard.stage().into());
         answer.lost = record.lost().into_iter().collect();
         Ok(answer)
     }
@@ -133,9 +144,12 @@ impl Session {
             };
             match order.action() {
                 Action::Probe => {
-                    removed.extend(groups.last_removed(group.id).map(|it| (group.id, it)))
+                    removed.extend(groups.last_removed(group.id).map(|it| (group.id, it)));
                 }
-                Action::Hold => _ = self.stopping.insert(group),
+                Action::Bury => removed.extend(groups.bury(group)?.map(|it| (group.id, it))),
+                Action::Hold => {
+                    self.stopping.extend(groups.ask_to_stop(group).map(|it| (group, it)))
+                }
                 Action::Add => groups.add_successor(group),
                 Action::Retire => retired.extend(claim_held().map(|claim| (claim, group))),
                 action @ (Action::Release | Action::Force) => {
@@ -162,18 +176,24 @@ impl Session {
         Ok(())
     }
 
-    /// Asks the members that are to be held to stop, and marks those that have.
+    /// Marks the members that were asked to stop, and have.
     fn hold_stopped<M: Machines>(&mut self, groups: &Arc<Groups<M>>) -> Result<(), Error> {
         let mut marked = Vec::new();
-        for group in self.stopping.clone() {
+        for (group, asked) in self.stopping.clone() {
             let Some(claim) = groups.try_claim(group.id) else { continue };
-            if groups.member_from(group.id) != Some(group) || groups.is_held(group.id) {
+            let has_restarted =
+                groups.replica(group.id).is_some_and(|it| Arc::as_ptr(&it) != asked.as_ptr());
+            if has_restarted
+                || groups.member_from(group.id) != Some(group)
+                || groups.is_held(group.id)
+            {
                 self.stopping.remove(&group);
             } else if let Some(mut store) = claim.stopped_log() {
+                if marked.is_empty() {
+                    groups.engine.guard.record.set_marks(true)?;
+                }
                 mark(&mut store, Condition::Held)?;
                 marked.push((claim, group));
-            } else if let Ok(node) = groups.node(group.id) {
-                drop(node.request_shutdown(Duration::ZERO));
             }
         }
         if !marked.is_empty() {
@@ -189,10 +209,10 @@ impl Session {
 
     fn report<M: Machines>(&mut self, groups: &Arc<Groups<M>>, group: GroupMember) -> Report {
         let busy = Report { group: group.id, member: group.member, ..Report::default() };
-        if self.stopping.contains(&group) {
+        if self.stopping.contains_key(&group) {
             return busy;
         }
-        if let Some(node) = groups.node(group.id).ok().filter(|node| node.end().is_none()) {
+        if let Some(node) = groups.started_node(group.id).ok().filter(|node| node.end().is_none()) {
             return self.report_running(groups, group, &node).unwrap_or(busy);
         }
         if let Some(report) = self.held.get(&group) {
@@ -262,6 +282,45 @@ impl<M: Machines> Groups<M> {
     fn member_from(&self, id: u64) -> Option<GroupMember> {
         let table = self.table.read();
         table.range(id..).map(|(_, entry)| entry).find(|it| self.is_kept(it)).map(|it| it.group)
+    }
+
+    /// The same, or a leaving one that is not known to have applied its log.
+    fn reported_from(&self, id: u64) -> Option<GroupMember> {
+        let is_reported = |entry: &&Entry<Output<M>>| match &entry.state {
+            State::Started { node, log, .. } => {
+                self.is_kept(entry) || node.vitals().applied < log.last_index()
+            }
+            State::Down(_) => true,
+            State::Removing(_) => false,
+        };
+        self.table.read().range(id..).map(|(_, entry)| entry).find(is_reported).map(|it| it.group)
+    }
+
+    /// Returns the replica that was asked, which is none for a member that is down. `None` if the member is not here.
+    fn ask_to_stop(&self, group: GroupMember) -> Option<Weak<Replica>> {
+        let is_meant = |entry: &&Entry<Output<M>>| entry.group == group && self.is_kept(entry);
+        let (node, replica) = match &self.table.read().get(&group.id).filter(is_meant)?.state {
+            State::Started { node, replica, .. } => (node.clone(), Arc::downgrade(replica)),
+            State::Down(_) | State::Removing(_) => return Some(Weak::new()),
+        };
+        drop(node.request_shutdown(Duration::ZERO));
+        Some(replica)
+    }
+
+    /// Makes sure that a founder which is not here never starts. Answers as [`last_removed`](Self::last_removed) does.
+    fn bury(self: &Arc<Self>, founder: GroupMember) -> Result<Option<u64>, Error> {
+        let Some(claim) = self.try_claim(founder.id) else { return Ok(None) };
+        let mut buried = 0;
+        if !self.table.read().contains_key(&founder.id) {
+            match claim.empty_log(founder.member).map(drop) {
+                Ok(()) => self.engine.log.remove_group(founder.id)?,
+                Err(Error::Removed { .. }) => self.engine.log.sync()?,
+                Err(error) => return Err(error),
+            }
+            buried = founder.member;
+        }
+        drop(claim);
+        Ok(self.last_removed(founder.id).map(|last| last.max(buried)))
     }
 
     /// Also of a member that is busy or cannot be read, since it decides about the parent.

@@ -114,12 +114,12 @@ impl Call {
         }
         self.next_round = Some(now + engine.links.timing.retry());
         self.rounds += 1;
-        let survey = std::mem::take(&mut self.survey);
+        let mut survey = std::mem::take(&mut self.survey);
         if self.rounds == 1 {
             return Ok(None);
         }
         let hosts = self.hosts.keys().copied().collect();
-        self.round = self.judge.judge(&survey, &hosts, self.stage)?;
+        self.round = self.judge.judge(&mut survey, &hosts, self.stage)?;
         match self.purpose {
             Purpose::Plan => Ok(self.conclude_plan(now >= self.began + patience(engine))),
             Purpose::Rescue => self.conclude_rescue(),

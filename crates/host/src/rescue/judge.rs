@@ -19,6 +19,10 @@ pub(super) struct Judge {
     pub(super) forced: BTreeMap<u64, GroupRescue>,
     /// The rescued groups that are not complete, with the hosts whose new members do not vote yet.
     incomplete: BTreeMap<u64, BTreeSet<u32>>,
+    /// By group, the hosts of the survivors that the rescued one had removed before. They get no successor.
+    left: BTreeMap<u64, BTreeSet<u32>>,
+    /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
+    buried: BTreeSet<(u64, u32)>,
     /// By child. A single report may lack it.
     splits: BTreeMap<u64, Split>,
 }
@@ -63,6 +67,10 @@ impl Round {
 }
 
 impl Report {
+    const fn end(&self) -> (u64, u64) {
+        (self.last_term, self.last_index)
+    }
+
     /// Of equal logs, that of a voter goes first, and then that on the lowest host.
     fn rank(&self) -> impl Ord + use<> {
         let votes = self.quorums.iter().all(|it| it.ids.contains(&self.member));
@@ -78,26 +86,28 @@ impl Report {
     }
 
     /// Whether one of the `reports` is a copy that still counts as a member.
-    fn needs_copy(&self, reports: &[Report]) -> bool {
+    fn needs_copy(&self, reports: &[Self]) -> bool {
         reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
     }
 }
 
 impl Judge {
     pub(super) fn new(lost: BTreeSet<u32>) -> Self {
-        let (tombstones, forced, incomplete, splits) = Default::default();
-        Self { lost, tombstones, forced, incomplete, splits }
+        let (tombstones, forced, incomplete, left, buried, splits) = Default::default();
+        Self { lost, tombstones, forced, incomplete, left, buried, splits }
     }
 
     /// `survey` has the reports of all `hosts`, the slowest of which is at this `stage`.
     pub(super) fn judge(
         &mut self,
-        survey: &Survey,
+        survey: &mut Survey,
         hosts: &BTreeSet<u32>,
         stage: Stage,
     ) -> Result<Round, Error> {
-        let (mut round, lacking) = (Round::default(), self.lacking_splits(survey));
-        for (&group, reports) in survey {
+        let mut round = Round::default();
+        survey.retain(|_, reports| self.set_leavers_aside(reports, &mut round));
+        let lacking = self.lacking_splits(survey);
+        for (&group, reports) in &*survey {
             let leads = |it: &&Report| {
                 it.condition() == Condition::Leading
                     && self.has_majority(it, reports)
@@ -111,10 +121,37 @@ impl Judge {
             } else if let Some(best) = reports.iter().max_by_key(|it| it.rank())
                 && self.knows_absent_members(best, reports, hosts, &mut round)?
             {
-                self.revive(best, reports, lacking.get(&group).copied(), &mut round);
+                self.revive(best, reports, hosts, lacking.get(&group).copied(), &mut round);
             }
         }
         Ok(round)
+    }
+
+    /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. It is not if
+    /// one of them has more than the rest, and cannot apply it: that may be an acknowledged split (H18).
+    fn set_leavers_aside(&self, reports: &mut Vec<Report>, round: &mut Round) -> bool {
+        let is_blocking = |leaver: &&Report| {
+            let is_busy = leaver.condition() == Condition::Busy;
+            let covers = |it: &Report| {
+                it.condition() == Condition::Leading && self.has_majority(it, reports)
+                    || !is_busy && it.end() >= leaver.end()
+            };
+            leaver.is_leaving
+                && (leaver.is_held() || !self.has_majority(leaver, reports))
+                && !reports.iter().filter(|it| !it.is_leaving).any(covers)
+        };
+        if let Some(leaver) = reports.iter().filter(is_blocking).max_by_key(|it| it.rank()) {
+            let (group, host) = (leaver.group, leaver.host());
+            if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
+                round.busy.push((group, busy.host()));
+                round.unsettled.push(group);
+            } else {
+                round.refused.push((group, Obstacle::Leaving { host }));
+            }
+            return false;
+        }
+        reports.retain(|it| !it.is_leaving);
+        !reports.is_empty()
     }
 
     /// The parents of which no survivor is known to have the split of a surviving child, each with such a child.
@@ -137,7 +174,10 @@ impl Judge {
     /// Whether a member runs, or may yet: a founder or a child that was never here can still start by itself.
     fn survives(&self, group: u64, member: u64, reports: &[Report]) -> bool {
         let host = host_of(member);
-        let may_come = || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member);
+        let may_come = || {
+            self.buried.contains(&(group, host))
+                || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
+        };
         let present = reports.iter().find(|it| it.host() == host);
         !self.lost.contains(&host) && present.map_or_else(may_come, |it| it.member == member)
     }
@@ -171,7 +211,14 @@ impl Judge {
     }
 
     /// Takes the next step for a group without a leader. `child` has a split that its survivors lack.
-    fn revive(&mut self, best: &Report, reports: &[Report], child: Option<u64>, round: &mut Round) {
+    fn revive(
+        &mut self,
+        best: &Report,
+        reports: &[Report],
+        hosts: &BTreeSet<u32>,
+        child: Option<u64>,
+        round: &mut Round,
+    ) {
         let (group, host) = (best.group, best.host());
         let has_majority = self.has_majority(best, reports);
         if has_majority && !best.needs_copy(reports) {
@@ -208,11 +255,39 @@ impl Judge {
         if !reports.iter().all(Report::is_held) {
             return round.order_each(Action::Hold, reports.iter().filter(|it| !it.is_held()));
         }
+        if !self.bury_founders(best, reports, hosts, round) {
+            return;
+        }
         round.order_each(Action::Force, [best]);
-        let has_left = |it: &&Report| it.host() != host && !rejoining.contains(&it.host());
-        round.order_each(Action::Retire, reports.iter().filter(has_left));
+        let has_left = |it: &u32| *it != host && !rejoining.contains(it);
+        self.left.insert(group, reports.iter().map(Report::host).filter(has_left).collect());
         self.forced.insert(group, rescue);
         self.incomplete.insert(group, rejoining);
+    }
+
+    /// Whether all absent founders have a tombstone. If not, they get one: their repeated calls of `create` would found
+    /// the group again, under the same cluster id (H18).
+    fn bury_founders(
+        &mut self,
+        best: &Report,
+        reports: &[Report],
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) -> bool {
+        let mut are_buried = true;
+        for &member in best.members.iter().chain(&best.removed) {
+            let (group, host) = (best.group, host_of(member));
+            if generation_of(member) == 0
+                && hosts.contains(&host)
+                && reports.iter().all(|it| it.host() != host)
+                && self.tombstones.get(&(group, host)).is_none_or(|last| *last == 0)
+            {
+                round.order(host, group, Action::Bury, member);
+                self.buried.insert((group, host));
+                are_buried = false;
+            }
+        }
+        are_buried
     }
 
     /// Replaces the survivors that a rescue has left behind. Each keeps its data until the rescued member leads, and
@@ -220,7 +295,11 @@ impl Judge {
     fn complete(&mut self, leader: &Report, reports: &[Report], stage: Stage, round: &mut Round) {
         let group = leader.group;
         round.release(leader, reports);
-        let outdated = || reports.iter().filter(|it| it.is_held() && leader.supersedes(it));
+        let has_left =
+            |it: &&Report| self.left.get(&group).is_some_and(|left| left.contains(&it.host()));
+        let superseded = || reports.iter().filter(|it| it.is_held() && leader.supersedes(it));
+        round.order_each(Action::Retire, superseded().filter(has_left));
+        let outdated = || superseded().filter(|it| !has_left(it));
         let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
         let votes = |id| leader.quorums.iter().any(|it| it.ids.contains(&id));
         let mut hosts = self.incomplete.remove(&group).unwrap_or_default();

@@ -124,8 +124,13 @@ fn the_lost_hosts_the_restore_and_the_mark_of_a_copy_keep_their_bytes() {
     metadata(0, b"\xa2\x01\x01\x02\xa8\x01\x03");
     assert!(matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 })));
     let process = start(sites.builder(1).restore_directory("x")).expect("it starts");
-    assert!(process.handler().hello(2).ends_with(b"\x2a\x01\x02"));
+    assert!(
+        process
+            .handler()
+            .hello(2)
+            .ends_with(b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4")
+    );
     drop(process);
-    assert!(metadata(0, b"").ends_with(b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02"));
+    assert!(metadata(0, b"").ends_with(b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02\xc0\x01\x01"));
     assert!(metadata(7, b"").ends_with(b"\xa0\x06\x05"));
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use oarlock_host::raftnode::LogStore;
 use oarlock_host::raftnode::membership::Change;
-use oarlock_host::raftnode::wal::testing::Unsynced;
+use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::{Error, Obstacle, RescuePlan, host_of};
 
 use super::shards::Shard;
 use super::site::{Site, TIMEOUT};
+use crate::world::log_options;
 
 fn backup(keys: &[u64]) -> Shard {
     Shard { range: 0..100, keys: keys.iter().copied().collect() }
@@ -344,6 +346,136 @@ fn a_child_that_is_split_off_after_its_rescue_elsewhere_is_replaced() {
     site.stalled.clear();
     site.wait(call).expect("both answer");
     assert_eq!((keys(&site, 2), site.voters(2)), (vec![57], [1, 2].into()));
+}
+
+/// The version of a host's record, as it would be after a power cut.
+fn record_version(site: &Site, host: u32) -> u8 {
+    let disk = site.disks[&host].after(Unsynced::Random(0));
+    let log = log_options(&disk, None).open_or_create("/data/log").expect("it opens");
+    log.open_group(0).expect("it has a record").state().expect("it is read").metadata[1]
+}
+
+#[test]
+fn a_directory_that_a_rescue_binds_is_closed_to_earlier_releases() {
+    let mut site = two_survivors();
+    interrupt(&mut site, |it| it.is_held(1, 1));
+    assert_eq!(record_version(&site, 1), 2, "with a mark (H17)");
+    site.lost.remove(&3);
+    site.start(3);
+    site.rescue(1).expect("all three answer");
+    assert_eq!(record_version(&site, 1), 1, "without marks and lost hosts");
+    site.lose(&[3]);
+    site.rescue(1).expect("both answer");
+    assert_eq!(record_version(&site, 1), 2, "with lost hosts (H17)");
+    site.start(3);
+    site.until("it ends", |it| it.failure(3).is_some());
+    assert_eq!(record_version(&site, 3), 2, "as a lost host (H17)");
+}
+
+/// Group 1 is founded on three hosts. Then host 1 restarts from a copy, and the others have empty directories.
+fn one_copy() -> Site {
+    let mut site = site(3, 3);
+    site.command(1, 1, &[7]);
+    site.steps(10);
+    (1..=3).for_each(|host| site.stop(host));
+    site.disks.extend([2, 3].map(|host| (host, SimDisk::new())));
+    site.restore = Some("first".into());
+    site
+}
+
+#[test]
+fn hosts_with_empty_directories_found_nothing_during_a_restore() {
+    let mut site = one_copy();
+    let is_refused =
+        |site: &Site, host| matches!(site.host(host).create(1, 1..=3), Err(Error::Restoring));
+    site.start(2);
+    assert!(is_refused(&site, 2), "with the setting (H19)");
+    site.start(1);
+    let name = site.restore.take();
+    site.start(3);
+    site.until("it has probed", |it| it.host(3).status().linked == [1, 2]);
+    assert!(is_refused(&site, 3), "without the setting (H19)");
+    site.rescue(1).expect("all answer");
+    assert_eq!(site.voters(1), [1, 2, 3].into());
+    site.restore = name;
+    let new = site.add_host();
+    site.until("it has met all", |it| it.host(new).status().linked == [1, 2, 3]);
+    for host in [1, 2, new] {
+        site.host(host).create(2, [1, 2, new]).expect("the restore is complete");
+    }
+    site.rescue(1).expect("all answer");
+    site.host(3).create(3, [3]).expect("it has heard of the end");
+}
+
+#[test]
+fn absent_founders_do_not_found_a_group_again_after_a_resumed_rescue() {
+    let mut site = one_copy();
+    (1..=3).for_each(|host| site.start(host));
+    interrupt(&mut site, |it| it.leader(1).is_some());
+    site.rescue(1).expect("all answer");
+    for host in [2, 3] {
+        site.start(host);
+        let again = site.host(host).restore(1, 1..=3, 0, &mut backup(&[])).map(|it| it.id());
+        assert!(matches!(again, Err(Error::Removed { group: 1 })), "{again:?} (H18)");
+    }
+}
+
+#[test]
+fn a_survivor_that_was_removed_keeps_its_data_until_the_rescued_one_leads() {
+    let mut site = site(4, 4);
+    lead(&mut site, 1);
+    site.steps(200); // removals wait until the members have been connected for a while
+    site.stop(2);
+    let leader = site.leader(1).expect("it has one");
+    site.wait(leader.change_members(Change::Remove(2))).expect("a majority runs");
+    site.command(1, 1, &[7]);
+    (1..=4).for_each(|host| site.stop(host));
+    site.lose(&[3, 4]);
+    site.restore = Some("first".into());
+    [1, 2].into_iter().for_each(|host| site.start(host));
+    let plan = site.plan(2).expect("both answer");
+    site.stalled.insert(1);
+    let call = site.host(2).rescue(&plan, TIMEOUT);
+    site.until("it is forced", |it| it.node(1, 1).is_some());
+    assert!(site.is_held(2, 1), "(H18)");
+    site.stalled.clear();
+    site.wait(call).expect("both answer");
+    assert_eq!((site.host(2).groups(), site.voters(1)), (vec![], [1].into()));
+}
+
+#[test]
+fn a_removed_member_with_entries_left_to_apply_is_refused_by_name() {
+    let mut site = site(3, 3);
+    lead(&mut site, 2);
+    site.stop(3);
+    site.command(2, 1, &[7]); // only the state machine could tell it from a split
+    site.lose(&[2, 3]);
+    site.host(1).remove(1).expect("it exists");
+    let refused = [(1, Obstacle::Leaving { host: 1 })];
+    assert_eq!(site.plan(1).expect("it survives").refused, refused, "(H18)");
+    site.restore = Some("first".into());
+    site.start(1);
+    site.steps(200);
+    let outcome = site.rescue(1);
+    assert!(
+        matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
+        "{outcome:?} (H18)"
+    );
+    site.host(1).remove(1).expect("it is given up");
+    site.rescue(1).expect("nothing is left");
+}
+
+#[test]
+fn a_plan_leaves_a_member_alone_that_was_restarted_after_a_rescue_had_stopped_it() {
+    let mut site = two_survivors();
+    let (plan, node) = (site.plan(1).expect("both answer"), site.node(2, 1).expect("it runs"));
+    drop(site.host(1).rescue(&plan, TIMEOUT));
+    site.until("it has stopped", |_| node.end().is_some());
+    site.start(1);
+    site.steps(10);
+    let node = site.host(2).restart(1).expect("it has no mark yet");
+    site.plan(1).expect("both answer");
+    assert!(node.end().is_none() && !site.is_held(2, 1));
 }
 
 /// More groups than one letter has orders or reports for.
