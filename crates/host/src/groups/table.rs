@@ -206,6 +206,7 @@ impl<M: Machines> Groups<M> {
         if self.with_job.lock().insert(id) {
             let groups = Arc::clone(self);
             self.engine.jobs.long.push(Box::new(move || {
+                let _scope = groups.engine.log_scope(id).enter();
                 groups.with_job.lock().remove(&id);
                 work(&groups);
             }));
