@@ -165,17 +165,23 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
     sites.lists(3).set(1, Quirk::HangsInApply, true);
     append(&hosts[0], 1, 0);
     wait_until("it hangs", || sites.lists(3).has_shown(1, Quirk::HangsInApply));
-    hung.pause();
     let files = || fs::read_dir(sites.path(3).join("snapshots/1-0")).map_or(0, Iterator::count);
-    for round in 1..=3 {
-        append(&hosts[0], 1, round);
-        first.compact_log(first.vitals().applied, PATIENCE).wait().expect("it has room");
+    let attempt = |_: &u32| {
+        // The entry may slip through before the pause begins or after it ends. Then no snapshot is needed.
+        if files() == 0 {
+            hung.pause();
+        }
+        let index = first.propose(1_u64.to_le_bytes().to_vec()).wait().expect("it leads").index;
+        first.compact_log(index, PATIENCE).wait().expect("it has room");
         let failed = first.stats().snapshots_send_failed;
         hung.resume();
-        wait_until("a snapshot is refused", || {
-            first.stats().snapshots_send_failed > failed && files() > 0
+        let is_refused = || first.stats().snapshots_send_failed > failed && files() > 0;
+        wait_until("the entry arrives, or a snapshot is refused", || {
+            is_refused() || hung.status().last_index >= index
         });
-    }
+        is_refused()
+    };
+    assert_eq!((0..20).filter(attempt).take(3).count(), 3, "three snapshots are refused");
     let kept = files();
     sites.lists(3).set(1, Quirk::HangsInApply, false);
     assert_eq!(kept, 1, "(O47)");
