@@ -25,6 +25,10 @@ const MAX_API_LINES: usize = 9500;
 /// threads share, so that they neither wait for a thread nor keep the node running.
 const MAX_RAFTNODE_LINES: usize = 10_400;
 
+/// The same for the host. A rescue stops, marks and boots members under the private claims of the table of groups, and
+/// shares the host's record with splits and removals.
+const MAX_HOST_LINES: usize = 9400;
+
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
@@ -35,6 +39,7 @@ pub(super) fn size(root: &Path) -> Report {
             "core" => MAX_CORE_LINES,
             "etcd-api" => MAX_API_LINES,
             "raftnode" => MAX_RAFTNODE_LINES,
+            "host" => MAX_HOST_LINES,
             _ => MAX_CRATE_LINES,
         };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));
