@@ -169,7 +169,7 @@ impl Journal {
                 Some(Kind::Undelivered(true)) => _ = self.undelivered.insert((group, cluster)),
                 Some(Kind::Undelivered(false)) => _ = self.undelivered.remove(&(group, cluster)),
                 Some(Kind::Pause(pause)) if !pause.is_over => {
-                    _ = self.pauses.insert(group, (pause, cluster))
+                    _ = self.pauses.insert(group, (pause, cluster));
                 }
                 Some(Kind::Pause(over))
                     if self.pauses.get(&group).is_some_and(|it| it.0.index == over.index) =>

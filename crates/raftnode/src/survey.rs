@@ -168,6 +168,7 @@ impl Waiting {
         Self { answers, diallers: Mutex::new(BTreeMap::new()) }
     }
 
+    #[cfg(feature = "wal")] // for a rescue through `NodeSetup`
     pub(crate) fn diallers(&self) -> BTreeMap<u64, Vec<String>> {
         self.diallers.lock().clone()
     }

@@ -148,7 +148,7 @@ impl Session {
                 }
                 Action::Bury => removed.extend(groups.bury(group)?.map(|it| (group.id, it))),
                 Action::Hold => {
-                    self.stopping.extend(groups.ask_to_stop(group).map(|it| (group, it)))
+                    self.stopping.extend(groups.ask_to_stop(group).map(|it| (group, it)));
                 }
                 Action::Add => groups.add_successor(group),
                 Action::Retire => retired.extend(claim_held().map(|claim| (claim, group))),
