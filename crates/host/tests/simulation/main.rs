@@ -140,6 +140,12 @@ fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
     assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::collide), &expected);
 }
 
+/// Few seeds have that order of events (H9). If the planted bug for it escapes, search with it for another seed.
+#[test]
+fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
+    run_seeds(2022..2023, World::run);
+}
+
 #[test]
 fn a_seed_repeats_its_run() {
     for seed in 0..3 {
