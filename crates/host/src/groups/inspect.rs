@@ -1,15 +1,13 @@
 //! Reads from the log of a stopped member what a rescue has to know. It writes nothing.
 
 use std::collections::BTreeSet;
-use std::io::{Cursor, Read};
-use std::sync::Arc;
+use std::io::Read;
 
 use oarlock_grouplog::GroupStore;
 use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay};
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
 use oarlock_raftnode::{
-    ApplyError, Committed, RestoreError, SnapshotError, SnapshotHead, SnapshotId, SnapshotSink,
-    SnapshotSource, SnapshotStore, SnapshotView, StateMachine,
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 
 use super::hold::mark_of;
@@ -25,9 +23,8 @@ impl<M: Machines> Claim<M> {
         let group = GroupMember { id: self.id, member: store.member() };
         let (snapshots, mode) =
             (self.groups.settings.snapshots.store(group), self.groups.engine.scheduler.mode);
-        let committed = mode.with_ids(|| {
-            replay(store, &WithContent(Arc::clone(&snapshots)), NoState, UncommittedTail::Discard)
-        })?;
+        let committed =
+            mode.with_ids(|| replay(store, &*snapshots, NoState, UncommittedTail::Discard))?;
         let (commit, last_index) = (committed.commit_index, committed.last_index);
         // The stored commit index may lag, so the voters at either end of the tail may be those in force.
         let ends =
@@ -93,36 +90,12 @@ impl StateMachine for NoState {
         Ok(())
     }
 
+    /// So no snapshot is restored, which has no content if the group keeps its own data.
+    fn applied_index(&self) -> u64 {
+        u64::MAX
+    }
+
     fn max_level(&self) -> u32 {
         u32::MAX
-    }
-}
-
-/// Gives an empty content to the snapshots of a state machine with own data, since a replay refuses a bare head.
-struct WithContent(Arc<dyn SnapshotStore>);
-
-impl SnapshotStore for WithContent {
-    fn create(&self, id: SnapshotId) -> Result<Box<dyn SnapshotSink>, SnapshotError> {
-        self.0.create(id)
-    }
-
-    fn open(&self, id: SnapshotId) -> Result<SnapshotSource, SnapshotError> {
-        let Ok((head, false)) = SnapshotHead::read_any(&mut self.0.open(id)?.content) else {
-            return self.0.open(id);
-        };
-        let mut bytes = Vec::new();
-        head.write_to(&mut bytes).map_err(|source| SnapshotError::io("read", source))?;
-        Ok(SnapshotSource::new(bytes.len() as u64, Cursor::new(bytes)))
-    }
-
-    fn newest(
-        &self,
-        vouched: &dyn Fn(SnapshotId) -> bool,
-    ) -> Result<Option<SnapshotId>, SnapshotError> {
-        self.0.newest(vouched)
-    }
-
-    fn purge(&self, keep_from: u64) -> Result<(), SnapshotError> {
-        self.0.purge(keep_from)
     }
 }
