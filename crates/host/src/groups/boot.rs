@@ -29,6 +29,8 @@ pub(super) struct Booted {
     store: GroupStore,
     snapshots: Arc<dyn SnapshotStore>,
     recovered: Recovered,
+    /// Whether the host's record knows of it. The member exists either way, so a failure leaves it down.
+    recorded: Result<(), Error>,
 }
 
 /// A log whose syncs wait for [`Claim::start`], so that many boots share one.
@@ -342,10 +344,13 @@ impl<M: Machines> Claim<M> {
             (self.groups.engine.scheduler.mode.with_ids(|| boot(&mut log, &*snapshots)))
                 .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
         let (record, cluster) = (&self.groups.engine.guard.record, recovered.identity().cluster);
-        if generation_of(group.member) > 0 && !record.journal().has_booted(cluster) {
-            record.add(vec![Kind::Booted(()).about(self.id, cluster)])?;
-        }
-        Ok(Booted { store: log.0, snapshots, recovered })
+        let is_new = generation_of(group.member) > 0 && !record.journal().has_booted(cluster);
+        let recorded = if is_new {
+            record.add(vec![Kind::Booted(()).about(self.id, cluster)])
+        } else {
+            Ok(())
+        };
+        Ok(Booted { store: log.0, snapshots, recovered, recorded })
     }
 
     /// Starts a member, or records why it is down.
@@ -372,6 +377,7 @@ impl<M: Machines> Claim<M> {
                 log::error!("group {} is down: {error:?}", group.id);
             }
             self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
+            self.groups.engine.scheduler.unsettled.lock().insert(group.id); // it may lack only space
         }
         if is_removed {
             self.begin_removal()?;
@@ -384,7 +390,8 @@ impl<M: Machines> Claim<M> {
 
     fn start_node(&self, group: GroupMember, booted: Booted) -> Result<(), Error> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
-        let Booted { mut store, snapshots, recovered } = booted;
+        let Booted { mut store, snapshots, recovered, recorded } = booted;
+        recorded?;
         self.groups.refuse_held(&mut store)?;
         store.sync()?; // the boot is durable before the node relies on it (H3)
         let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());

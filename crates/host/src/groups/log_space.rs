@@ -117,5 +117,9 @@ impl<M: Machines> Groups<M> {
 }
 
 fn is_boot_without_space(error: &Error) -> bool {
-    matches!(error, Error::Boot { source, .. } if matches!(**source, BootError::Log(LogError::NoSpace { .. })))
+    match error {
+        Error::Boot { source, .. } => matches!(**source, BootError::Log(LogError::NoSpace { .. })),
+        Error::Record(source) => matches!(source, LogError::NoSpace { .. }),
+        _ => false,
+    }
 }

@@ -1,6 +1,7 @@
 //! A disk that is nearly full refuses commands, and nothing else (H21, O50).
 
-use oarlock_host::raftnode::{Busy, Pending, ProposeError};
+use oarlock_host::raftnode::raft::eraftpb::Entry;
+use oarlock_host::raftnode::{Busy, LogBatch, LogStore, Pending, ProposeError};
 use oarlock_host::{NodeHandle, host_of};
 
 use crate::fleet::{Fleet, PATIENCE, STEP};
@@ -140,4 +141,32 @@ fn a_group_whose_write_found_no_space_restarts_by_itself() {
     disks.until("it reads (H21)", |it| it.answer(it.node(1, 3).read_index()).is_ok());
     disks.limit(1, None);
     disks.until("it writes", |it| it.write(1, 3).is_ok());
+}
+
+/// Fills host 3's log with at most `limit` small entries, adds a member there, and then frees the disk. Returns how many
+/// entries there was room for.
+fn join_after(limit: u64) -> u64 {
+    let mut disks = Disks::new();
+    disks.0.found(3, &[1]);
+    disks.write(1, 3).expect("it has room");
+    disks.limit(3, Some(0));
+    let mut filler = disks.0.processes[&3].log().create_group(99, 3).expect("it has room");
+    let entry = |index| Entry { index, term: 1, ..Entry::default() };
+    let written = (1..=limit)
+        .take_while(|index| filler.append(&LogBatch::of(&[entry(*index)])).is_ok())
+        .count();
+    let added = disks.0.host(1).add_member(3, 3);
+    (0..40).for_each(|_| disks.0.step());
+    disks.limit(3, None);
+    disks.until("the new member runs (H21)", |it| {
+        it.0.node(3, 3).is_some_and(|node| node.vitals().applied > 0)
+    });
+    drop(added);
+    written as u64
+}
+
+#[test]
+fn a_new_member_starts_wherever_in_its_boot_the_space_has_run_out() {
+    let most = join_after(u64::MAX);
+    (most - 12..most).for_each(|limit| _ = join_after(limit));
 }
