@@ -182,8 +182,13 @@ impl<M: Machines> Groups<M> {
     }
 
     fn ask_peers(self: &Arc<Self>, group: u64) {
+        let own = self.started_member(group);
+        let vitals = own.as_ref().map(|it| it.node.vitals()).unwrap_or_default();
         let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
-            leaver.quiet_visits = leaver.quiet_visits.saturating_add(1);
+            // After a restart, it knows whom to ask only once it has applied its log.
+            let knows_peers = vitals.applied >= vitals.commit.min(leaver.last_index);
+            leaver.quiet_visits =
+                if knows_peers { leaver.quiet_visits.saturating_add(1) } else { 0 };
             leaver.visits = leaver.visits.saturating_add(1);
             leaver.visits
         });
@@ -194,7 +199,7 @@ impl<M: Machines> Groups<M> {
                 self.engine.guard.host
             );
         }
-        let Some(own) = self.started_member(group) else { return };
+        let Some(own) = own else { return };
         let (known, Started { node, replica, .. }) = (own.history(), own);
         let (cluster, from) = (replica.endpoint.cluster_id(), node.id());
         let deleted = self.engine.guard.record.journal().deletions(group, cluster).max();
