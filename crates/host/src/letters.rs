@@ -143,6 +143,9 @@ pub(crate) struct Report {
     /// The member is removed, and stays with entries that it may not have applied (H13). It takes no orders.
     #[prost(bool, tag = "13")]
     pub(crate) is_leaving: bool,
+    /// The index of the split at which the member is paused (H14), or 0.
+    #[prost(uint64, tag = "14")]
+    pub(crate) paused_at: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -226,6 +229,7 @@ mod tests {
             removed: vec![2],
             split: Some(Split { parent: 6, cluster: 0, index: 5 }),
             is_leaving: true,
+            paused_at: 7,
         };
         let answer = Answer {
             linked: vec![4],
@@ -242,9 +246,9 @@ mod tests {
         );
         assert_eq!(
             answer.letter()[..],
-            *b"\x12\x52\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x33\x08\x07\x10\x01\x18\x04\
+            *b"\x12\x54\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x35\x08\x07\x10\x01\x18\x04\
                \x21cluster-\x29history-\x30\x02\x38\x09\x40\x08\x4a\x04\x0a\x02\x01\x03\x52\x02\x01\x03\x5a\x01\x02\
-               \x62\x04\x08\x06\x18\x05\x68\x01\x40\x08\x4a\x04\x08\x06\x10\x01"
+               \x62\x04\x08\x06\x18\x05\x68\x01\x70\x07\x40\x08\x4a\x04\x08\x06\x10\x01"
         );
     }
 }

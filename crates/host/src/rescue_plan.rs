@@ -90,6 +90,21 @@ pub enum Obstacle {
         /// The member's host.
         host: u32,
     },
+    /// A survivor that would be replaced is [paused](crate::Error::ChildExists) at a split, and has the only copy of the
+    /// child's data.
+    #[error(
+        "its survivor on host {host} is paused at a split whose child has no survivor: call `Host::rename_child` there"
+    )]
+    Paused {
+        /// The survivor's host.
+        host: u32,
+    },
+    /// The group is a child that survives under both of its [ids](crate::Host::rename_child), and only one may serve.
+    #[error("it is the same child as group {other}, which is at least as advanced: remove it")]
+    SameChild {
+        /// The child's other id.
+        other: u64,
+    },
 }
 
 impl fmt::Display for RescuePlan {

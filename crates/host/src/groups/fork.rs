@@ -98,9 +98,14 @@ impl<M: Machines> Groups<M> {
 
     /// Whether the member has yet to pass a split that has paused it, also in an earlier start.
     pub(super) fn is_paused(&self, id: u64) -> bool {
+        self.paused_at(id).is_some()
+    }
+
+    /// The index of that split.
+    pub(super) fn paused_at(&self, id: u64) -> Option<u64> {
         let index =
             self.engine.guard.record.journal().pauses.get(&id).map(|(pause, _)| pause.index);
-        index.is_some_and(|index| !self.has_applied(id, index))
+        index.filter(|index| !self.has_applied(id, *index))
     }
 
     fn has_applied(&self, id: u64, index: u64) -> bool {

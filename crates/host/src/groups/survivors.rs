@@ -116,6 +116,7 @@ impl Session {
             let report = group.map(|group| Report {
                 split: groups.split_of(group.id),
                 is_leaving: groups.is_leaving(group.id),
+                paused_at: groups.paused_at(group.id).unwrap_or(0),
                 ..self.report(groups, group)
             });
             bytes += report.as_ref().map_or(0, Message::encoded_len);

@@ -85,6 +85,14 @@ impl Report {
             && (self.removed.contains(&other.member) || is_stray)
     }
 
+    /// Whether this member of a parent is known to have the `split` that has made the `children`.
+    fn has_split(&self, split: &Split, children: &[Self]) -> bool {
+        // An entry above the commit index may be another one, unless this host has the child.
+        let has_child = children.iter().any(|it| it.host() == self.host());
+        self.cluster != split.cluster
+            || split.index <= if has_child { self.last_index } else { self.commit }
+    }
+
     /// Whether one of the `reports` is a copy that still counts as a member.
     fn needs_copy(&self, reports: &[Self]) -> bool {
         reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
@@ -106,7 +114,7 @@ impl Judge {
     ) -> Result<Round, Error> {
         let mut round = Round::default();
         survey.retain(|_, reports| self.set_leavers_aside(reports, &mut round));
-        let lacking = self.lacking_splits(survey);
+        let obstacles = self.obstacles_of_splits(survey);
         for (&group, reports) in &*survey {
             let leads = |it: &&Report| {
                 it.condition() == Condition::Leading
@@ -118,10 +126,10 @@ impl Judge {
             } else if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
                 round.busy.push((group, busy.host()));
                 round.unsettled.push(group);
-            } else if let Some(best) = reports.iter().max_by_key(|it| it.rank())
+            } else if let Some(best) = best_of(reports)
                 && self.knows_absent_members(best, reports, hosts, &mut round)?
             {
-                self.revive(best, reports, hosts, lacking.get(&group).copied(), &mut round);
+                self.revive(best, reports, hosts, obstacles.get(&group).copied(), &mut round);
             }
         }
         Ok(round)
@@ -154,21 +162,42 @@ impl Judge {
         !reports.is_empty()
     }
 
-    /// The parents of which no survivor is known to have the split of a surviving child, each with such a child.
-    fn lacking_splits(&mut self, survey: &Survey) -> BTreeMap<u64, u64> {
+    /// The groups whose rescue would give the keys of a split two owners, or none (H18).
+    fn obstacles_of_splits(&mut self, survey: &Survey) -> BTreeMap<u64, Obstacle> {
         self.splits.extend(survey.values().flatten().filter_map(|it| Some((it.group, it.split?))));
-        let lacking =
-            self.splits.iter().filter_map(|(child, &Split { parent, cluster, index })| {
-                let children = survey.get(child)?;
-                // An entry above the commit index may be another one, unless this host has the child.
-                let has_split = |it: &Report| {
-                    let has_child = children.iter().any(|own| own.host() == it.host());
-                    it.cluster != cluster
-                        || index <= if has_child { it.last_index } else { it.commit }
-                };
-                (!survey.get(&parent)?.iter().any(has_split)).then_some((parent, *child))
-            });
-        lacking.collect()
+        let mut obstacles = BTreeMap::new();
+        // By parent and index, the child that may be rescued, and its best report.
+        let mut owners = BTreeMap::new();
+        for (&child, split) in &self.splits {
+            let Some(children) = survey.get(&child) else { continue };
+            let parents = survey.get(&split.parent).map_or(&[][..], Vec::as_slice);
+            if let Some(best) = best_of(parents)
+                && !parents.iter().any(|it| it.has_split(split, children))
+            {
+                obstacles.insert(split.parent, Obstacle::LacksSplit { host: best.host(), child });
+            }
+            // A busy member may have the longest log, and may not say its split. Others may be of a namesake.
+            let is_busy = |it: &Report| it.condition() == Condition::Busy;
+            let own = children.iter().filter(|it| it.split.map_or(is_busy(it), |it| it == *split));
+            let Some(end) = own.map(|it| (is_busy(it), it.end())).max() else { continue };
+            let owner =
+                owners.entry((split.parent, split.cluster, split.index)).or_insert((end, child));
+            let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
+            *owner = winner;
+            if loser != winner {
+                obstacles.insert(loser.1, Obstacle::SameChild { other: winner.1 });
+            }
+        }
+        for (&group, reports) in survey {
+            let is_only_copy = |it: &&Report| {
+                it.paused_at != 0
+                    && best_of(reports).is_some_and(|best| best.paused_at != it.paused_at)
+                    && !owners.contains_key(&(group, it.cluster, it.paused_at))
+            };
+            let paused = reports.iter().find(is_only_copy);
+            obstacles.extend(paused.map(|it| (group, Obstacle::Paused { host: it.host() })));
+        }
+        obstacles
     }
 
     /// Whether a member runs, or may yet: a founder or a child that was never here can still start by itself.
@@ -210,13 +239,13 @@ impl Judge {
         Ok(open.is_empty())
     }
 
-    /// Takes the next step for a group without a leader. `child` has a split that its survivors lack.
+    /// Takes the next step for a group without a leader.
     fn revive(
         &mut self,
         best: &Report,
         reports: &[Report],
         hosts: &BTreeSet<u32>,
-        child: Option<u64>,
+        of_splits: Option<Obstacle>,
         round: &mut Round,
     ) {
         let (group, host) = (best.group, best.host());
@@ -231,8 +260,7 @@ impl Judge {
             }
             return;
         }
-        let lacks_split = child.map(|child| Obstacle::LacksSplit { host, child });
-        if let Some(obstacle) = obstacle(best, reports, has_majority).or(lacks_split) {
+        if let Some(obstacle) = obstacle(best, reports, has_majority).or(of_splits) {
             round.release(best, reports); // so that backups can be taken
             return round.refused.push((group, obstacle));
         }
@@ -322,6 +350,10 @@ impl Judge {
         }
         self.incomplete.insert(group, hosts);
     }
+}
+
+fn best_of(reports: &[Report]) -> Option<&Report> {
+    reports.iter().max_by_key(|it| it.rank())
 }
 
 fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {

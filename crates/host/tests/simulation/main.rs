@@ -1,6 +1,6 @@
 //! Real hosts, with their drivers and logs, in one thread: on simulated disks, clocks and network, under seeded faults.
 //!
-//! `OARLOCK_SEEDS` is a number of seeds, or a range such as `100..200`.
+//! `OARLOCK_SEEDS` is a number of seeds, or a range such as `100..200`. `OARLOCK_LOG=1` shows what the hosts log.
 
 mod admission;
 mod checks;
@@ -46,8 +46,26 @@ fn seeds(usual: u64) -> Range<u64> {
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
+struct Printer;
+
+impl log::Log for Printer {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    #[expect(clippy::print_stdout, reason = "for whoever repeats a seed")]
+    fn log(&self, record: &log::Record<'_>) {
+        println!("{}", record.args());
+    }
+
+    fn flush(&self) {}
+}
+
 /// Runs all seeds, and returns how often each thing was seen.
 fn run_seeds(seeds: Range<u64>, run: fn(u64) -> Seen) -> Seen {
+    if std::env::var_os("OARLOCK_LOG").is_some() && log::set_logger(&Printer).is_ok() {
+        log::set_max_level(log::LevelFilter::Info);
+    }
     let mut seen = Seen::new();
     for seed in seeds {
         let Ok(run) = catch_unwind(|| run(seed)) else {
@@ -71,11 +89,6 @@ fn assert_covers(usual: u64, seen: &Seen, expected: &[&str]) {
 #[test]
 fn hosts_lose_nothing_whatever_fails() {
     let seen = run_seeds(seeds(FAULT_SEEDS), World::run);
-    let stranded = seen.get(recovery::STRANDED).copied().unwrap_or(0);
-    assert!(
-        stranded <= 1 + seeds(FAULT_SEEDS).count() as u64 / 500,
-        "{stranded} groups are stranded (O19)"
-    );
     let expected = [
         "acknowledged writes",
         "answered reads",
@@ -132,6 +145,14 @@ fn hosts_keep_their_history_whatever_the_operator_mistakes() {
 fn a_child_outlives_its_deleted_parent_and_the_host_that_has_split_first() {
     let expected = ["deletions by one call", "deletions on each host", "hosts that lack the split"];
     assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::delete_parent), &expected);
+}
+
+/// In these seeds, both other hosts restart, and apply nothing for some seconds afterwards.
+#[test]
+fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
+    for seed in [34, 129] {
+        lives::delete_parent(seed);
+    }
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oarlock_host::raftnode::Role;
-use oarlock_host::{Error, Memory, NodeHandle, host_of};
+use oarlock_host::raftnode::{Pending, Role};
+use oarlock_host::{Error, NodeHandle, RescuePlan, host_of};
 
 use crate::history::check_history;
 use crate::state::{KEYS, family_of};
@@ -13,20 +13,13 @@ use crate::world::{ELECTION_TIMEOUT, HOSTS, World};
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 const RECOVERY: Duration = Duration::from_secs(180);
 
-/// Groups that end at the limit of O19. Their histories are checked like all others.
-pub(crate) const STRANDED: &str = "stranded groups";
-
 impl World {
-    /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended.
+    /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended, and rescues what is stranded.
     fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
         let deadline = self.now + RECOVERY;
         while let Some(unmet) = is_unmet(self) {
-            if self.now >= deadline
-                && let Some(group) =
-                    self.serving_groups().into_iter().find(|it| self.is_stranded(*it))
-            {
-                self.stranded.insert(group);
-                self.count(STRANDED, 1);
+            if self.now >= deadline && self.live_groups().iter().any(|it| self.is_stranded(*it)) {
+                self.rescue_stranded();
                 return self.settle(is_unmet);
             }
             if self.now >= deadline {
@@ -52,6 +45,22 @@ impl World {
         let mut clusters = nodes.filter(is_voter).map(|it| it.cluster()).peekable();
         clusters.peek().is_some()
             && clusters.all(|it| it.voters().count() == 2 && it.voters().any(|it| is_gone(it.id)))
+    }
+
+    /// Frees the groups that have met the limit of O19, by a rescue that names no host (H10).
+    fn rescue_stranded(&mut self) {
+        let host = self.host(1).expect("the faults have ended").clone();
+        let plan = self.wait(host.plan_rescue([], RECOVERY));
+        let rescued = self.wait(host.rescue(&plan, RECOVERY));
+        assert!(!rescued.groups.is_empty(), "no stranded group is rescued (H17)");
+        self.count("stranded groups that were rescued", rescued.groups.len() as u64);
+    }
+
+    fn wait(&mut self, call: Pending<RescuePlan, Error>) -> RescuePlan {
+        while !call.is_ready() {
+            self.step();
+        }
+        call.wait().expect("all hosts answer")
     }
 
     fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
@@ -119,22 +128,13 @@ impl World {
         self.settle(|world| {
             let is_busy = |host: &u32| {
                 let Some(host) = world.host(*host) else { return true };
-                let bytes = |memory: Memory| memory.backlog + memory.cache;
-                let stranded = world.stranded.iter().filter_map(|it| host.group_status(*it).ok());
                 let status = host.status();
-                status.removals > 0
-                    || bytes(status.memory) > stranded.map(|it| bytes(it.memory)).sum()
+                status.removals > 0 || status.memory.backlog + status.memory.cache > 0
             };
             let unrest = |group| Some(format!("group {group} {}", world.unrest(group)?));
             (!world.clients.is_idle() || !world.operations.is_empty() || !world.changes.is_empty())
                 .then(|| "a caller has no answer".to_owned())
-                .or_else(|| {
-                    world
-                        .groups()
-                        .into_iter()
-                        .filter(|it| !world.stranded.contains(it))
-                        .find_map(unrest)
-                })
+                .or_else(|| world.groups().into_iter().find_map(unrest))
                 .or_else(|| (1..=HOSTS).find(is_busy).map(|host| format!("host {host} is busy")))
         });
     }
@@ -197,8 +197,7 @@ impl World {
                 let calls = world.clients.histories.get(&(family_of(*group), group / KEYS));
                 !calls.into_iter().flatten().any(|it| it.called >= healed && it.answered.is_some())
             };
-            let waiting: Vec<u64> =
-                world.serving_groups().into_iter().filter(is_unwritten).collect();
+            let waiting: Vec<u64> = world.live_groups().into_iter().filter(is_unwritten).collect();
             for &group in &waiting {
                 let hosts: Vec<_> =
                     (1..=HOSTS).filter(|host| world.node(*host, group).is_some()).collect();
@@ -221,20 +220,12 @@ impl World {
         self.groups().into_iter().filter(|it| !self.is_deleted(*it)).collect()
     }
 
-    fn serving_groups(&self) -> Vec<u64> {
-        self.live_groups().into_iter().filter(|it| !self.stranded.contains(it)).collect()
-    }
-
     /// Each key has one owner, whose list fits what the callers of all its ranges were told.
     fn check_histories(&mut self) {
         let mut owned = BTreeSet::new();
         for group in self.live_groups() {
-            let state = if self.stranded.contains(&group) {
-                self.lists.0.lock().newest_state(group).expect("it has run").clone()
-            } else {
-                let leader = self.leader(group).expect("it has settled");
-                self.lists.0.lock().states[&(host_of(leader.id()), group)].clone()
-            };
+            let leader = self.leader(group).expect("it has settled");
+            let state = self.lists.0.lock().states[&(host_of(leader.id()), group)].clone();
             for key in state.keys.clone() {
                 assert!(
                     owned.insert((family_of(group), key)),

@@ -79,8 +79,6 @@ pub(crate) struct World {
     pub(crate) drops: Vec<(u64, bool, Pending<(), Error>)>,
     /// The operator's changes of members that wait, with what they count as.
     pub(crate) changes: Vec<(&'static str, PendingChange)>,
-    /// The groups that have met the limit of O19, and never serve again.
-    pub(crate) stranded: BTreeSet<u64>,
     pub(crate) clients: Clients,
     pub(crate) leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) seen: BTreeMap<&'static str, u64>,
@@ -193,7 +191,6 @@ impl World {
             dropped: BTreeMap::new(),
             drops: Vec::new(),
             changes: Vec::new(),
-            stranded: BTreeSet::new(),
             clients,
             leaders,
             seen,

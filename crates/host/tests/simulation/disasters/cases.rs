@@ -495,3 +495,49 @@ fn many_groups_share_their_letters_and_syncs() {
     assert_eq!(site.host(1).status().leading, 300);
     assert!(syncs(&site) - before < 100, "{} syncs", syncs(&site) - before);
 }
+
+/// Five voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes on,
+/// and the others are lost before they have split.
+fn a_paused_survivor() -> Site {
+    let mut site = site(5, 5);
+    site.found(8, &[1], &Shard { range: 200..300, keys: [].into() });
+    site.command(1, 8, &[250, 9]);
+    site.host(1).remove(9).expect("it exists");
+    site.until("it is destroyed", |it| it.host(1).status().removals == 0);
+    lead(&mut site, 2);
+    site.command(2, 1, &[70]);
+    site.applied.lock().clear();
+    site.stalled.extend([3, 4, 5]);
+    site.command(2, 1, &[50, 9]);
+    site.until("it pauses", |it| it.node(1, 1).is_some_and(|node| node.end().is_some()));
+    site.command(2, 1, &[7]);
+    site.lose(&[3, 4, 5]);
+    site
+}
+
+#[test]
+fn a_paused_survivor_with_the_only_copy_of_a_child_is_refused_by_name() {
+    let mut site = a_paused_survivor();
+    site.host(2).remove(9).expect("it exists");
+    site.until("it is destroyed", |it| it.host(2).status().removals == 0);
+    let plan = site.plan(1).expect("all survivors answer");
+    assert_eq!(plan.refused, [(1, Obstacle::Paused { host: 1 })], "(H18)");
+    let child = site.host(1).rename_child(1).expect("it is paused");
+    site.until("it splits", |it| it.node(1, child).is_some());
+    site.rescue(1).expect("nothing is in the way");
+    site.command(1, child, &[71]);
+    assert_eq!(keys(&site, 1), [7, 70, 71]);
+}
+
+#[test]
+fn a_child_that_survives_under_both_its_ids_is_rescued_under_one() {
+    let mut site = a_paused_survivor();
+    let second = site.host(1).rename_child(1).expect("it is paused");
+    site.until("it splits", |it| it.node(1, second).is_some());
+    let plan = site.plan(1).expect("all survivors answer");
+    assert_eq!(plan.refused, [(9, Obstacle::SameChild { other: second })], "(H18)");
+    site.host(2).remove(9).expect("it exists");
+    site.rescue(1).expect("nothing is in the way");
+    site.command(1, second, &[71]);
+    assert!(site.leader(9).is_none());
+}

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
-use oarlock_host::raftnode::{Pending, Role};
+use oarlock_host::raftnode::{NodeError, Pending, Role};
 use oarlock_host::{
     Error, Host, HostBuilder, ManualHost, NodeHandle, RescuePlan, group_config, host_of,
 };
@@ -43,6 +43,10 @@ fn url(host: u32) -> String {
 /// Takes all turns of one kind, so that the groups share their next round, as they do with threads.
 fn drain(turn: impl FnMut() -> bool) -> bool {
     std::iter::repeat_with(turn).take_while(|has_run| *has_run).count() > 0
+}
+
+fn is_pause(error: &NodeError) -> bool {
+    matches!(error, NodeError::Apply { source, .. } if matches!(source.downcast_ref(), Some(Error::ChildExists { .. })))
 }
 
 impl Site {
@@ -186,7 +190,7 @@ impl Site {
             for group in process.host().groups() {
                 let end = self.node(host, group).and_then(|node| node.end());
                 assert!(
-                    end.as_ref().is_none_or(|it| it.error().is_none()),
+                    end.as_ref().is_none_or(|it| it.error().is_none_or(is_pause)),
                     "{group} on {host}: {end:?}"
                 );
             }
