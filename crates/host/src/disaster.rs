@@ -46,13 +46,14 @@ impl<M: Machines> Host<M> {
     /// Finds out what a [rescue](Self::rescue) would do if the hosts `lost` never came back, and changes nothing. The
     /// plan's `Display` is for the operator.
     ///
-    /// It asks all listed hosts. If a host is named for the first time, it first gives that two election timeouts to
-    /// answer. Name none after a [restart from copies](crate::HostBuilder::restore_directory) of all directories, or to
-    /// free a group whose other voter was removed.
+    /// It asks all listed hosts. A host that is named for the first time must still be listed, and the call first waits
+    /// two election timeouts for it to answer. A silent host that is not named fails the call after about seven
+    /// seconds. Name none after a [restart from copies](crate::HostBuilder::restore_directory) of all directories, or
+    /// to free a group whose other voter was removed.
     ///
     /// # Errors
-    /// [`Error::HostAnswers`], [`Error::HostSilent`], [`Error::UnknownHost`], [`Error::RescueInterrupted`],
-    /// [`Error::RescueTimedOut`], [`Error::Stopped`].
+    /// [`Error::HostAnswers`], [`Error::NotListed`], [`Error::NamesItself`], [`Error::HostSilent`],
+    /// [`Error::UnknownHost`], [`Error::RescueInterrupted`], [`Error::RescueTimedOut`], [`Error::Stopped`].
     pub fn plan_rescue(
         &self,
         lost: impl IntoIterator<Item = u32>,

@@ -284,7 +284,7 @@ pub enum Error {
     /// A host that is named as lost runs.
     #[error(
         "host {host} is named as lost, and answers: stop it for good, or do not name it; if another host has its \
-         URL now, call `Host::remove_host`"
+         URL now, give it an unused one with `Host::add_host`"
     )]
     HostAnswers {
         /// The host.
@@ -334,6 +334,27 @@ pub enum Error {
     DeclaredLost {
         /// The host that has said so.
         by: u32,
+    },
+    /// A host that is named as lost has no URL here, so the rescue cannot check that it does not run.
+    #[error(
+        "host {host} is named as lost, and is not listed here, so it may still run: check the id, or list it again by \
+         `Host::add_host` with its last URL"
+    )]
+    NotListed {
+        /// The host.
+        host: u32,
+    },
+    /// The host on which a rescue is called is among those that are named as lost.
+    #[error("host {host} is named as lost, and is this host: name only the hosts that are gone")]
+    NamesItself {
+        /// This host.
+        host: u32,
+    },
+    /// A call names a host that a rescue has declared lost. No host hears that id again.
+    #[error("a rescue has declared host {host} lost: use another host, or one with a new id")]
+    LostHost {
+        /// The lost host.
+        host: u32,
     },
 }
 

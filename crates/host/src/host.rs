@@ -259,7 +259,8 @@ impl<M: Machines> Host<M> {
     }
 
     /// Stops dialling and hearing another host. Its members count as failed. One that is
-    /// [listed](crate::HostBuilder::hosts) returns with the next start.
+    /// [listed](crate::HostBuilder::hosts) returns with the next start. Keep a lost host until a
+    /// [rescue](Self::rescue) has named it, if a group needs one.
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
         self.0.groups.engine.guard.forget(host);

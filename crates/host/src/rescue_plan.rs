@@ -84,7 +84,8 @@ pub enum Obstacle {
     /// The most advanced survivor was [removed](crate::Host::remove), and may have a split left to apply.
     #[error(
         "its removed member on host {host} may have a split to apply: bring back a majority, or give that up there, \
-         by `Host::remove` if the member is down, and by `Host::remove_host` for the lost hosts if it runs"
+         by `Host::remove` if the member is down, and by `Host::remove_host` for the lost hosts if it runs; \
+         once it has left, list those again that no rescue has recorded as lost"
     )]
     Leaving {
         /// The member's host.

@@ -151,14 +151,22 @@ impl Call {
         Ok(())
     }
 
-    /// A host that refuses this one, as for its certificate, has no link, and lives all the same (H17).
+    /// A host that refuses this one, as for its certificate, has no link, and lives all the same. So may one that is
+    /// not listed, and cannot be asked (H17).
     fn check_named(&self, engine: &Engine) -> Result<(), Error> {
         let may_block = engine.scheduler.mode == Mode::Threads;
-        let lives = |host: &&u32| {
-            **host == engine.guard.host || may_block && engine.links.is_reachable(**host)
-        };
-        let living = self.judge.lost.difference(&self.banned).find(lives);
-        living.map_or(Ok(()), |&host| Err(Error::HostAnswers { host }))
+        for &host in self.judge.lost.difference(&self.banned) {
+            if host == engine.guard.host {
+                return Err(Error::NamesItself { host });
+            }
+            if !engine.links.contains(host) {
+                return Err(Error::NotListed { host });
+            }
+            if may_block && engine.links.is_reachable(host) {
+                return Err(Error::HostAnswers { host });
+            }
+        }
+        Ok(())
     }
 
     fn take(&mut self, from: u32, answer: Answer, now: Instant) -> Result<(), Error> {
