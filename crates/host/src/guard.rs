@@ -9,7 +9,7 @@ use bytes::Bytes;
 use oarlock_grouplog::LogError;
 use oarlock_raftnode::bootstrap::{self, Decision};
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::transport::Refusal;
+use oarlock_raftnode::transport::{PeerInfo, Refusal};
 use parking_lot::{Condvar, Mutex};
 
 use crate::Error;
@@ -195,6 +195,13 @@ impl Admission for Guard {
                  new host id"
             ))
         })
+    }
+
+    /// A lost host has to hear that it is lost, or it serves on with the other lost ones (H17).
+    fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal {
+        let lost = u32::try_from(peer.id).ok().filter(|host| self.record.is_lost(*host));
+        let refusal = lost.and_then(|host| self.admit(host, peer.hello.clone()).err());
+        refusal.unwrap_or(Refusal::UnknownMember)
     }
 
     fn refused(&self, peer: u32, refusal: &Refusal) {

@@ -220,8 +220,8 @@ pub(crate) struct Checked {
     pub(crate) is_restoring: bool,
 }
 
-/// The journal has a lock of its own, so that its readers wait for no sync.
-pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>);
+/// The journal and a copy of the lost hosts have locks of their own, so that their readers wait for no sync.
+pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>, RwLock<BTreeSet<u32>>);
 
 impl Record {
     /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared. So
@@ -269,7 +269,7 @@ impl Record {
                 && !stored.removals.contains_key(&id)
                 && !log.open_group(id).is_ok_and(|it| it.member() != member)
         });
-        let record = Self(Mutex::new((store, stored)), RwLock::new(journal));
+        let record = Self(Mutex::new((store, stored)), RwLock::new(journal), RwLock::default());
         record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
             (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
             lineage.truncate(LINEAGE - 1);
@@ -292,6 +292,7 @@ impl Record {
             store.append(&LogBatch { metadata, ..LogBatch::default() })?;
             store.sync()?;
             *stored = next;
+            *self.2.write() = stored.lost.iter().copied().collect();
         }
         Ok(result)
     }
@@ -410,7 +411,11 @@ impl Record {
 
     /// The hosts that were declared lost.
     pub(crate) fn lost(&self) -> BTreeSet<u32> {
-        self.0.lock().1.lost.iter().copied().collect()
+        self.2.read().clone()
+    }
+
+    pub(crate) fn is_lost(&self, host: u32) -> bool {
+        self.2.read().contains(&host)
     }
 
     pub(crate) fn stage(&self) -> Stage {

@@ -37,6 +37,8 @@ pub(crate) trait Admission: Send + Sync + 'static {
     fn hello(&self, peer: u32) -> Bytes;
     /// Returns the number of the peer's start.
     fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal>;
+    /// The answer to a peer that is not listed.
+    fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal;
     /// The peer has refused this host's dial.
     fn refused(&self, peer: u32, refusal: &Refusal);
     fn unreachable(&self, peer: u32);
@@ -231,12 +233,9 @@ impl Handler for Router {
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
         let link = u32::try_from(peer.id).ok().and_then(|id| self.links.upgrade()?.get(id));
-        let link = link.ok_or(Refusal::UnknownMember)?;
-        let start = self
-            .admission
-            .upgrade()
-            .ok_or(Refusal::Stopping)?
-            .admit(host(peer.id), peer.hello.clone())?;
+        let admission = self.admission.upgrade().ok_or(Refusal::Stopping)?;
+        let link = link.ok_or_else(|| admission.refuse_unlisted(peer))?;
+        let start = admission.admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
         link.beats.hasten();
         Ok(())
