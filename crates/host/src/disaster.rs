@@ -5,6 +5,7 @@ use std::time::Duration;
 use oarlock_raftnode::bootstrap::{Admission, found_from_backup};
 use oarlock_raftnode::{Levels, NodeHandle, Pending, SnapshotView};
 
+use crate::groups::Founding;
 use crate::machines::Output;
 use crate::rescue::Purpose;
 use crate::{Error, Host, Machines, RescuePlan};
@@ -38,7 +39,7 @@ impl<M: Machines> Host<M> {
         let admission = Admission::restore(id, &empty, backup)
             .map_err(|source| Error::Boot { group, source: source.into() })?;
         let restored = admission.planned().map_or(&empty, |(_, cluster)| cluster);
-        groups.found(group, &hosts, restored.clone(), |log, snapshots| {
+        groups.found(group, &hosts, Founding::Called, restored.clone(), |log, snapshots| {
             found_from_backup(log, snapshots, id, &empty, backup)
         })
     }

@@ -8,7 +8,7 @@ use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{ChangeMembersError, NodeHandle, Pending};
 use parking_lot::Mutex;
 
-use crate::groups::Groups;
+use crate::groups::{Founding, Groups};
 use crate::machines::Output;
 use crate::threads::{Threads, run_within};
 use crate::{Error, GroupStatus, HostStatus, Machines};
@@ -85,12 +85,14 @@ impl<M: Machines> Host<M> {
     /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.
     /// [`Error::Removed`]: a founder never returns, also if it has moved away. [`Error::Down`]: the group exists, and
     /// did not start. [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
+    /// [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.
     pub fn create(
         &self,
         group: u64,
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let created = self.0.groups.create(group, &founders.into_iter().collect());
+        let created =
+            self.0.groups.create(group, &founders.into_iter().collect(), Founding::Called);
         created.map_err(|error| self.name_objection(error))
     }
 
@@ -105,7 +107,11 @@ impl<M: Machines> Host<M> {
         group: u64,
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let created = self.0.groups.create_everywhere(group, &founders.into_iter().collect());
+        let created = self.0.groups.create_everywhere(
+            group,
+            &founders.into_iter().collect(),
+            Founding::Called,
+        );
         created.map_err(|error| self.name_objection(error))
     }
 
@@ -200,7 +206,7 @@ impl<M: Machines> Host<M> {
     /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`](crate::host_of).
     ///
     /// # Errors
-    /// [`Error::UnknownHost`], [`Error::HasMember`]; as for [`group`](Self::group).
+    /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`]; as for [`group`](Self::group).
     pub fn add_member(
         &self,
         group: u64,
@@ -221,9 +227,9 @@ impl<M: Machines> Host<M> {
     /// [forked](crate::Group::fork) meanwhile has a move of its own.
     ///
     /// # Errors
-    /// [`Error::UnknownHost`], [`Error::HasMember`], [`Error::NoVoter`], [`Error::MoveUnderWay`] and [`Error::Change`]
-    /// change nothing. After [`Error::MoveTimedOut`], [`Error::Stopped`] and [`Error::Removed`], the move may go on.
-    /// [`Error::MoveCancelled`]; as for [`group`](Self::group).
+    /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`], [`Error::NoVoter`], [`Error::MoveUnderWay`]
+    /// and [`Error::Change`] change nothing. After [`Error::MoveTimedOut`], [`Error::Stopped`] and [`Error::Removed`],
+    /// the move may go on. [`Error::MoveCancelled`]; as for [`group`](Self::group).
     pub fn move_member(
         &self,
         group: u64,
@@ -251,9 +257,12 @@ impl<M: Machines> Host<M> {
     /// [the list](crate::HostBuilder::hosts) changes.
     ///
     /// # Errors
-    /// [`Error::Url`], also for 0 and for this host's own id. After [`Error::Record`], the host is added until this
-    /// one stops.
+    /// [`Error::Url`], also for 0 and for this host's own id; [`Error::LostHost`]. After [`Error::Record`], the host is
+    /// added until this one stops.
     pub fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
+        if self.0.groups.engine.guard.record.is_lost(host) {
+            return Err(Error::LostHost { host });
+        }
         self.0.groups.engine.add_host(host, url)?;
         self.0.groups.remember_host(host, Some(url))
     }

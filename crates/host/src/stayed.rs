@@ -36,7 +36,7 @@ pub enum Stayed {
     /// It has left its group, and its data is still here.
     #[error("its data is not destroyed yet: if that lasts, the log says why")]
     NotDestroyed,
-    /// Its move was refused or cancelled.
+    /// Its move was refused or cancelled, or the only targets that are left are [lost](Error::LostHost).
     #[error(transparent)]
     Failed(Error),
 }

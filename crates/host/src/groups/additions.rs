@@ -17,11 +17,9 @@ impl<M: Machines> Groups<M> {
         host: u32,
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
         let node = self.node(group)?;
+        self.check_target(host)?;
         if host == self.engine.guard.host || member_on(&node.cluster(), host).is_some() {
             return Err(Error::HasMember { group, host });
-        }
-        if !self.engine.links.contains(host) {
-            return Err(Error::UnknownHost { host });
         }
         // A member that lags may not know the generations that have come and gone, and left tombstones.
         let (resolver, added) = pending();

@@ -24,6 +24,15 @@ use crate::record::RECORD_GROUP;
 use crate::run::{Mode, Replica};
 use crate::{Error, Group, Machines};
 
+/// Why this host founds a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Founding {
+    /// The program has asked for it.
+    Called,
+    /// The group exists on another host.
+    Invited,
+}
+
 /// A member whose boot is written, and may not be durable.
 pub(super) struct Booted {
     store: GroupStore,
@@ -128,10 +137,11 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
+        founding: Founding,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let cluster = self.first_cluster(id, hosts)?;
         let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
-        self.found(id, hosts, cluster, |log, snapshots| boot(log, snapshots, &how))
+        self.found(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
 
     /// The cluster of a new group without content, if this host may be among its founders.
@@ -151,6 +161,7 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
+        founding: Founding,
         cluster: Cluster,
         boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
@@ -165,16 +176,34 @@ impl<M: Machines> Groups<M> {
         if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
             return Err(Error::Removed { group: id });
         }
-        if let Some(&host) =
-            hosts.iter().find(|host| **host != own && !self.engine.links.contains(**host))
-        {
-            return Err(Error::UnknownHost { host });
+        let lost = self.engine.guard.record.lost();
+        let living = hosts - &lost;
+        living.iter().try_for_each(|host| self.check_target(*host))?;
+        if let (Founding::Called, Some(&host)) = (founding, hosts.intersection(&lost).next()) {
+            self.check_late_founder(id, &living, host)?;
         }
         self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
-        self.check_other_founders(id, &cluster, hosts)?;
+        self.check_other_founders(id, &cluster, &living)?;
         let group = GroupMember { id, member: own.into() };
         let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Refuses a new group with a `lost` founder. One that runs elsewhere may need this founder, which a rescue has
+    /// counted for its majority (H17).
+    fn check_late_founder(
+        &self,
+        group: u64,
+        living: &BTreeSet<u32>,
+        lost: u32,
+    ) -> Result<(), Error> {
+        // Programs that repeat their calls at every start expect this error.
+        if matches!(self.engine.log.open_group(group), Err(LogFault::Removed { .. })) {
+            return Err(Error::Removed { group });
+        }
+        let runs_elsewhere = self.engine.scheduler.mode == Mode::Threads
+            && living.iter().any(|host| self.engine.links.cluster_on(*host, group).is_some());
+        if runs_elsewhere { Ok(()) } else { Err(Error::LostHost { host: lost }) }
     }
 
     /// Refuses to found a group that another of its founders runs with another list (H11).

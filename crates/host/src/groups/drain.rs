@@ -104,7 +104,8 @@ impl<M: Machines> Groups<M> {
                 Err(
                     error @ (Error::Change { .. }
                     | Error::MoveCancelled { .. }
-                    | Error::UnknownHost { .. }),
+                    | Error::UnknownHost { .. }
+                    | Error::LostHost { .. }),
                 ) => _ = drain.given_up.insert(group, Stayed::Failed(error)),
                 // It is an earlier call's, and goes on. So it is taken up before another gets its place.
                 Err(Error::MoveTimedOut { .. }) => {
@@ -152,11 +153,13 @@ impl<M: Machines> Groups<M> {
             Some(Stayed::Moving { to }) => to,
             Some(Stayed::NotBegun) => {
                 let Ok(cluster) = self.node(group).map(|node| node.cluster()) else { return };
-                let links = &self.engine.links;
+                let (links, record) = (&self.engine.links, &self.engine.guard.record);
+                let lost = targets.extract_if(.., |host| record.is_lost(*host)).min();
                 targets
                     .retain(|host| member_on(&cluster, *host).is_none() && links.contains(*host));
                 if targets.is_empty() {
-                    drain.given_up.insert(group, Stayed::NoTarget);
+                    let refused = lost.map(|host| Stayed::Failed(Error::LostHost { host }));
+                    drain.given_up.insert(group, refused.unwrap_or(Stayed::NoTarget));
                     return;
                 }
                 let linked = links.linked();

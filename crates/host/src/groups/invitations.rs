@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::membership::Cluster;
 
+use super::boot::Founding;
 use super::table::{Claim, Groups};
 use crate::journal::{Creation, Kind, Origin, is_of_history};
 use crate::machines::Output;
@@ -27,14 +28,15 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
+        founding: Founding,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
-            return self.create(id, hosts); // which names the mistake
+            return self.create(id, hosts, founding); // which names the mistake
         }
         let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
         let origin = Origin { creation, ..Origin::default() };
         self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
-        let node = self.create(id, hosts)?;
+        let node = self.create(id, hosts, founding)?;
         // The member may be from an earlier call of `create`.
         self.engine.log.sync()?;
         self.replica(id).inspect(|replica| replica.endpoint.descriptor.set_origin(origin));
@@ -70,7 +72,11 @@ impl<M: Machines> Groups<M> {
             if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
                 return; // it has run, on another directory
             }
-            match groups.create_everywhere(first, &founders.into_iter().collect()) {
+            match groups.create_everywhere(
+                first,
+                &founders.into_iter().collect(),
+                Founding::Invited,
+            ) {
                 Ok(_) | Err(Error::Removed { .. }) => {}
                 Err(Error::Stopped) => return,
                 Err(error) => {

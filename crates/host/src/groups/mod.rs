@@ -2,7 +2,10 @@
 
 mod additions;
 mod balance;
+
 mod boot;
+pub(crate) use boot::Founding;
+
 mod deletion;
 mod drain;
 mod fork;

@@ -51,9 +51,7 @@ impl<M: Machines> Groups<M> {
         timeout: Duration,
     ) -> Pending<(), Error> {
         let (resolver, moved) = pending();
-        let is_known = to == self.engine.guard.host || self.engine.links.contains(to);
-        match self.node(group) {
-            Ok(_) if !is_known => resolver.resolve(Err(Error::UnknownHost { host: to })),
+        match self.node(group).and_then(|node| self.check_target(to).map(|()| node)) {
             Ok(_) if from == to => resolver.resolve(Err(Error::HasMember { group, host: to })),
             Ok(node) => {
                 let (step, deadline) = (Step::Reading(node.read_index()), self.after(timeout));

@@ -147,6 +147,15 @@ impl<M: Machines> Groups<M> {
         self.engine.guard.record.set_host(host, url, listed)
     }
 
+    /// Refuses a host on which no new member can start.
+    pub(super) fn check_target(&self, host: u32) -> Result<(), Error> {
+        if self.engine.guard.record.is_lost(host) {
+            return Err(Error::LostHost { host });
+        }
+        let is_known = host == self.engine.guard.host || self.engine.links.contains(host);
+        if is_known { Ok(()) } else { Err(Error::UnknownHost { host }) }
+    }
+
     pub(super) fn follow_call(
         &self,
         call: impl FnMut(&Arc<Self>, Instant) -> bool + Send + 'static,
