@@ -97,7 +97,7 @@ pub enum Error {
     /// The group exists with another list of founders, or from another backup.
     #[error(
         "group {group} was founded by other hosts, or from another backup: give the same each time, or look it up \
-         with `Host::group`"
+         with `Host::group`; to restore a backup beside it, use a new id"
     )]
     OtherFounders {
         /// The group.
@@ -111,14 +111,18 @@ pub enum Error {
     },
     /// The group's member on this host was removed, and never returns.
     #[error(
-        "group {group} was removed from this host: ask one of its other hosts, which can also add a member here"
+        "group {group} was removed from this host: ask one of its other hosts, which can also add a member here; if \
+         it was deleted, use a new id"
     )]
     Removed {
         /// The group.
         group: u64,
     },
     /// The group already has a member on that host.
-    #[error("group {group} has a member on host {host} already")]
+    #[error(
+        "group {group} has a member on host {host} already; if that member is gone, first remove it with \
+         `NodeHandle::change_members`"
+    )]
     HasMember {
         /// The group.
         group: u64,
@@ -173,7 +177,7 @@ pub enum Error {
     /// The id of a fork's child belongs to another group on this host, or did. The parent is paused.
     #[error(
         "group {group} exists or has existed here, and is not the child of this split: call `Host::rename_child` for \
-         the parent, and take ids from `Host::new_group_id`"
+         the parent, whose id is in the host's log and in `HostStatus::down`, and take ids from `Host::new_group_id`"
     )]
     ChildExists {
         /// The id of both.
@@ -223,8 +227,8 @@ pub enum Error {
         /// The state machine's error.
         source: ApplyError,
     },
-    /// The group exists, and its last start failed.
-    #[error("group {group} is down: mend the cause, and call `Host::restart`")]
+    /// The group exists, and its last start failed, or it is [held](Self::Held).
+    #[error("group {group} is down{}", remedy(source))]
     Down {
         /// The group.
         group: u64,
@@ -291,7 +295,10 @@ pub enum Error {
         host: u32,
     },
     /// A host that is not named as lost takes no part in a rescue. It may have the most advanced member of a group.
-    #[error("host {host} does not answer the rescue: start it, upgrade it, or name it as lost")]
+    #[error(
+        "host {host} does not answer the rescue: start it, upgrade it, name it as lost, or start it with \
+         `HostBuilder::restore_directory` if the others run on copies"
+    )]
     HostSilent {
         /// The host.
         host: u32,
@@ -356,6 +363,13 @@ pub enum Error {
         /// The lost host.
         host: u32,
     },
+}
+
+const fn remedy(cause: &Error) -> &'static str {
+    match cause {
+        Error::Held { .. } => " until `Host::rescue` is called",
+        _ => ": mend the cause, and call `Host::restart`",
+    }
 }
 
 fn first_obstacle(groups: &[(u64, Obstacle)]) -> String {

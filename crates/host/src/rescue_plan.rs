@@ -113,10 +113,13 @@ impl fmt::Display for RescuePlan {
         let Self { lost, groups, refused } = self;
         write!(
             f,
-            "lost hosts: {lost:?}; groups rescued: {}, refused: {}",
+            "lost hosts: {lost:?}; groups that go on from one survivor: {}, refused: {}",
             groups.len(),
             refused.len()
         )?;
+        if !groups.is_empty() {
+            f.write_str("\nacknowledged writes that reached no survivor are lost")?;
+        }
         for GroupRescue { group, host, last_term, last_index, uncommitted, rejoining } in groups {
             write!(
                 f,

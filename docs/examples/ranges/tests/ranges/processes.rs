@@ -205,7 +205,9 @@ fn two_of_three_hosts_are_lost_for_good_and_the_ranges_are_rescued_and_grow_back
     for request in ["plan 2 3", "rescue 2 3"] {
         let answer = cluster.call(1, request)?;
         assert!(
-            answer.starts_with("lost hosts: [2, 3]; groups rescued: 5, refused: 0"),
+            answer.starts_with(
+                "lost hosts: [2, 3]; groups that go on from one survivor: 5, refused: 0"
+            ),
             "{answer}"
         );
     }
