@@ -58,6 +58,51 @@ fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
 }
 
 #[test]
+fn a_lost_host_ends_when_it_dials_a_survivor_that_does_not_list_it() {
+    let mut sites = Sites::new(3);
+    let mut hosts = sites.found(1..=1, |it| it);
+    append(&hosts[0], 1, 5);
+    hosts.truncate(1);
+    rescue(&hosts[0], &[2, 3]).expect("it survives");
+    hosts.clear();
+    let lost = sites.urls.split_off(1);
+    let _survivor = sites.start(1);
+    sites.urls.extend(lost);
+    for returned in [2, 3].map(|host| sites.start(host)) {
+        let failure = wait_for("it ends (H17)", || returned.wait_failure(PATIENCE / 100));
+        assert!(matches!(*failure, Error::DeclaredLost { by: 1 }), "{failure}");
+    }
+}
+
+#[test]
+fn a_lost_host_whose_url_is_taken_is_rescued_at_an_unused_one() {
+    let mut sites = Sites::new(3);
+    let survivor = sites.start(1);
+    let (_, unused) = sites.urls.pop().expect("three URLs");
+    sites.urls[1].0 = 3;
+    survivor.remove_host(3);
+    let _successor = sites.start(3);
+    assert!(matches!(rescue(&survivor, &[2]), Err(Error::HostAnswers { host: 2 })));
+    survivor.add_host(2, &unused).expect("a URL");
+    assert_eq!(rescue(&survivor, &[2]).expect("nothing answers there").lost, [2]);
+}
+
+/// The rescue leaves group 2 alone, because the late founder completes its majority.
+#[test]
+fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
+    let sites = Sites::new(3);
+    let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
+    [0, 2].into_iter().for_each(|it| drop(hosts[it].create(1, [1, 3]).expect("it is founded")));
+    append(&hosts[0], 1, 5);
+    hosts[0].create(2, 1..=3).expect("it is founded");
+    hosts.truncate(2);
+    assert_eq!(rescue(&hosts[0], &[3]).expect("both answer").groups.len(), 1);
+    assert!(matches!(hosts[1].create(3, 1..=3), Err(Error::LostHost { host: 3 })));
+    hosts[1].create(2, 1..=3).expect("host 1 runs it");
+    append(&hosts[1], 2, 6);
+}
+
+#[test]
 fn a_host_whose_certificate_is_refused_is_not_lost() {
     let mut sites = Sites::new(2);
     sites.urls.iter_mut().for_each(|(_, url)| *url = url.replace("http", "https"));

@@ -11,12 +11,12 @@ use super::shards::Shard;
 use super::site::{Site, TIMEOUT};
 use crate::world::log_options;
 
-fn backup(keys: &[u64]) -> Shard {
+pub(super) fn backup(keys: &[u64]) -> Shard {
     Shard { range: 0..100, keys: keys.iter().copied().collect() }
 }
 
 /// So many hosts, with group 1 on the first `voters` of them.
-fn site(hosts: u32, voters: u32) -> Site {
+pub(super) fn site(hosts: u32, voters: u32) -> Site {
     let mut site = Site::new(hosts, 1);
     site.found(1, &Vec::from_iter(1..=voters), &backup(&[]));
     site.steps(10);

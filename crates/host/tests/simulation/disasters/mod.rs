@@ -5,6 +5,7 @@
 //! whether or not that one knows it to be committed.
 
 mod cases;
+mod lost_hosts;
 mod shards;
 mod site;
 

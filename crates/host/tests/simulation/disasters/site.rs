@@ -30,13 +30,15 @@ pub(super) struct Site {
     pub(super) processes: BTreeMap<u32, ManualHost<Shards>>,
     /// What these hosts apply is their own matter.
     pub(super) lost: BTreeSet<u32>,
+    /// Only lost hosts have these in their list when they start.
+    pub(super) unlisted: BTreeSet<u32>,
     /// The name of the last restart from copies.
     pub(super) restore: Option<String>,
     /// The hosts whose state machines get no turn.
     pub(super) stalled: BTreeSet<u32>,
 }
 
-fn url(host: u32) -> String {
+pub(super) fn url(host: u32) -> String {
     format!("http://host-{host}.invalid:1")
 }
 
@@ -53,12 +55,22 @@ impl Site {
     /// Starts so many hosts.
     pub(super) fn new(hosts: u32, seed: u64) -> Self {
         fastrand::seed(seed);
-        let (now, applied, processes, lost, restore, stalled) = Default::default();
+        let (now, applied, processes, lost, unlisted, restore, stalled) = Default::default();
         let (clock, network) = (Arc::new(Mutex::new(Instant::now())), Network::new(Rng::new()));
         network.0.lock().max_delay_ms = 0;
         let disks = (1..=hosts).map(|host| (host, SimDisk::new())).collect();
-        let mut site =
-            Self { now, clock, network, applied, disks, processes, lost, restore, stalled };
+        let mut site = Self {
+            now,
+            clock,
+            network,
+            applied,
+            disks,
+            processes,
+            lost,
+            unlisted,
+            restore,
+            stalled,
+        };
         (1..=hosts).for_each(|host| site.start(host));
         site.until("all have probed", |it| it.processes.values().all(|it| !it.is_probing()));
         site
@@ -100,8 +112,9 @@ impl Site {
             .request_timeout(40 * STEP)
             .max_request_bytes(2 << 10)
             .max_size_per_msg(2 << 10);
+        let is_listed = |it: &&u32| self.lost.contains(&host) || !self.unlisted.contains(it);
         let mut builder = HostBuilder::new(host, "/data")
-            .hosts(self.disks.keys().map(|it| (*it, url(*it))))
+            .hosts(self.disks.keys().filter(is_listed).map(|it| (*it, url(*it))))
             .config(config)
             .workers(1)
             .log(log_options(disk, None))
