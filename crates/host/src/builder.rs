@@ -162,13 +162,18 @@ impl HostBuilder {
         self
     }
 
-    /// Says that the directory is a cold copy, and that all hosts restart from such copies. Give every host the same
-    /// `name` for this restore, such as the date, also those whose directories are empty or were not lost. Later
-    /// starts with that name are ordinary ones, so the setting may stay.
+    /// Says that the directory is a cold copy, and that all hosts restart from such copies. Every host needs the
+    /// setting, also those whose directories are empty or were not lost.
+    ///
+    /// The `name`, such as the date, tells this restore from the directory's last one: a new name begins a restore, and
+    /// later starts with that name are ordinary ones, so the setting may stay. The rescue does not compare the names.
+    /// Give all hosts the same even so: an empty host that starts after the rescue learns only from a host with its
+    /// name that the restore is over.
     ///
     /// Copies differ in age, and have forgotten votes. So every member is [held](Error::Held), and no group can be
     /// founded, until [`Host::rescue`] has continued each group from its most advanced copy. Hosts that did not get the
     /// setting refuse this one for good, as if it were [wiped](Error::Wiped): it is no way to bring back a single host.
+    /// If a host was started without it, stop all hosts, put the copies back, and start all with a new name.
     pub fn restore_directory(mut self, name: impl Into<String>) -> Self {
         self.restore = Some(name.into());
         self

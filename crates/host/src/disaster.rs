@@ -16,11 +16,37 @@ impl<M: Machines> Host<M> {
     ///
     /// Call it on every founder, with the same hosts, [machine level](oarlock_raftnode::Backup::machine_level) and
     /// content. Founders that differ in any of these refuse each other, and so do the members of the group from which
-    /// the backup was taken. `backup` is written out up to three times, and has to give the same bytes each time. The
-    /// call may be repeated, also after a crash; [`create`](Self::create) refuses a restored group.
+    /// the backup was taken. The call may succeed on such a founder all the same. The group is then
+    /// [short of copies](crate::HostStatus::short_of_copies): [remove](Self::remove) it on every founder, and restore
+    /// it under another id.
+    ///
+    /// `backup` is written out up to three times, and has to give the same bytes each time. The call may be repeated,
+    /// also after a crash; [`create`](Self::create) refuses a restored group.
     ///
     /// The id need not be that of the original group, and must be a new one on a host that has had that group.
     /// [`Machines::accept`] is not asked.
+    ///
+    /// ```
+    /// use oarlock_host::raftnode::SnapshotView;
+    /// use oarlock_host::{Host, Machines};
+    /// use std::fs::{self, File};
+    /// use std::io::{self, Write};
+    ///
+    /// struct BackupFile(&'static str);
+    ///
+    /// impl SnapshotView for BackupFile {
+    ///     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+    ///         io::copy(&mut File::open(self.0)?, to).map(drop) // from the start each time
+    ///     }
+    /// }
+    ///
+    /// fn restore(host: &Host<impl Machines>) -> Result<(), Box<dyn std::error::Error>> {
+    ///     // `Backup::machine_level` was written to this file when the backup was taken.
+    ///     let level: u32 = fs::read_to_string("7.level")?.trim().parse()?;
+    ///     host.restore(8, [1, 2, 3], level, &mut BackupFile("7.backup"))?;
+    ///     Ok(())
+    /// }
+    /// ```
     ///
     /// # Errors
     /// As for [`create`](Self::create); [`Error::OtherFounders`] also means another backup. [`Error::Boot`]: the backup
@@ -69,14 +95,15 @@ impl<M: Machines> Host<M> {
     ///
     /// All survivors of such a group are stopped. The one with the highest last term, and then index, goes on alone
     /// with its whole log, under a new history. The others rejoin as new members; [add](Self::add_member) more
-    /// yourself. **Writes that reached no survivor are lost, although they were acknowledged**, and writes that got no
-    /// answer may appear. Groups that have a majority are not touched: [move](Self::move_member) their lost members.
+    /// yourself, one at a time. **Writes that reached no survivor are lost, although they were acknowledged**, and
+    /// writes that got no answer may appear. Groups that have a majority are not touched: [move](Self::move_member)
+    /// their lost members.
     ///
     /// Once a group is rescued, all hosts refuse the lost ones for ever, and those [end](Error::DeclaredLost) when they
     /// learn of it.
     ///
-    /// After a crash or an error, members may stay [held](Error::Held). Nothing goes on by itself: repeat both calls,
-    /// on any host, with the hosts that are lost by then.
+    /// After a crash or an error, members may stay [held](Error::Held). Nothing goes on by itself: repeat
+    /// `plan_rescue` and `rescue`, on any host, with the hosts that are lost by then.
     ///
     /// # Errors
     /// As for [`plan_rescue`](Self::plan_rescue). [`Error::NotRescued`] comes when all other groups serve.

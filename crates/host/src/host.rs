@@ -74,8 +74,8 @@ impl<M: Machines> Host<M> {
     /// then, and starts with the host from now on.
     ///
     /// Call it on every founder, with the same hosts in any order; the group serves once a majority has. If the group
-    /// exists here, this returns its node, so a program can make the same calls at every start. Calls on several
-    /// threads share their syncs.
+    /// exists here, this returns its node, unless it was [restored](Self::restore). So a program can make the same
+    /// calls at every start. Calls on several threads share their syncs.
     ///
     /// A directory without members may replace one that was lost. So its first call waits until each listed host has
     /// answered or could not be reached, for up to seven seconds from when it was listed. At most every ten seconds, a
@@ -134,9 +134,10 @@ impl<M: Machines> Host<M> {
 
     /// Resumes a member that has ended with [`Error::ChildExists`], and returns the id that its child gets instead.
     ///
-    /// Call it on each host where the `parent` is paused; all derive the same id. If the first id was free on a
-    /// majority of the parent's voters, the child serves under that one: [move](Self::move_member) its member away from
-    /// this host. Only one of the two ids ever gets a leader, and the hosts remove their members of the other.
+    /// Call it on each host where the `parent` is paused; all derive the same id. If the first id was taken on most of
+    /// the parent's voters, the child has the returned id. If it was free on most, the child keeps it:
+    /// [move](Self::move_member) its member away from this host. Only one of the two ids ever gets a leader, and the
+    /// hosts remove their members of the other. A split that was proposed on this host ends with an unknown outcome.
     ///
     /// # Errors
     /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call may be repeated.
@@ -204,6 +205,9 @@ impl<M: Machines> Host<M> {
     /// Adds a member on `host` to a group that has one here, as [`NodeHandle::add_voter`] does. That host starts it by
     /// itself, if it [accepts](Machines::accept) it, and the member votes once it has caught up. The resulting cluster
     /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`](crate::host_of).
+    ///
+    /// Add one member at a time, and wait with `until_voter` before the next. Until then the new member is a learner,
+    /// and the group refuses a second one.
     ///
     /// # Errors
     /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`]; as for [`group`](Self::group).
