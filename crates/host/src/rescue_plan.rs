@@ -91,8 +91,8 @@ pub enum Obstacle {
         /// The member's host.
         host: u32,
     },
-    /// A survivor that would be replaced is [paused](crate::Error::ChildExists) at a split, and has the only copy of the
-    /// child's data.
+    /// A survivor that would be replaced is [paused](crate::Error::ChildExists) at a split, and has the only copy of
+    /// the child's data.
     #[error(
         "its survivor on host {host} is paused at a split whose child has no survivor: call `Host::rename_child` there"
     )]

@@ -143,8 +143,8 @@ fn a_group_whose_write_found_no_space_restarts_by_itself() {
     disks.until("it writes", |it| it.write(1, 3).is_ok());
 }
 
-/// Fills host 3's log with at most `limit` small entries, adds a member there, and then frees the disk. Returns how many
-/// entries there was room for.
+/// Fills host 3's log with at most `limit` small entries, adds a member there, and then frees the disk. Returns how
+/// many entries there was room for.
 fn join_after(limit: u64) -> u64 {
     let mut disks = Disks::new();
     disks.0.found(3, &[1]);
