@@ -8,6 +8,7 @@ use oarlock_logstore::convert;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::{MAX_ENTRIES, MAX_HEAD, WireError, limit, route};
+use crate::proposal::header::{put_varint, varint, varint_len};
 
 /// A `Message` without the data of its entries. Numbers of fields shared with `eraftpb.Message` are the same.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -56,11 +57,12 @@ pub(super) struct Entries {
     /// The kinds, one byte for each entry.
     #[prost(bytes = "bytes", tag = "2")]
     kinds: Bytes,
-    #[prost(uint64, repeated, tag = "3")]
-    terms: Vec<u64>,
+    /// This and the next are packed repeated fields: one varint after the other.
+    #[prost(bytes = "bytes", tag = "3")]
+    terms: Bytes,
     /// The length of each entry's data. An entry without data has no payload.
-    #[prost(uint32, repeated, tag = "4")]
-    lens: Vec<u32>,
+    #[prost(bytes = "bytes", tag = "4")]
+    lens: Bytes,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -123,8 +125,6 @@ pub(crate) fn history_id(message: &Message) -> u64 {
 fn split_entries(entries: &[Entry]) -> Result<(Option<Entries>, Vec<Bytes>), WireError> {
     let Some(first) = entries.first() else { return Ok((None, Vec::new())) };
     limit("message in entries", entries.len(), MAX_ENTRIES)?;
-    let mut columns = Entries { first_index: first.index, ..Entries::default() };
-    let mut kinds = Vec::with_capacity(entries.len());
     let mut payloads = Vec::with_capacity(entries.len());
     for (expected, entry) in (first.index..).zip(entries) {
         if entry.index != expected {
@@ -133,20 +133,48 @@ fn split_entries(entries: &[Entry]) -> Result<(Option<Entries>, Vec<Bytes>), Wir
         if !entry.context.is_empty() {
             return Err(WireError::EntryContext { index: entry.index });
         }
-        let len = u32::try_from(entry.data.len()).map_err(|_| WireError::TooLarge {
-            what: "entry",
-            size: entry.data.len() as u64,
-            limit: u64::from(u32::MAX),
-        })?;
-        kinds.push(convert::entry_kind_to_number(entry.get_entry_type()));
-        columns.terms.push(entry.term);
-        columns.lens.push(len);
-        if len > 0 {
+        limit("entry", entry.data.len(), u32::MAX as usize)?;
+        if !entry.data.is_empty() {
             payloads.push(convert::from_raft(entry.data.clone()));
         }
     }
-    columns.kinds = kinds.into();
+    let columns = Entries {
+        first_index: first.index,
+        kinds: column(entries, |it| convert::entry_kind_to_number(it.get_entry_type()).into()),
+        terms: column(entries, |it| it.term),
+        lens: column(entries, |it| it.data.len() as u64),
+    };
     Ok((Some(columns), payloads))
+}
+
+/// The varints of one field of the entries.
+fn column(entries: &[Entry], field: impl Fn(&Entry) -> u64) -> Bytes {
+    /// Every varint of one or two bytes, at twice its value. Most messages of a host have a single small entry.
+    static SHORT: [[u8; 2]; 1 << 14] = {
+        let (mut all, mut value) = ([[0; 2]; 1 << 14], 0);
+        while value < all.len() {
+            all[value] = [value as u8 | if value < 0x80 { 0 } else { 0x80 }, (value >> 7) as u8];
+            value += 1;
+        }
+        all
+    };
+    if let [entry] = entries
+        && let value = field(entry)
+        && let Some(short) = usize::try_from(value).ok().and_then(|at| SHORT.get(at))
+    {
+        return Bytes::from_static(&short[..varint_len(value)]);
+    }
+    let mut column = Vec::with_capacity(entries.iter().map(|it| varint_len(field(it))).sum());
+    entries.iter().for_each(|entry| put_varint(&mut column, field(entry)));
+    column.into()
+}
+
+/// Takes the next number of a column.
+fn next(column: &mut &[u8]) -> Result<u64, WireError> {
+    let short = WireError::Unknown { what: "number of columns", number: 0 };
+    let (value, rest) = varint(column).ok_or(short)?;
+    *column = rest;
+    Ok(value)
 }
 
 pub(super) fn join(head: Head, payloads: Vec<Bytes>) -> Result<Message, WireError> {
@@ -183,30 +211,31 @@ pub(super) fn join(head: Head, payloads: Vec<Bytes>) -> Result<Message, WireErro
 fn join_entries(columns: Entries, payloads: Vec<Bytes>) -> Result<Vec<Entry>, WireError> {
     let Entries { first_index, kinds, terms, lens } = columns;
     limit("message in entries", kinds.len(), MAX_ENTRIES)?;
-    if terms.len() != kinds.len() || lens.len() != kinds.len() {
-        return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
-    }
     if first_index.checked_add(kinds.len() as u64).is_none() {
         return Err(WireError::Unknown { what: "index", number: first_index });
     }
-    expect_payloads(&payloads, lens.iter().map(|&len| u64::from(len)).sum())?;
-    let mut payloads = payloads.into_iter();
+    if terms.len().min(lens.len()) < kinds.len() {
+        return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
+    }
+    let (mut terms, mut lens, mut payloads) = (&terms[..], &lens[..], payloads.into_iter());
     let mut entries = Vec::with_capacity(kinds.len());
-    for ((index, kind), (term, len)) in (first_index..).zip(kinds).zip(terms.into_iter().zip(lens))
-    {
+    for (&kind, index) in kinds.iter().zip(first_index..) {
+        let (term, len) = (next(&mut terms)?, next(&mut lens)?);
         let mut entry = Entry::default();
         entry.set_entry_type(entry_kind(kind)?);
         entry.index = index;
         entry.term = term;
         if len > 0 {
             let data = payloads.next().unwrap_or_default();
-            if data.len() as u64 != u64::from(len) {
-                let (announced, found) = (u64::from(len), data.len() as u64);
-                return Err(WireError::Payloads { announced, found });
+            if data.len() as u64 != len {
+                return Err(WireError::Payloads { announced: len, found: data.len() as u64 });
             }
             entry.set_data(convert::to_raft(data));
         }
         entries.push(entry);
+    }
+    if !(terms.is_empty() && lens.is_empty()) {
+        return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
     }
     match payloads.next() {
         None => Ok(entries),

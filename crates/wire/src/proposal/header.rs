@@ -323,7 +323,7 @@ pub fn put_framed(data: &mut Vec<u8>, kind: u8, id: ProposalId, body: &[u8]) {
 }
 
 /// Appends a LEB128 number, as in protobuf.
-fn put_varint(data: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn put_varint(data: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         data.push(value as u8 | 0x80);
         value >>= 7;
@@ -331,12 +331,12 @@ fn put_varint(data: &mut Vec<u8>, mut value: u64) {
     data.push(value as u8);
 }
 
-const fn varint_len(value: u64) -> usize {
+pub(crate) const fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 /// Accepts only the shortest form, so that each id has one encoding.
-fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (place, &byte) in bytes.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);

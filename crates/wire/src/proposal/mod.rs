@@ -1,6 +1,6 @@
 //! Makes sure that a proposal takes effect at most once, by an id in front of its data, and a window of applied ids.
 
-mod header;
+pub(crate) mod header;
 pub use header::{APPLICATION, framed_len, put_framed};
 pub use header::{AttributeUpdate, ComparisonStep, Payload};
 pub(crate) use header::{is_attributes, is_levels};
