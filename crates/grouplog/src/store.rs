@@ -49,15 +49,19 @@ impl GroupStore {
         self.slot.owner.member
     }
 
-    /// Stages `records` as one unit, and applies them. The caller has checked that they fit the group's state, which
+    /// Stages the records as one unit, and applies them. The caller has checked that they fit the group's state, which
     /// only this store changes.
-    fn write(&mut self, records: Vec<(Change, Bytes)>) -> Result<(), LogError> {
-        let shared = self.log.shared();
-        let bytes = records.iter().map(|(_, data)| cost(data)).sum();
+    fn write(
+        &mut self,
+        earlier: Vec<(Change, Bytes)>,
+        last: (Change, Bytes),
+    ) -> Result<(), LogError> {
+        let (shared, records) = (self.log.shared(), || earlier.iter().chain([&last]));
+        let bytes = records().map(|(_, data)| cost(data)).sum();
         if bytes > shared.journal.unit_limit {
             return Err(LogError::TooLarge { bytes });
         }
-        let any = |has: fn(&Change) -> bool| records.iter().any(|(change, _)| has(change));
+        let any = |has: fn(&Change) -> bool| records().any(|(change, _)| has(change));
         let purpose = match () {
             () if any(|it| it.entries.is_some()) => Purpose::Growth,
             () if any(|it| {
@@ -72,9 +76,9 @@ impl GroupStore {
         let mut state = self.slot.state.write();
         let group = state.as_mut().ok_or_else(|| self.slot.removed())?;
         let before = Usage::of(Some(group));
-        let staged = records.iter().map(|(_, data)| (Kind::Batch, data.clone()));
-        for (record, (change, data)) in (shared.journal.stage(staged, Origin::Group)..).zip(records)
-        {
+        let staged = records().map(|(_, data)| (Kind::Batch, data.clone()));
+        let first = shared.journal.stage(staged, Origin::Group);
+        for (record, (change, data)) in (first..).zip(earlier.into_iter().chain([last])) {
             self.end = record + 1;
             let applied = group.apply(change, record, cost(&data) as u32);
             applied.map_err(|malformed| Error::Corrupt { record, what: malformed.0 })?;
@@ -127,7 +131,7 @@ impl LogStore for GroupStore {
         let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
         let mut change =
             Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
-        let (mut records, mut rest) = (Vec::with_capacity(1), batch.entries);
+        let (mut records, mut rest) = (Vec::new(), batch.entries);
         loop {
             let mut bytes = 0;
             let fits = |entry: &&Entry| {
@@ -140,10 +144,11 @@ impl LogStore for GroupStore {
                 change.hard_state.clone_from(&batch.hard_state);
                 change.compact = batch.compact.clone().map(Box::new);
             }
-            records.push(record(self.slot.owner, std::mem::take(&mut change), entries));
+            let next = record(self.slot.owner, std::mem::take(&mut change), entries);
             if later.is_empty() {
-                return self.write(records);
+                return self.write(records, next);
             }
+            records.push(next);
             rest = later;
         }
     }
@@ -166,11 +171,8 @@ impl LogStore for GroupStore {
         if before <= first {
             return Ok(());
         }
-        self.write(vec![record(
-            self.slot.owner,
-            Change { release: Some(before), ..Change::default() },
-            &[],
-        )])
+        let change = Change { release: Some(before), ..Change::default() };
+        self.write(Vec::new(), record(self.slot.owner, change, &[]))
     }
 
     /// The size of this group's records that hold entries.
