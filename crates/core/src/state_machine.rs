@@ -61,7 +61,8 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 /// run it with your implementation.
 ///
 /// **Threads.** All methods are called on one thread, `oarlock-apply`, except that a restore at the start of a node
-/// runs on the thread that starts it. None may wait for the node, for example by
+/// runs on the thread that starts it, and unless the state machine [never blocks](Self::never_blocks). None may wait
+/// for the node, for example by
 /// `Pending::wait`, because the same thread would have to apply the awaited entry.
 ///
 /// **Reading.** The node owns the state machine. To read the state from outside, share it through an `Arc`, and call
@@ -143,6 +144,16 @@ pub trait StateMachine: Send + 'static {
     /// output may then reach its proposer as soon as [`apply`](Self::apply) has returned it. Batches are opt-in,
     /// because holding outputs until a batch ends lets a slow entry delay the answers before it.
     fn applies_in_batches(&self) -> bool {
+        false
+    }
+
+    /// Whether applying a command, ending a batch and taking a [view](Self::snapshot) always return within
+    /// microseconds: they wait for no disk, network or contended lock. The answer must not change. Defaults to `false`.
+    ///
+    /// A node with its own threads then applies small batches of commands on the thread that runs its loop, which saves
+    /// the wake of `oarlock-apply`. No two calls overlap. If one blocks all the same, the node sends no heartbeats
+    /// meanwhile, and another member takes over.
+    fn never_blocks(&self) -> bool {
         false
     }
 

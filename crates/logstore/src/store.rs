@@ -174,6 +174,15 @@ pub trait LogStore: Send + 'static {
         u64::MAX
     }
 
+    /// Whether all calls return within microseconds, as those of a log in memory do. The answer must not change.
+    /// Defaults to `false`.
+    ///
+    /// A node with its own threads then writes on the thread that runs its loop, which saves two wakes for each write.
+    /// Never declare it for a disk: the node sends no heartbeats during a write.
+    fn never_blocks(&self) -> bool {
+        false
+    }
+
     /// Makes everything appended so far durable.
     ///
     /// # Errors

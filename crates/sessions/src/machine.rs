@@ -229,6 +229,10 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
         self.inner.applies_in_batches()
     }
 
+    fn never_blocks(&self) -> bool {
+        self.inner.never_blocks()
+    }
+
     fn end_batch(&mut self, index: u64) -> Result<(), ApplyError> {
         // A batch of repeated and refused requests has changed nothing, and has begun no transaction.
         if std::mem::take(&mut self.has_batch) {

@@ -176,16 +176,15 @@ impl Core {
         self.answer_changes();
     }
 
-    /// A leader keeps the newest entries in memory for followers that lack them. Frees those that every member has and
-    /// that are applied here, except the last: raft-rs asks for its term to send the next one, and must not wait for a
-    /// disk (O12). Members that join later get the others from the log.
+    /// A leader keeps the newest entries in memory for followers that lack them. Frees those that are applied here, and
+    /// that every member has if this one leads, except the last: raft-rs asks for its term to send the next one, and
+    /// must not wait for a disk (O12). Members that join later, or lag behind a new leader, get the others from the log.
     fn free_delivered(&mut self) {
         let raft = &self.raw.raft;
-        if raft.state == StateRole::Leader {
-            let everywhere = raft.prs().iter().map(|(_, progress)| progress.matched).min();
-            let delivered = everywhere.unwrap_or_default().min(self.applied);
-            self.raw.mut_store().free_through(delivered.saturating_sub(1));
-        }
+        let followers = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);
+        let delivered =
+            followers.map(|(_, progress)| progress.matched).fold(self.applied, u64::min);
+        self.raw.mut_store().free_through(delivered.saturating_sub(1));
     }
 }
 

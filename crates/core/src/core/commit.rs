@@ -137,3 +137,16 @@ impl Core {
         self.pace();
     }
 }
+
+impl Core {
+    /// Whether anything but this member's [`durable_index`](Self::durable_index) waits for the report of its writes. A
+    /// leader's write that no follower has overtaken commits nothing, so its report can wait for their answers.
+    #[must_use]
+    pub fn awaits_own_write(&self) -> bool {
+        let (raft, durable) = (&self.raw.raft, self.pipeline.durable_index());
+        raft.state != StateRole::Leader
+            || self.pipeline.apply_cursor.limit.is_some()
+            || raft.prs().iter().any(|(_, progress)| progress.matched > durable)
+            || self.is_sole_voter()
+    }
+}

@@ -13,6 +13,8 @@ pub(super) struct DiskStall {
     /// Whether this node is the only voter, so that no other could take over.
     alone: bool,
     ticks: usize,
+    /// Whether this member has lately handed over because its disk was slow (O51).
+    pub(super) is_slow: bool,
     /// Members that were active just before raft-rs's last check-quorum, which resets what it knows of that.
     active: BTreeSet<u64>,
 }
@@ -49,6 +51,19 @@ impl Core {
                 Some(to) => self.begin_transfer(to),
                 None => self.step_down(),
             }
+        }
+    }
+
+    /// Call this when the leader's writes keep taking much longer than those of the voter `faster`. It transfers
+    /// leadership to that voter, if that could lead, and this member's priority no longer counts. Call it with `None`
+    /// when that was long enough ago for this member to be tried again.
+    pub fn handle_slow_disk(&mut self, faster: Option<u64>) {
+        self.stall.is_slow = faster.is_some();
+        let priorities = &self.priorities;
+        let is_fit =
+            |id| faster == Some(id) && priorities.can_lead(id) && !priorities.was_offered(id);
+        if let Some(to) = self.successor_among(is_fit).filter(|_| !self.is_transferring()) {
+            self.begin_transfer(to);
         }
     }
 

@@ -15,8 +15,9 @@ use super::Core;
 /// two. For as long, a member that did not take over is not preferred as a successor.
 const PREFERRED_TIMEOUTS: usize = 3;
 
-/// In the field `priority` of an answer to a heartbeat: the sender could not lead now. It says so if it has a
-/// priority, a stalled state machine, or a disk that is nearly full.
+/// In the field `priority` of an answer to a heartbeat or an append: the sender could not lead now. It says so if it
+/// has a priority, a stalled state machine, or a disk that is nearly full. Only an answer to a heartbeat takes that
+/// back, because earlier versions never say it in the others.
 const CANNOT_LEAD: i64 = -1;
 
 #[derive(Debug, Default)]
@@ -33,13 +34,15 @@ pub(super) struct Priorities {
 
 impl Priorities {
     pub(super) fn note_answer(&mut self, message: &Message) {
-        match (message.get_msg_type(), message.priority) {
-            (MessageType::MsgHeartbeatResponse, CANNOT_LEAD) => {
-                self.cannot_lead.insert(message.from);
-            }
-            (MessageType::MsgHeartbeatResponse, _) => _ = self.cannot_lead.remove(&message.from),
-            _ => {}
+        if is_answer(message) && message.priority == CANNOT_LEAD {
+            self.cannot_lead.insert(message.from);
+        } else if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            self.cannot_lead.remove(&message.from);
         }
+    }
+
+    pub(super) fn all_can_lead(&self) -> bool {
+        self.cannot_lead.is_empty()
     }
 
     pub(super) fn can_lead(&self, id: u64) -> bool {
@@ -61,6 +64,13 @@ impl Priorities {
     }
 }
 
+fn is_answer(message: &Message) -> bool {
+    matches!(
+        message.get_msg_type(),
+        MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse
+    )
+}
+
 impl Core {
     pub(super) fn tick_priorities(&mut self) {
         let (raft, state) = (&self.raw.raft, &mut self.priorities);
@@ -77,6 +87,9 @@ impl Core {
 
     /// Sets raft-rs's priority before a tick, a campaign, or the step of `message`.
     pub(super) fn update_priority(&mut self, message: Option<&Message>) {
+        if message.is_some_and(|it| is_answer(it) || it.get_msg_type() == MessageType::MsgAppend) {
+            return; // it leads to no vote
+        }
         let published = self.cluster.profile(self.raw.raft.id).priority();
         // The leader has chosen the target of a transfer, and has given up leading for it.
         let is_transfer = |message: &Message| {
@@ -87,18 +100,18 @@ impl Core {
         self.raw.raft.set_priority(if counts { published.into() } else { 0 });
     }
 
-    /// Marks this member's answers to heartbeats if it could not lead now, so that it is not chosen as a successor. The
-    /// leader sees only this member's log.
+    /// Marks this member's answers if it could not lead now, so that it is not chosen as a successor. The leader sees
+    /// only this member's log.
     pub(super) fn report_cannot_lead(&self, messages: &mut [Message]) {
-        let is_preferred = self.cluster.profile(self.raw.raft.id).priority() > 0;
+        let is_preferred = || self.cluster.profile(self.raw.raft.id).priority() > 0;
+        // The leader of a preferred member never omits its heartbeats.
+        let has_heartbeat =
+            messages.iter().any(|it| it.get_msg_type() == MessageType::MsgHeartbeatResponse);
         if self.apply_stall.is_stalled()
             || self.full_disk.is_full()
-            || is_preferred && !self.could_lead()
+            || has_heartbeat && is_preferred() && !self.could_lead()
         {
-            let is_answer = |message: &&mut Message| {
-                message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            };
-            messages.iter_mut().filter(is_answer).for_each(|answer| answer.priority = CANNOT_LEAD);
+            messages.iter_mut().filter(|it| is_answer(it)).for_each(|it| it.priority = CANNOT_LEAD);
         }
     }
 
@@ -107,6 +120,7 @@ impl Core {
         raft.promotable()
             && !self.installing()
             && !self.stall.is_stalled()
+            && !self.stall.is_slow
             && !self.apply_stall.is_stalled()
             && !self.full_disk.is_full()
             && self.backpressure.is_none()

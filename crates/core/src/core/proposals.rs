@@ -106,8 +106,12 @@ impl Proposals {
 
     /// Whether no proposal waits, or waits for its outcome.
     pub(super) fn is_idle(&self) -> bool {
-        let Self { waiting, changes, forwarded, positions, .. } = self;
-        waiting.is_empty() && changes.is_empty() && forwarded.is_empty() && positions.is_empty()
+        self.needs_no_ticks() && self.waiting.is_empty() && self.positions.is_empty()
+    }
+
+    /// Whether no proposal may have to be repeated, or waits for a change of the members.
+    pub(super) fn needs_no_ticks(&self) -> bool {
+        self.changes.is_empty() && self.forwarded.is_empty()
     }
 
     pub(super) fn trim(&mut self) {

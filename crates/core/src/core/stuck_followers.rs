@@ -47,6 +47,16 @@ impl StuckFollowers {
         }
     }
 
+    /// Whether the follower, which now has the log up to `matched`, had less at the last tick.
+    pub(super) fn has_advanced(&self, id: u64, matched: u64) -> bool {
+        self.followers.get(&id).is_none_or(|before| before.matched < matched)
+    }
+
+    /// Whether the ticks are being counted for which the follower has accepted no entries.
+    pub(super) fn is_watched(&self, id: u64, matched: u64) -> bool {
+        self.followers.get(&id).is_some_and(|before| before.ticks > 0 && before.matched == matched)
+    }
+
     /// For how long the follower has accepted no entries, if that is too long.
     pub(super) fn since(&self, id: u64) -> Option<Duration> {
         let FollowerProgress { ticks, limit, .. } = *self.followers.get(&id)?;

@@ -2,6 +2,8 @@
 //!
 //! All of this only decides when an election is held. No vote, commit or read rests on it.
 
+use oarlock_wire::levels::HISTORY;
+use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::Core;
@@ -11,6 +13,11 @@ use super::Core;
 pub(super) struct Support {
     term: u64,
     supporters: Vec<u64>,
+    silent: Vec<u64>,
+    /// Whether the supporters of a leader are a majority with it.
+    is_majority: bool,
+    /// Whether a voter has a priority, so that its leader has to know at all times whether it keeps up (M7).
+    has_preferred: bool,
 }
 
 impl Core {
@@ -53,6 +60,67 @@ impl Core {
         }
         support.term = term;
         supporters.clone_into(&mut support.supporters);
+        silent.clone_into(&mut support.silent);
+        support.is_majority = raft.state == StateRole::Leader && has_quorum(raft, supporters);
+        let mut voters = self.configuration.voters().iter();
+        support.has_preferred = voters.any(|id| self.cluster.profile(*id).priority() > 0);
+    }
+
+    /// Whether ticks may be postponed for as long as entries keep coming: the node has [support](Self::handle_support),
+    /// and nothing is under way whose timeout is counted in ticks, or that needs the answers to heartbeats (H25).
+    #[must_use]
+    pub fn is_steady(&self) -> bool {
+        let (raft, support) = (&self.raw.raft, &self.support);
+        let is_sound = self.is_driven()
+            && support.term == raft.term
+            && !self.installing()
+            && !self.stall.is_stalled()
+            && !self.apply_stall.is_stalled()
+            && !self.full_disk.is_full()
+            && !self.is_bound()
+            && self.reads.is_idle()
+            && self.proposals.needs_no_ticks();
+        if raft.state != StateRole::Leader {
+            return is_sound
+                && support.supporters.contains(&raft.leader_id)
+                && !self.cluster.awaits_promotion(raft.id);
+        }
+        let replicates = |(id, progress): (&u64, &raft::Progress)| {
+            *id == raft.id
+                || support.silent.contains(id)
+                || support.supporters.contains(id)
+                    && progress.state == ProgressState::Replicate
+                    && !self.stuck.is_watched(*id, progress.matched)
+        };
+        is_sound
+            && support.is_majority
+            && !support.has_preferred
+            && self.priorities.all_can_lead()
+            && self.proposals.caught_up.is_empty()
+            && raft.lead_transferee.is_none()
+            && raft.pending_read_count() == 0
+            && raft.prs().iter().all(replicates)
+    }
+
+    /// As [`handle_tick`](Self::handle_tick), while entries keep coming. A [steady](Self::is_steady) leader sends no
+    /// heartbeats if each follower has acknowledged entries since the last tick.
+    pub fn handle_busy_tick(&mut self) {
+        let raft = &self.raw.raft;
+        let is_heard = |(id, progress): (&u64, &raft::Progress)| {
+            *id == raft.id
+                || self.support.silent.contains(id)
+                || self.stuck.has_advanced(*id, progress.matched)
+        };
+        // Earlier versions say only in answers to heartbeats that they could not lead.
+        let is_quiet = self.rises.applied().library >= HISTORY
+            && self.is_steady()
+            && raft.prs().iter().all(is_heard);
+        let before = raft.msgs.len();
+        self.handle_tick();
+        if is_quiet {
+            let is_heartbeat = |it: &mut Message| it.get_msg_type() == MessageType::MsgHeartbeat;
+            self.raw.raft.msgs.extract_if(before.., is_heartbeat).for_each(drop);
+        }
     }
 
     /// Whether ticks would do nothing but what [support](Self::handle_support) stands in for. A follower on a `silent`
@@ -80,7 +148,10 @@ impl Core {
             return self.cluster.profile(raft.id).priority() == 0;
         }
         if raft.state != StateRole::Leader {
-            return supporters.contains(&raft.leader_id) && !self.cluster.awaits_promotion(raft.id);
+            // The commit of its last entries is on its way. Asleep, it would drop them from memory, and read them back.
+            return committed == last
+                && supporters.contains(&raft.leader_id)
+                && !self.cluster.awaits_promotion(raft.id);
         }
         let needs_nothing = |(id, progress): (&u64, &raft::Progress)| {
             let has_all = progress.matched == last

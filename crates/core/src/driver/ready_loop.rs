@@ -146,9 +146,13 @@ pub fn apply_members<D: Driver>(
 fn release(driver: &mut impl Driver) {
     let (core, held) = driver.parts();
     let (id, mut messages, mut restores) = (core.id(), Vec::new(), Vec::new());
-    for stage in held.release(core.acknowledged(), core.change_applied()) {
+    while let Some(mut stage) = held.pop_due(core.acknowledged(), core.change_applied()) {
         restores.extend(stage.restore);
-        messages.extend(stage.messages);
+        if messages.is_empty() {
+            messages = stage.messages;
+        } else {
+            messages.append(&mut stage.messages);
+        }
     }
     restores.into_iter().for_each(|restore| driver.restore(restore));
     if !messages.is_empty() {

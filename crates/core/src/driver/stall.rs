@@ -23,15 +23,17 @@ pub struct WriteLatency {
 }
 
 impl WriteLatency {
-    /// The leader's log ends at `last_index`, and the member has it up to `durable`.
-    pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) {
-        if let Some((_, since)) = self.pending.take_if(|(index, _)| *index <= durable) {
-            self.last = now.saturating_duration_since(since);
-        }
+    /// The leader's log ends at `last_index`, and the member has it up to `durable`. Returns how long the entry that was
+    /// measured took, if it is durable now.
+    pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) -> Option<Duration> {
+        let ended = self.pending.take_if(|(index, _)| *index <= durable);
+        let took = ended.map(|(_, since)| now.saturating_duration_since(since));
+        self.last = took.unwrap_or(self.last);
         self.newest.take_if(|(index, _)| *index != last_index);
         if durable < last_index {
             self.pending.get_or_insert(*self.newest.get_or_insert((last_index, now)));
         }
+        took
     }
 
     /// How long the entry that is measured has taken so far.
@@ -42,6 +44,45 @@ impl WriteLatency {
     /// How long the last entry took, or the present one if that is longer.
     pub fn latest(&self, now: Instant) -> Duration {
         self.last.max(self.waiting(now))
+    }
+}
+
+/// Notices a leader whose disk keeps trailing that of another voter (O51).
+#[derive(Debug, Default)]
+pub struct Trailing {
+    /// When the first of the slow writes in a row ended, and their number.
+    run: Option<(Instant, u32)>,
+}
+
+impl Trailing {
+    /// A write is not slow unless it takes this much longer than [`SLOWER_FACTOR`] allows. Less would not pay for an
+    /// election, and may be the scheduler's doing.
+    const MARGIN: Duration = Duration::from_millis(10);
+    /// So many slow writes in a row, over so many election timeouts, show a slow disk.
+    const WRITES: u32 = 4;
+    const TIMEOUTS: u32 = 2;
+
+    /// Whether the last write was slow.
+    pub const fn is_suspect(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// A write has taken `own` here, and `fastest` on another voter. Returns whether the disk is slow, and then begins
+    /// anew.
+    pub fn observe(
+        &mut self,
+        now: Instant,
+        own: Duration,
+        fastest: Duration,
+        timeout: Duration,
+    ) -> bool {
+        let (since, writes) = self.run.take().unwrap_or((now, 0));
+        if own <= fastest * SLOWER_FACTOR + Self::MARGIN {
+            return false;
+        }
+        let is_slow = writes + 1 >= Self::WRITES && now >= since + timeout * Self::TIMEOUTS;
+        self.run = (!is_slow).then_some((since, writes + 1));
+        is_slow
     }
 }
 
@@ -79,6 +120,23 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn only_many_slow_writes_in_a_row_show_a_slow_disk() {
+        let (start, millis) = (Instant::now(), Duration::from_millis);
+        // The number of the first write after which the disk counts as slow. The other voter takes 5 ms.
+        let first_verdict = |writes: &[u64]| {
+            let (mut trailing, mut now) = (Trailing::default(), start);
+            writes.iter().position(|took| {
+                now += millis(*took);
+                trailing.observe(now, millis(*took), millis(5), TIMEOUT)
+            })
+        };
+        assert_eq!(first_verdict(&[50; 9]), Some(4), "two timeouts after the first");
+        assert_eq!(first_verdict(&[900; 9]), Some(3), "the fourth");
+        assert_eq!(first_verdict(&[25; 99]), None, "about as fast");
+        assert_eq!(first_verdict(&[5000, 5000, 5, 5000, 5000, 5]), None, "long syncs now and then");
+    }
 
     #[test]
     fn an_apply_loop_that_makes_no_step_is_reported_once() {

@@ -36,15 +36,19 @@ impl Held {
     /// ([`Core::change_applied`](crate::Core::change_applied)).
     #[must_use = "the messages have to be sent, and the snapshot restored"]
     pub fn release(&mut self, acknowledged: u64, change_applied: u64) -> Vec<AfterPersist> {
-        let due = self
-            .stages
-            .iter()
-            .take_while(|stage| {
-                stage.number <= acknowledged
-                    && stage.await_change.is_none_or(|index| index <= change_applied)
-            })
-            .count();
-        if due == 0 { Vec::new() } else { self.stages.drain(..due).collect() }
+        std::iter::from_fn(|| self.pop_due(acknowledged, change_applied)).collect()
+    }
+
+    /// The first of these.
+    pub(crate) fn pop_due(
+        &mut self,
+        acknowledged: u64,
+        change_applied: u64,
+    ) -> Option<AfterPersist> {
+        let stage = self.stages.front()?;
+        let is_due = stage.number <= acknowledged
+            && stage.await_change.is_none_or(|index| index <= change_applied);
+        if is_due { self.stages.pop_front() } else { None }
     }
 
     /// Frees the memory that no stage uses.
@@ -77,6 +81,9 @@ pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<M
     let accepts = |message: &Message| {
         message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
     };
+    if messages.iter().filter(|it| accepts(it)).count() < 2 && gone.is_empty() {
+        return messages;
+    }
     let mut newest: Vec<(u64, u64)> = Vec::new();
     let mut keep: Vec<bool> = messages
         .iter()

@@ -214,6 +214,8 @@ stats! {
     apply_stalls,
     /// The part of `snapshots_taken` that were heads without content.
     bare_heads,
+    /// Reads of entries that were no longer in memory, for a follower or for the state machine.
+    log_reads,
 }
 
 /// One counter.

@@ -25,6 +25,7 @@ use oarlock_wire::SnapshotHead;
 use parking_lot::Mutex;
 
 use super::apply::handoff::ApplyQueue;
+use super::apply::jobs::ApplyJobs;
 use super::apply::thread::ApplyLoop;
 use super::disk::hosted::HostedWriter;
 use super::disk::reader::Reader;
@@ -453,7 +454,7 @@ impl PreparedNode {
         let watcher = if inline {
             Some(shared.watch_inline_writes().map_err(StartError::Thread)?)
         } else {
-            writer.move_to_thread().map_err(StartError::Thread)?;
+            writer.make_way_for_peers().map_err(StartError::Thread)?;
             None
         };
         let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
@@ -551,8 +552,8 @@ impl NodeParts {
             &recovered,
         );
         let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
-        let threads =
-            Threads { writer, reader, apply: Some(jobs), apply_done, stop, _watcher: watcher };
+        let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));
+        let threads = Threads { writer, reader, apply, apply_done, stop, _watcher: watcher };
         let table = Arc::clone(&waiters);
         let node =
             Node::new(core, Arc::clone(&shared), table, transport, threads, recovered.contacts);

@@ -5,7 +5,7 @@
 //! limits its size. *Data* comes from peers and callers, and is limited in number and bytes.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -37,8 +37,8 @@ pub(crate) struct Inbox {
     arrived: Condvar,
     /// How many items wait; read without the lock, so it may be out of date.
     queued: AtomicUsize,
-    /// Whether routine reports may wait for the next wake. Set before the node thread takes the lock to sleep.
-    defers_routine: AtomicBool,
+    /// The lowest [`Urgency`] that is worth a wake. Set before the node thread takes the lock to sleep.
+    lowest_urgency: AtomicU8,
     max_requests: usize,
     /// The event loop, if callers may run it.
     event_loop: OnceLock<Weak<dyn EventLoop>>,
@@ -134,6 +134,8 @@ pub(crate) enum Urgency {
     /// Only while the node thread waits for such reports. Otherwise the next wake finds the report.
     #[default]
     Routine,
+    /// A leader's own write: only once a follower has overtaken it. Otherwise the follower's answer finds the report.
+    OwnWrite,
     Prompt,
 }
 
@@ -151,7 +153,7 @@ impl Inbox {
             queues,
             arrived,
             queued: AtomicUsize::new(0),
-            defers_routine: AtomicBool::new(false),
+            lowest_urgency: AtomicU8::new(Urgency::Routine as u8),
             max_requests,
             event_loop: OnceLock::new(),
             runtime: Arc::new(OwnThreads),
@@ -174,17 +176,21 @@ impl Inbox {
         let mut queues = self.queues.lock();
         if !queues.is_discarding {
             queues.control.extend(reports);
-            let wakes = urgency == Urgency::Prompt || !self.defers_routine.load(Ordering::Relaxed);
-            self.arrived_if(wakes, queues);
+            self.arrived_if(self.wakes_for(urgency), queues);
         }
     }
 
-    /// Says whether the node thread may sleep through routine reports.
-    pub(crate) fn defer_routine(&self, defers: bool) {
-        let has_deferred = self.defers_routine.load(Ordering::Relaxed);
-        self.defers_routine.store(defers, Ordering::Relaxed);
+    /// Whether a report of this urgency would wake the node now.
+    pub(crate) fn wakes_for(&self, urgency: Urgency) -> bool {
+        urgency as u8 >= self.lowest_urgency.load(Ordering::Relaxed)
+    }
+
+    /// Lets the node thread sleep through reports that are less urgent.
+    pub(crate) fn wake_from(&self, urgency: Urgency) {
+        let is_lower = !self.wakes_for(urgency);
+        self.lowest_urgency.store(urgency as u8, Ordering::Relaxed);
         // A node thread checks the queue before it sleeps. Without one, nothing else finds a report that was deferred.
-        if self.takes_turns && has_deferred && !defers {
+        if self.takes_turns && is_lower {
             let queues = self.queues.lock();
             self.arrived_if(!queues.control.is_empty(), queues);
         }
@@ -445,10 +451,10 @@ mod tests {
         let runtime = Arc::<Reentrant>::default();
         let inbox = Arc::new(Inbox::hosted(1, Arc::clone(&runtime) as _));
         runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
-        inbox.defer_routine(true);
+        inbox.wake_from(Urgency::Prompt);
         inbox.reports([Control::Applied { index: 1, bytes: 0 }], Urgency::Routine);
         assert_eq!(runtime.1.load(Ordering::Relaxed), 0);
-        inbox.defer_routine(false);
+        inbox.wake_from(Urgency::Routine);
         assert_eq!(runtime.1.load(Ordering::Relaxed), 1, "a read would wait for the next tick");
     }
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use oarlock_core::driver::HistoryState;
@@ -24,6 +24,7 @@ use oarlock_wire::Forward;
 use oarlock_wire::levels::Rises;
 
 use super::apply::handoff::ApplyJob;
+use super::apply::jobs::ApplyJobs;
 use super::disk::reader::Reader;
 use super::disk::writer::{WriteJob, WriterHandle};
 use super::inbox::Urgency;
@@ -38,6 +39,7 @@ use super::snapshots::SnapshotRequests;
 use super::state::NodeState;
 use super::state::watchdog::Watcher;
 
+mod busy;
 mod compaction;
 mod comparison;
 mod conditions;
@@ -70,7 +72,7 @@ pub(super) struct Threads {
     pub(super) writer: WriterHandle,
     pub(super) reader: Reader,
     /// `None` once the node is stopping.
-    pub(super) apply: Option<Sender<ApplyJob>>,
+    pub(super) apply: Option<ApplyJobs>,
     /// Disconnects when the apply loop has ended. `None` for a node without threads, which never waits for that.
     pub(super) apply_done: Option<Receiver<()>>,
     pub(super) stop: Arc<AtomicBool>,
@@ -115,8 +117,11 @@ pub(super) struct Node {
     restoring: bool,
 
     started: Instant,
+    /// When the present iteration began. Reading the clock costs as much as a small step.
+    now: Instant,
     ticker: Ticker,
     sleep: sleep::Sleep,
+    flow: busy::Flow,
     disks: stalls::DiskWatch,
     apply_watch: ApplyWatch,
     early_election: Option<Instant>,
@@ -185,8 +190,10 @@ impl Node {
             backlog_budget: u64::MAX,
             restoring: false,
             started: now,
+            now,
             ticker: Ticker::new(interval, now),
             sleep: sleep::Sleep::default(),
+            flow: busy::Flow::default(),
             disks: stalls::DiskWatch::default(),
             apply_watch: ApplyWatch::new(now),
             early_election: shorten.then_some(now + EARLY_ELECTION),
@@ -222,6 +229,7 @@ impl Node {
         if !self.writes.is_empty() {
             self.shared.runtime.wake(Work::Write);
         }
+        self.flow.awaits_tick = false;
         self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
@@ -232,15 +240,15 @@ impl Node {
 
     /// Sends a job to the apply loop. If the loop has ended, it has reported why.
     fn tell_apply(&self, job: ApplyJob) {
-        if self.threads.apply.as_ref().is_some_and(|apply| apply.send(job).is_ok()) {
-            self.shared.runtime.wake(Work::Apply);
+        if let Some(apply) = &self.threads.apply {
+            apply.send(job);
         }
     }
 
     fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
         // On a host, a commit index alone waits for the next write, and shares its record, or for the next tick (O35).
         let is_routine = matches!(job, WriteJob::Write { urgency: Urgency::Routine, .. });
-        for report in self.threads.writer.submit(job)? {
+        for report in self.threads.writer.submit(job)?.in_order() {
             self.on_control(report)?;
         }
         if !is_routine || self.ticker.is_inert() {

@@ -45,6 +45,13 @@ pub trait Runtime: Send + Sync + 'static {
         None
     }
 
+    /// Whether [`liveness`](Self::liveness) may answer otherwise than at the last call of this method, for the same
+    /// standing. A node that postpones its ticks while entries keep coming asks this in each pass. Defaults to `true`,
+    /// which costs a call of `liveness`.
+    fn has_liveness_changed(&self) -> bool {
+        true
+    }
+
     /// Whether the leader may take a snapshot for this follower now. If not, it asks again when the follower answers.
     /// Defaults to `true`.
     fn may_take_snapshot_for(&self, follower: u64) -> bool {

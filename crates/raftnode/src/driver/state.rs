@@ -18,10 +18,11 @@ use oarlock_transport::Transport;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
+use super::apply::jobs::SharedApply;
 use super::inbox::input::Control;
 use super::inbox::{EventLoop, Inbox};
 use super::padded::Padded;
-use super::runtime::{JobKind, OwnThreads, Runtime};
+use super::runtime::{JobKind, OwnThreads, Runtime, Work};
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
 use super::state::url_overrides::UrlOverrides;
@@ -51,6 +52,8 @@ pub(crate) struct NodeState {
     pub(crate) is_asleep: AtomicBool,
     /// The event loop of such a node.
     pub(crate) hosted_loop: OnceLock<Weak<dyn EventLoop>>,
+    /// The apply loop, if the node's loop may run it too.
+    pub(crate) shared_apply: OnceLock<Box<SharedApply>>,
     /// The present limit for the bytes of all proposals that wait for their result.
     max_pending_bytes: AtomicU64,
     /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
@@ -89,7 +92,7 @@ pub(crate) struct NodeState {
     pub(crate) begins_with_restore: AtomicBool,
     /// A write in progress on the node thread, for the thread that watches it.
     pub(crate) inline_write: InlineWrite,
-    /// Whether the node thread writes the log itself.
+    /// Whether the node thread of a sole member writes the log itself.
     pub(crate) writes_inline: AtomicBool,
     pub(crate) transport: OnceLock<Arc<dyn Transport>>,
     pub(crate) links: Links,
@@ -184,6 +187,7 @@ impl NodeState {
             is_hosted,
             is_asleep: AtomicBool::new(false),
             hosted_loop: OnceLock::new(),
+            shared_apply: OnceLock::new(),
             max_pending_bytes: AtomicU64::new(config.max_uncommitted_bytes),
             inbox: Padded(inbox),
             settings: Mutex::new(config.clone()),
@@ -383,6 +387,9 @@ impl NodeState {
         mut found: impl FnMut(&Published) -> Option<T>,
     ) -> Option<T> {
         let deadline = timeout.map(after);
+        if self.is_hosted && self.vitals().leader == 0 {
+            self.runtime.wake(Work::Pass); // its owner may wait for a reason to run it (H26)
+        }
         let mut published = self.published.lock();
         loop {
             if let Some(found) = found(&published) {

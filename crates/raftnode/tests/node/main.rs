@@ -22,6 +22,7 @@ mod levels;
 mod log_lines;
 mod many;
 mod metrics;
+mod never_blocks;
 mod order;
 mod outputs;
 mod questions;

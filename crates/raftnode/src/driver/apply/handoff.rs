@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -217,11 +217,17 @@ impl<R: Send + 'static> ApplyQueue<R> {
         }
         let sleep = || match timeout {
             None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(Duration::ZERO) => self.jobs.try_recv().map_err(|error| match error {
+                TryRecvError::Empty => RecvTimeoutError::Timeout,
+                TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
+            }),
             Some(timeout) => self.jobs.recv_timeout(timeout),
         };
         let job = if let Some(job) = self.next_job.take() {
             Ok(job)
-        } else if self.shared.writes_inline.load(Ordering::Relaxed) {
+        } else if timeout != Some(Duration::ZERO)
+            && self.shared.writes_inline.load(Ordering::Relaxed)
+        {
             self.spin.wait(self.last_count, || self.jobs.try_recv().ok().map(Ok), sleep)
         } else {
             sleep()

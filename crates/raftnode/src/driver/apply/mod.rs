@@ -5,5 +5,6 @@ mod checkpoint;
 mod comparison;
 pub(super) mod fingerprint;
 pub(super) mod handoff;
+pub(super) mod jobs;
 mod steps;
 pub(super) mod thread;

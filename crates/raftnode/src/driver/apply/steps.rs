@@ -49,7 +49,8 @@ impl From<NodeError> for End {
 
 impl<R: Send + 'static> ApplyQueue<R> {
     pub(super) fn step(&mut self) -> Result<Option<Step>, End> {
-        self.shared.apply_steps.fetch_add(1, Ordering::Relaxed);
+        let steps = &self.shared.apply_steps; // only the owner of the queue writes it
+        steps.store(steps.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         loop {
             if self.stop.load(Ordering::Relaxed) {
                 return Err(End::Stopping);

@@ -8,6 +8,7 @@ use oarlock_core::{ApplyError, NodeError, StateMachine};
 
 use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
+use super::jobs::SharedApply;
 use crate::driver::panic_message;
 use crate::driver::runtime::Work;
 
@@ -33,8 +34,18 @@ impl<S: StateMachine> ApplyLoop<S> {
 
     /// Runs until the node ends or the state machine fails. Then it drops `finished`, which tells the node.
     pub(crate) fn serve(mut self, finished: Sender<()>) {
-        while self.batch(ApplyQueue::recv) {}
-        drop(self);
+        // A flush waits for a disk.
+        if self.machine.state.never_blocks() && !self.queue.shared.keeps_own_data {
+            let shared = Arc::clone(&self.queue.shared);
+            let turn = move || {
+                while self.batch(ApplyQueue::try_recv) {}
+                !self.queue.ended
+            };
+            SharedApply::serve(&shared, Box::new(turn));
+        } else {
+            while self.batch(ApplyQueue::recv) {}
+            drop(self);
+        }
         drop(finished);
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use oarlock_logstore::{LogError, LogStore};
 use parking_lot::Mutex;
 
-use super::writer::{self, Unsynced, WriteGroup, WriteJob, Writer, WriterHandle};
+use super::writer::{self, Unsynced, WriteJob, Writer, WriterHandle};
 use crate::driver::inbox::input::Control;
 use crate::driver::inbox::{TURN_BYTES, Urgency};
 use crate::driver::panicked;
@@ -43,21 +43,24 @@ impl HostedWriter {
             self.shared.runtime.wake(Work::Write); // for the jobs that this call leaves
             return 0;
         }
-        let mut group = WriteGroup::default();
-        let mut queue = self.queue.lock();
-        while group.bytes < TURN_BYTES as u64
-            && let Some(job) = queue.pop_front()
-        {
-            group.add(job);
+        let Self { writer, shared, queue, is_drained, .. } = self;
+        let (mut bytes, mut urgency) = (0, Urgency::Routine);
+        // One by one, because the node must not wait for the lock while the log appends.
+        let next = || {
+            if bytes >= TURN_BYTES as u64 {
+                return None;
+            }
+            let mut jobs = queue.lock();
+            let job = jobs.pop_front();
+            *is_drained = jobs.is_empty() && Arc::weak_count(queue) == 0;
+            job.inspect(|job| (bytes, urgency) = (bytes + job.bytes(), urgency.max(job.urgency())))
+        };
+        let mut jobs = std::iter::from_fn(next).peekable();
+        if jobs.peek().is_some() {
+            self.written = guarded(writer, shared, |writer| writer.write(jobs)).zip(Some(urgency));
         }
-        self.is_drained = queue.is_empty() && Arc::weak_count(&self.queue) == 0;
-        drop(queue);
-        let WriteGroup { jobs, bytes, reports: urgency, .. } = group;
         if bytes >= TURN_BYTES as u64 {
-            self.shared.runtime.wake(Work::Write);
-        }
-        if !jobs.is_empty() {
-            self.written = self.guarded(|writer| writer.write(jobs)).zip(Some(urgency));
+            shared.runtime.wake(Work::Write);
         }
         bytes
     }
@@ -69,26 +72,31 @@ impl HostedWriter {
     /// Syncs and reports. Returns `false` when the log has failed, or is closed.
     pub(crate) fn sync(&mut self) -> bool {
         if let Some((written, urgency)) = self.written.take()
-            && let Some(reports) = self.guarded(|writer| writer.sync(written))
+            && let Some(reports) =
+                guarded(&mut self.writer, &self.shared, |writer| writer.sync(written))
         {
-            self.shared.inbox.reports(reports, urgency);
+            self.shared.inbox.reports(reports.in_order(), urgency);
         }
         if let Some(writer) = self.writer.take_if(|_| self.is_drained) {
             let _ = catch_unwind(AssertUnwindSafe(|| writer::close(writer))); // the node is stopping anyway
         }
         self.writer.is_some()
     }
+}
 
-    /// Calls `work`. An error or a panic ends the node (O13).
-    fn guarded<T>(&mut self, work: impl FnOnce(&mut Writer) -> Result<T, LogError>) -> Option<T> {
-        let writer = self.writer.as_mut()?;
-        let failure = match catch_unwind(AssertUnwindSafe(|| work(writer))) {
-            Ok(Ok(done)) => return Some(done),
-            Ok(Err(error)) => Control::WriteFailed(error),
-            Err(panic) => Control::Failed(panicked("oarlock-writer", &*panic)),
-        };
-        self.shared.inbox.control(failure);
-        self.writer = None;
-        None
-    }
+/// Calls `work`. An error or a panic drops the writer, and ends the node (O13).
+fn guarded<T>(
+    slot: &mut Option<Writer>,
+    shared: &NodeState,
+    work: impl FnOnce(&mut Writer) -> Result<T, LogError>,
+) -> Option<T> {
+    let writer = slot.as_mut()?;
+    let failure = match catch_unwind(AssertUnwindSafe(|| work(writer))) {
+        Ok(Ok(done)) => return Some(done),
+        Ok(Err(error)) => Control::WriteFailed(error),
+        Err(panic) => Control::Failed(panicked("oarlock-writer", &*panic)),
+    };
+    shared.inbox.control(failure);
+    *slot = None;
+    None
 }

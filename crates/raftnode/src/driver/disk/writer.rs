@@ -1,7 +1,7 @@
 //! The writer: the owner of the [`LogStore`].
 //!
 //! The node thread of a sole member calls it directly. As soon as there is another member it moves to a thread of its
-//! own, `oarlock-writer`, for good. Either way no lock is held during a disk write.
+//! own, `oarlock-writer`, for good, unless the log never blocks (O52). Either way no lock is held during a disk write.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -11,11 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::Persist;
 use oarlock_core::bootstrap::forget_promises;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
+use oarlock_core::{Persist, WriteMode};
 use oarlock_logstore::group_commit::GroupCommit;
 use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use parking_lot::Mutex;
@@ -45,6 +45,22 @@ pub(crate) enum WriteJob {
     Barrier(Sender<()>),
 }
 
+impl WriteJob {
+    /// The approximate size of its entries.
+    pub(super) fn bytes(&self) -> u64 {
+        if let Self::Write { persist, .. } = self { persist.bytes() } else { 0 }
+    }
+
+    /// That of its report.
+    pub(super) const fn urgency(&self) -> Urgency {
+        match self {
+            Self::Write { urgency, .. } => *urgency,
+            Self::Promised(_) => Urgency::Routine,
+            Self::Mark { .. } | Self::Release(_) | Self::Barrier(_) => Urgency::Prompt,
+        }
+    }
+}
+
 pub(crate) struct Writer {
     store: Box<dyn LogStore>,
     shared: Arc<NodeState>,
@@ -54,8 +70,26 @@ pub(crate) struct Writer {
 pub(super) struct Unsynced {
     began: Instant,
     pub(super) must_sync: bool,
-    reports: Vec<Control>,
+    reports: Reports,
     after_sync: Vec<WriteJob>,
+}
+
+/// What to tell the node, in order. One report covers all persist stages in a row.
+#[derive(Default)]
+pub(crate) struct Reports {
+    earlier: Vec<Control>,
+    persisted: Option<u64>,
+}
+
+impl Reports {
+    fn push(&mut self, report: Control) {
+        self.earlier.extend(self.persisted.take().map(|number| Control::Persisted { number }));
+        self.earlier.push(report);
+    }
+
+    pub(crate) fn in_order(self) -> impl Iterator<Item = Control> {
+        self.earlier.into_iter().chain(self.persisted.map(|number| Control::Persisted { number }))
+    }
 }
 
 impl Writer {
@@ -64,16 +98,28 @@ impl Writer {
         Self { store, shared }
     }
 
+    fn is_alone(&self) -> bool {
+        self.shared.writes_inline.load(Ordering::Relaxed)
+    }
+
+    fn stop_being_alone(&self) {
+        self.shared.writes_inline.store(false, Ordering::Relaxed);
+        self.shared.inline_write.stop_watching();
+    }
+
     /// Carries out jobs in order, with one sync for all the writes among them, and returns what to report.
-    pub(crate) fn run(&mut self, jobs: Vec<WriteJob>) -> Result<Vec<Control>, LogError> {
+    fn run(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<Reports, LogError> {
         let written = self.write(jobs)?;
         self.sync(written)
     }
 
     /// The part of [`run`](Self::run) before the sync.
-    pub(super) fn write(&mut self, jobs: Vec<WriteJob>) -> Result<Unsynced, LogError> {
+    pub(super) fn write(
+        &mut self,
+        jobs: impl IntoIterator<Item = WriteJob>,
+    ) -> Result<Unsynced, LogError> {
         let began = self.shared.now();
-        let mut reports = Vec::new();
+        let mut reports = Reports::default();
         let mut merged = MergedWrites::default();
         let mut must_sync = false;
         let mut after_sync = Vec::new();
@@ -81,7 +127,7 @@ impl Writer {
             match job {
                 WriteJob::Write { persist, .. } => {
                     must_sync |= persist.must_sync;
-                    reports.push(Control::Persisted { number: persist.number });
+                    reports.persisted = Some(persist.number);
                     if persist.install.is_some() {
                         // What was merged so far has to precede the install in the log.
                         self.append(std::mem::take(&mut merged))?;
@@ -117,7 +163,7 @@ impl Writer {
     }
 
     /// The rest of [`run`](Self::run).
-    pub(super) fn sync(&mut self, written: Unsynced) -> Result<Vec<Control>, LogError> {
+    pub(super) fn sync(&mut self, written: Unsynced) -> Result<Reports, LogError> {
         let Unsynced { began, must_sync, reports, after_sync } = written;
         if must_sync {
             fail_point!("raftBeforeSync", self.shared.id, Err(injected()));
@@ -150,7 +196,8 @@ impl Writer {
     /// boots.
     fn append(&mut self, merged: MergedWrites) -> Result<(), LogError> {
         let MergedWrites { install, entries, hard_state } = merged;
-        let batch = LogBatch { install, entries: &entries, hard_state, ..LogBatch::default() };
+        let entries = entries.as_deref().map_or(&[][..], Vec::as_slice);
+        let batch = LogBatch { install, entries, hard_state, ..LogBatch::default() };
         for part in batch.parts(self.store.max_batch()) {
             self.shared.counters.writes.add(1);
             self.store.append(&part)?;
@@ -172,7 +219,7 @@ fn injected() -> LogError {
 #[derive(Debug, Default)]
 struct MergedWrites {
     install: Option<SnapshotMark>,
-    entries: Arc<Vec<Entry>>,
+    entries: Option<Arc<Vec<Entry>>>,
     hard_state: Option<HardState>,
 }
 
@@ -180,11 +227,11 @@ impl MergedWrites {
     fn add(&mut self, entries: Arc<Vec<Entry>>, hard_state: Option<HardState>) {
         if let Some(first) = entries.first() {
             // Later entries replace those from their first index on.
-            let held = self.entries.first().map_or(first.index, |held| held.index);
-            match usize::try_from(first.index.saturating_sub(held)).unwrap_or(usize::MAX) {
-                0 => self.entries = entries,
-                keep => {
-                    let merged = Arc::make_mut(&mut self.entries);
+            let held = self.entries.as_ref().and_then(|held| held.first()).unwrap_or(first).index;
+            let keep = usize::try_from(first.index.saturating_sub(held)).unwrap_or(usize::MAX);
+            match self.entries.as_mut().filter(|_| keep > 0).map(Arc::make_mut) {
+                None => self.entries = Some(entries),
+                Some(merged) => {
                     merged.truncate(keep);
                     merged.extend_from_slice(&entries);
                 }
@@ -209,26 +256,27 @@ pub(crate) enum WriterHandle {
 
 impl WriterHandle {
     /// Runs a job, and returns its reports; or queues it for the thread, which reports through the inbox.
-    pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Vec<Control>, LogError> {
+    pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Reports, LogError> {
         match self {
+            Self::Inline(writer) if !writer.is_alone() => writer.run([job]),
             Self::Inline(writer) => {
                 let shared = Arc::clone(&writer.shared);
                 shared.inline_write.begins(); // a disk that hangs now hangs the node thread
-                let done = writer.run(vec![job]);
+                let done = writer.run([job]);
                 shared.inline_write.ended();
                 done
             }
             Self::Thread { jobs, .. } => {
                 let _ = jobs.send(job); // a writer that has gone has reported why
-                Ok(Vec::new())
+                Ok(Reports::default())
             }
             Self::Hosted(jobs) => {
                 if let Some(jobs) = jobs.upgrade() {
                     jobs.lock().push_back(job);
                 }
-                Ok(Vec::new())
+                Ok(Reports::default())
             }
-            Self::Gone => Ok(Vec::new()),
+            Self::Gone => Ok(Reports::default()),
         }
     }
 
@@ -240,21 +288,34 @@ impl WriterHandle {
         }
     }
 
-    /// Whether the writer runs on the node thread.
-    pub(crate) const fn is_inline(&self) -> bool {
-        matches!(self, Self::Inline(_))
+    /// Whether the writer runs on the node thread of a sole member.
+    pub(crate) fn is_inline(&self) -> bool {
+        matches!(self, Self::Inline(writer) if writer.is_alone())
+    }
+
+    /// Makes sure that the node's loop never waits for a disk from now on (O12).
+    pub(crate) fn make_way_for_peers(&mut self) -> std::io::Result<()> {
+        match self {
+            Self::Inline(writer)
+                if writer.store.never_blocks()
+                    && writer.shared.config.write_mode == WriteMode::Auto =>
+            {
+                writer.stop_being_alone();
+                Ok(())
+            }
+            _ => self.move_to_thread(),
+        }
     }
 
     /// Moves an inline writer to a thread of its own.
-    pub(crate) fn move_to_thread(&mut self) -> std::io::Result<()> {
+    fn move_to_thread(&mut self) -> std::io::Result<()> {
         if !matches!(self, Self::Inline(_)) {
             return Ok(());
         }
         let Self::Inline(writer) = std::mem::replace(self, Self::Gone) else { return Ok(()) };
         let (jobs, queue) = channel();
         let (finished, done) = channel();
-        writer.shared.writes_inline.store(false, Ordering::Relaxed);
-        writer.shared.inline_write.stop_watching();
+        writer.stop_being_alone();
         thread::Builder::new().name("oarlock-writer".into()).spawn(move || {
             serve(*writer, &queue);
             drop(finished);
@@ -306,25 +367,25 @@ pub(super) fn close(writer: Writer) {
 
 /// The jobs that the thread takes together, up to the next sync.
 #[derive(Debug, Default)]
-pub(super) struct WriteGroup {
-    pub(super) jobs: Vec<WriteJob>,
+struct WriteGroup {
+    jobs: Vec<WriteJob>,
     /// Entries for which only this member's own callers wait. These callers will propose again when they are answered.
     own: usize,
-    pub(super) bytes: u64,
+    bytes: u64,
     /// Whether it needs a sync.
     syncs: bool,
     /// Whether something in the group must not be delayed for more entries.
     urgent: bool,
     /// The highest urgency of its reports.
-    pub(super) reports: Urgency,
+    reports: Urgency,
 }
 
 impl WriteGroup {
-    pub(super) fn add(&mut self, job: WriteJob) {
+    fn add(&mut self, job: WriteJob) {
+        self.reports = self.reports.max(job.urgency());
+        self.bytes += job.bytes();
         match &job {
-            WriteJob::Write { persist, awaited, urgency } => {
-                self.reports = self.reports.max(*urgency);
-                self.bytes += persist.bytes();
+            WriteJob::Write { persist, awaited, .. } => {
                 self.syncs |= persist.must_sync;
                 if *awaited || persist.must_sync && persist.entries.is_empty() {
                     self.urgent = true;
@@ -335,7 +396,6 @@ impl WriteGroup {
             WriteJob::Promised(_) => {}
             WriteJob::Mark { .. } | WriteJob::Release(_) | WriteJob::Barrier(_) => {
                 self.syncs |= matches!(job, WriteJob::Mark { .. });
-                self.reports = Urgency::Prompt;
                 self.urgent = true;
             }
         }
@@ -396,7 +456,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
             let WriteGroup { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
             let began = Instant::now();
             let reports = match writer.run(jobs) {
-                Ok(reports) => reports,
+                Ok(reports) => reports.in_order(),
                 Err(error) => return shared.inbox.control(Control::WriteFailed(error)),
             };
             if syncs {
@@ -405,11 +465,10 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
                 group.fill(queue);
                 group_commit.ended(own, group.own, ended - began);
             }
-            match urgency {
-                Urgency::Routine => shared.inbox.reports(reports, urgency),
-                Urgency::Prompt => {
-                    shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency));
-                }
+            if urgency > Urgency::Routine && shared.inbox.wakes_for(urgency) {
+                shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency));
+            } else {
+                shared.inbox.reports(reports, urgency);
             }
         }
         close(writer);
@@ -433,12 +492,12 @@ mod tests {
         let mut merged = MergedWrites::default();
         merged.add(entries(&[(1, 5), (1, 6), (1, 7)]), None);
         merged.add(entries(&[(2, 6)]), None);
-        assert_eq!(merged.entries, entries(&[(1, 5), (2, 6)]));
+        assert_eq!(merged.entries, Some(entries(&[(1, 5), (2, 6)])));
         merged.add(entries(&[(2, 7)]), None);
         merged.add(Arc::default(), Some(HardState { term: 3, ..HardState::default() }));
-        assert_eq!(merged.entries, entries(&[(1, 5), (2, 6), (2, 7)]));
+        assert_eq!(merged.entries, Some(entries(&[(1, 5), (2, 6), (2, 7)])));
         merged.add(entries(&[(3, 4)]), None);
-        assert_eq!(merged.entries, entries(&[(3, 4)]));
+        assert_eq!(merged.entries, Some(entries(&[(3, 4)])));
         assert_eq!(merged.hard_state.map(|hard_state| hard_state.term), Some(3));
     }
 

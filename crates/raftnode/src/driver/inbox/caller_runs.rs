@@ -6,11 +6,14 @@
 use std::sync::Weak;
 use std::time::Instant;
 
+use super::input::Data;
 use super::{Inbox, Queues};
 
 /// A caller begins no iteration while more items wait. They are worth a wake, and would keep the caller from its own
 /// work.
 const MAX_ITEMS: usize = 8;
+/// The same for the entries in the messages among them.
+const MAX_ENTRIES: usize = 64;
 /// The most iterations that one caller runs in a row.
 const MAX_ITERATIONS: usize = 3;
 
@@ -24,6 +27,13 @@ pub(crate) trait EventLoop: Send + Sync {
 impl Queues {
     fn len(&self) -> usize {
         self.control.len() + self.data.len()
+    }
+
+    fn entries(&self) -> usize {
+        let entries = |data: &Data| {
+            if let Data::Message { message, .. } = data { message.entries.len() } else { 0 }
+        };
+        self.data.iter().map(entries).sum()
     }
 }
 
@@ -79,7 +89,10 @@ impl CallerGuard<'_> {
         let Some(event_loop) = self.event_loop.upgrade() else { return };
         for _ in 0..MAX_ITERATIONS {
             let queues = self.inbox.queues.lock();
-            if queues.parked_until.is_none() || !(1..=MAX_ITEMS).contains(&queues.len()) {
+            if queues.parked_until.is_none()
+                || !(1..=MAX_ITEMS).contains(&queues.len())
+                || queues.entries() > MAX_ENTRIES
+            {
                 return;
             }
             drop(queues);
@@ -117,7 +130,6 @@ mod tests {
 
     use super::*;
     use crate::driver::inbox::Bursts;
-    use crate::driver::inbox::input::Data;
 
     const HOUR: Duration = Duration::from_secs(3600);
 

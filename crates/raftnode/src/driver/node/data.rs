@@ -16,8 +16,10 @@ use crate::waiter::Resolver;
 
 impl Node {
     pub(super) fn on_data(&mut self, data: &mut VecDeque<Data>) {
-        let now = self.shared.now();
-        let mut proposed = 0;
+        if data.is_empty() {
+            return;
+        }
+        let (now, mut proposed) = (self.now, 0);
         for data in data.drain(..) {
             match data {
                 Data::Propose { proposal, deadline } => {
@@ -75,8 +77,10 @@ impl Node {
                 }
             }
         }
-        self.shared.counters.proposals.add(proposed);
-        self.core.handle_propose(self.proposals.take());
+        if proposed > 0 {
+            self.shared.counters.proposals.add(proposed);
+            self.core.handle_propose(self.proposals.take());
+        }
     }
 
     /// Passes a proposal to the core, in order of arrival. Small ones are first framed together.

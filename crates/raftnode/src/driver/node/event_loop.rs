@@ -72,15 +72,15 @@ impl Node {
     /// One iteration: handles everything in the inbox, and the work that is due.
     pub(super) fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
         let Arrivals { control, data, bursts, done } = arrivals;
-        let taken = self.shared.inbox.take(bursts, control, data);
+        self.now = self.shared.inbox.take(bursts, control, data);
         *done = data.len();
-        self.core.set_time(taken.saturating_duration_since(self.started));
+        self.core.set_time(self.now.saturating_duration_since(self.started));
         for control in control.drain(..) {
             self.on_control(control)?;
         }
         self.follow_space();
         self.on_data(data);
-        self.on_time(self.shared.now());
+        self.on_time(self.now);
         self.poll()
     }
 }
@@ -98,7 +98,7 @@ impl LoopState {
         let node = self.node.as_mut().filter(|_| self.end.is_none())?;
         let worked = catch_unwind(AssertUnwindSafe(|| {
             work(node, &mut self.arrivals)?;
-            node.shared.inbox.defer_routine(node.can_defer_routine());
+            node.shared.inbox.wake_from(node.awaited_urgency());
             Ok::<_, NodeError>(node.next_wake())
         }));
         self.end = match worked {

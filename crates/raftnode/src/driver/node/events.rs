@@ -123,7 +123,7 @@ impl Node {
         self.shared.observer.members_changed(&cluster);
         if !self.core.is_alone() && self.core.configuration().contains(self.shared.id) {
             // Heartbeats must not wait for the disk from now on (O12).
-            self.threads.writer.move_to_thread().map_err(|source| {
+            self.threads.writer.make_way_for_peers().map_err(|source| {
                 NodeError::Log(LogError::Io { op: "start the writer thread", source })
             })?;
         }

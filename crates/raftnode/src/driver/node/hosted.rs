@@ -38,6 +38,8 @@ impl HostedLoop {
             if node.sleep.is_asleep {
                 node.trim();
                 arrivals.trim();
+            } else {
+                node.follow_flow();
             }
             node.follow_budget();
             node.shared

@@ -20,6 +20,9 @@ impl Node {
     /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
     /// at once if a member says that it does not read the level.
     pub(super) fn propose_at_level(&mut self, now: Instant) {
+        if self.awaiting_level.is_empty() {
+            return;
+        }
         let levels = self.core.cluster().levels();
         let awaited: BTreeSet<u32> =
             self.awaiting_level.iter().map(|(_, level, _)| *level).collect();

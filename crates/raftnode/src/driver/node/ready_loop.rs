@@ -75,11 +75,12 @@ impl Driver for Node {
         if !self.ticker.is_inert() {
             self.delayed_ack.withhold(effects);
         }
-        let held = &effects.after_persist.messages;
+        let (held, leads) =
+            (&effects.after_persist.messages, self.core.vitals().role == Role::Leader);
         WriteHint {
             // No other member waits for a leader's own write, because the followers already have the entries (O4).
-            awaited: self.core.vitals().role != Role::Leader || !held.is_empty(),
-            urgency: wakeups::urgency_of_write(effects),
+            awaited: !leads || !held.is_empty(),
+            urgency: wakeups::urgency_of_write(effects, leads),
             overhead: STAGE_BYTES * (1 + held.len() as u64),
         }
     }
@@ -145,15 +146,14 @@ impl Driver for Node {
         self.compactor.appended(&persist);
         let (number, bytes) = (persist.number, persist.bytes() + overhead);
         self.unsynced += bytes;
-        let now = self.shared.now();
-        self.writes.push_back((number, now, bytes));
-        self.measure_disks(now);
+        self.writes.push_back((number, self.now, bytes));
+        self.measure_disks(self.now);
         self.submit(WriteJob::Write { persist, awaited, urgency })
     }
 
     fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {
         if fetch.is_to_apply() {
-            self.reading = Some(self.shared.now());
+            self.reading = Some(self.now);
         }
         Ok(self.threads.reader.submit(fetch)?)
     }

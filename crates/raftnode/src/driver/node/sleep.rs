@@ -47,20 +47,26 @@ impl Node {
         // Subscribers learn of a lost or a new connection with a tick.
         let has_news = std::mem::replace(&mut self.sleep.silent, liveness.silent.len())
             != liveness.silent.len();
+        self.flow.awaits_tick |= has_news;
         self.core.is_idle(&liveness.silent) && self.is_idle() && !(has_news && self.sleep.is_asleep)
     }
 
-    /// Whether the driver has no work that ticks would move on.
+    /// Whether the driver has no work.
     fn is_idle(&self) -> bool {
         self.writes.is_empty()
             && self.held.is_empty()
             && self.unapplied == 0
-            && !self.restoring
+            && self.needs_no_ticks()
+            && (self.core.vitals().leader == 0 || self.unpublished().is_empty())
+    }
+
+    /// Whether the driver has no work that ticks would move on.
+    pub(super) const fn needs_no_ticks(&self) -> bool {
+        !self.restoring
             && self.leaving.is_none()
             && self.removed_until.is_none()
             && self.awaiting_level.is_empty()
             && self.fingerprint.is_none()
-            && (self.core.vitals().leader == 0 || self.unpublished().is_empty())
     }
 
     pub(super) fn fall_asleep(&mut self) {
@@ -68,10 +74,13 @@ impl Node {
         self.out.heartbeats.reset();
     }
 
-    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or has another.
+    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or has another, or
+    /// if the runtime has news, since ticks may be postponed.
     pub(super) fn follow_liveness(&mut self) -> Result<(), NodeError> {
         let vitals = self.core.vitals();
         let is_news = self.sleep.told.is_some_and(|told| told != (vitals.term, vitals.leader));
+        let is_news =
+            is_news || self.sleep.is_watched() && self.shared.runtime.has_liveness_changed();
         if !(self.sleep.is_asleep || vitals.leader == 0 || is_news) {
             return Ok(());
         }
@@ -80,7 +89,7 @@ impl Node {
         }
         if std::mem::take(&mut self.sleep.is_asleep) {
             // No tick is made up for, because a promise that this pass has given must last its ticks.
-            self.ticker = Ticker::new(self.shared.config.heartbeat_interval, self.shared.now());
+            self.ticker = Ticker::new(self.shared.config.heartbeat_interval, self.now);
         }
         self.poll()
     }

@@ -4,9 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use oarlock_core::Stalled;
-use oarlock_core::driver::stall::{SLOWER_FACTOR, WriteLatency, has_stalled};
+use oarlock_core::driver::stall::{SLOWER_FACTOR, Trailing, WriteLatency, has_stalled};
 
 use super::Node;
+
+/// For so many election timeouts a member that has handed over for its slow disk is not preferred as a leader.
+const SLOW_TIMEOUTS: u32 = 60;
 
 /// What the node knows of its own disk, and as the leader of those of the other voters.
 #[derive(Debug, Default)]
@@ -15,6 +18,20 @@ pub(super) struct DiskWatch {
     pub(super) is_stalled: bool,
     own: WriteLatency,
     fastest_voter: WriteLatency,
+    trailing: Trailing,
+    /// While the disk trails: the best successor when an entry was last acknowledged first.
+    faster: Option<u64>,
+    /// Whether the last write has shown that the disk is slow, and the core does not know yet.
+    is_slow: bool,
+    /// Until when the core takes it for slow.
+    slow_until: Option<Instant>,
+}
+
+impl DiskWatch {
+    /// How long a leader waits for the first answer to its entries.
+    pub(super) fn round_trip(&self, now: Instant) -> Duration {
+        self.fastest_voter.latest(now)
+    }
 }
 
 impl Node {
@@ -22,11 +39,35 @@ impl Node {
     pub(super) fn measure_disks(&mut self, now: Instant) {
         let (core, disks) = (&self.core, &mut self.disks);
         let Some(matched) = core.best_matched() else {
-            (disks.own, disks.fastest_voter) = Default::default();
+            (disks.own, disks.fastest_voter, disks.trailing) = Default::default();
             return;
         };
-        disks.own.follow(now, core.durable_index(), core.log_bounds().1);
-        disks.fastest_voter.follow(now, matched, core.log_bounds().1);
+        let is_answered = disks.fastest_voter.follow(now, matched, core.log_bounds().1).is_some();
+        if is_answered && disks.trailing.is_suspect() {
+            disks.faster = core.successor();
+        }
+        if let Some(took) = disks.own.follow(now, core.durable_index(), core.log_bounds().1) {
+            let (fastest, timeout) = (disks.round_trip(now), self.shared.config.election_timeout());
+            disks.is_slow |= disks.trailing.observe(now, took, fastest, timeout);
+        }
+    }
+
+    /// A leader whose disk keeps trailing another voter's hands over (O51).
+    fn follow_slow_disk(&mut self, now: Instant, timeout: Duration) {
+        if std::mem::take(&mut self.disks.is_slow) {
+            self.disks.slow_until = Some(now + timeout * SLOW_TIMEOUTS);
+            self.core.handle_slow_disk(self.disks.faster);
+            if self.core.is_transferring() {
+                log::log!(
+                    self.shared.warn_unless_hosted(),
+                    "member {} hands its leadership over, because its writes keep taking much longer than those of \
+                     another voter: check its disk",
+                    self.shared.own_label()
+                );
+            }
+        } else if self.disks.slow_until.take_if(|until| now >= *until).is_some() {
+            self.core.handle_slow_disk(None);
+        }
     }
 
     /// Whether this leader's write, which has taken `wait`, is no reason to hand over: the other voters are about as
@@ -55,6 +96,7 @@ impl Node {
             self.shared.report_stall(Stalled::Disk, timeout);
         }
         self.measure_disks(now);
+        self.follow_slow_disk(now, timeout);
         let write = write.filter(|wait| stalled && !self.is_slow_everywhere(now, *wait, timeout));
         let gives_way = has_stalled([write, read], timeout);
         if gives_way != self.core.is_disk_stalled() {

@@ -18,7 +18,7 @@ pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn next_wake(&self) -> Instant {
-        let (now, is_asleep) = (self.shared.now(), self.sleep.is_asleep);
+        let (now, is_asleep) = (self.now, self.sleep.is_asleep);
         let stall =
             self.writes.front().map(|(_, at, _)| *at + self.shared.config.election_timeout());
         [
@@ -93,7 +93,9 @@ impl Node {
     /// Ends proposals whose deadline has passed, a bounded number per turn of the loop, so that ticks do not wait for
     /// very many of them (O12).
     fn expire_proposals(&mut self, now: Instant) {
-        self.waiters.deliver_overdue(now); // first, so that what has an answer does not expire
+        if self.unapplied > 0 {
+            self.waiters.deliver_overdue(now); // first, so that what has an answer does not expire
+        }
         let expired = self.waiters.expired(now);
         if expired.is_empty() {
             return;
@@ -110,14 +112,18 @@ impl Node {
 
     /// Ticks wait for nothing (O12).
     fn on_tick(&mut self, now: Instant) {
+        let was_postponed = self.ticker.is_postponed();
         let (ticks, skipped) = if self.sleep.is_asleep { (0, 0) } else { self.ticker.take(now) };
         if ticks > 0 {
+            if was_postponed {
+                self.out.heartbeats.reset();
+            }
             for _ in 0..ticks {
                 if self.consult_runtime() {
                     self.fall_asleep();
                     break;
                 }
-                self.core.handle_tick();
+                self.tick();
             }
             self.out.send(self.core.last_words(), self.core.gone()); // O19
             self.after_ticks();

@@ -8,8 +8,19 @@ use super::Node;
 use crate::driver::inbox::Urgency;
 
 impl Node {
+    /// The lowest urgency of the reports that this node waits for.
+    pub(super) fn awaited_urgency(&self) -> Urgency {
+        if !self.can_defer_routine() {
+            Urgency::Routine
+        } else if self.core.awaits_own_write() {
+            Urgency::OwnWrite
+        } else {
+            Urgency::Prompt
+        }
+    }
+
     /// Whether no work waits for the applied index or for the end of all writes, and a tick will wake this thread.
-    pub(super) fn can_defer_routine(&self) -> bool {
+    fn can_defer_routine(&self) -> bool {
         let has_waiters = !self.reads.is_empty() || self.conditions.len() > 0;
         // On a sole member, the report keeps this thread spinning for the next caller.
         let spins = self.threads.writer.is_inline();
@@ -25,11 +36,13 @@ impl Node {
     }
 }
 
-/// The report of a write is routine if the write only records a commit index, and no message waits for it. The write
-/// itself is never delayed.
-pub(super) fn urgency_of_write(effects: &Effects) -> Urgency {
-    let is_routine = only_commits(effects) && effects.after_persist.messages.is_empty();
-    if is_routine { Urgency::Routine } else { Urgency::Prompt }
+/// The urgency of a write's report. It is routine if the write only records a commit index, and no message waits for it.
+pub(super) fn urgency_of_write(effects: &Effects, leads: bool) -> Urgency {
+    match effects.after_persist.messages.is_empty() {
+        true if only_commits(effects) => Urgency::Routine,
+        true if leads => Urgency::OwnWrite,
+        _ => Urgency::Prompt,
+    }
 }
 
 /// Whether the only news of a Ready is that normal entries are committed.
@@ -105,7 +118,7 @@ mod tests {
     fn is_answered(delayed_ack: &mut DelayedAck, mut effects: Effects) -> bool {
         delayed_ack.withhold(&mut effects);
         let is_answered = !effects.after_persist.messages.is_empty();
-        assert_eq!(urgency_of_write(&effects) == Urgency::Prompt, is_answered);
+        assert_eq!(urgency_of_write(&effects, false) == Urgency::Prompt, is_answered);
         is_answered
     }
 

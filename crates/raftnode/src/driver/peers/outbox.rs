@@ -63,6 +63,9 @@ impl Outbox {
     /// Removes entries that the peer cannot read according to its last hello (L2). raft probes that peer until it is
     /// upgraded.
     fn readable(&self, mut messages: Vec<Message>) -> Vec<Message> {
+        if messages.iter().all(|message| message.entries.is_empty()) {
+            return messages;
+        }
         let gate = self.shared.gate.lock();
         messages.retain(|message| {
             message.get_msg_type() == MessageType::MsgSnapshot || gate.may_carry(message)

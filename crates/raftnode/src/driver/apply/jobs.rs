@@ -1,0 +1,105 @@
+//! How the node's loop gives jobs to the apply loop, and runs small ones itself if the state machine
+//! [never blocks](crate::StateMachine::never_blocks) (O52).
+
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+use oarlock_wire::APPLICATION;
+use parking_lot::{Condvar, Mutex};
+use raft::eraftpb::{Entry, EntryType};
+
+use super::handoff::ApplyJob;
+use crate::driver::hosted::ApplyTurn;
+use crate::driver::runtime::Work;
+use crate::driver::state::NodeState;
+
+/// The most commands that the node's loop applies itself at a time. More are worth a wake and a second core.
+const MAX_INLINE: usize = 512;
+
+/// The sending end of the apply loop's queue. Dropping it ends that loop.
+pub(crate) struct ApplyJobs {
+    /// `None` only while this is dropped.
+    sender: Option<Sender<ApplyJob>>,
+    shared: Arc<NodeState>,
+}
+
+impl ApplyJobs {
+    pub(crate) const fn new(sender: Sender<ApplyJob>, shared: Arc<NodeState>) -> Self {
+        Self { sender: Some(sender), shared }
+    }
+
+    /// If the apply loop has ended, it has reported why.
+    pub(crate) fn send(&self, job: ApplyJob) {
+        let shared_loop = self.shared.shared_apply.get().map(|it| (it, is_short(&job)));
+        if self.sender.as_ref().is_some_and(|sender| sender.send(job).is_ok()) {
+            match shared_loop {
+                Some((apply, true)) if apply.run_if_idle() => {}
+                _ => self.wake(),
+            }
+        }
+    }
+
+    fn wake(&self) {
+        match self.shared.shared_apply.get() {
+            Some(apply) => apply.wake(),
+            None => self.shared.runtime.wake(Work::Apply),
+        }
+    }
+}
+
+impl Drop for ApplyJobs {
+    fn drop(&mut self) {
+        self.sender = None;
+        self.wake();
+    }
+}
+
+/// Whether a job has only a few commands. All else may take long, or wait for the node's loop.
+fn is_short(job: &ApplyJob) -> bool {
+    let is_command = |entry: &Entry| {
+        entry.get_entry_type() == EntryType::EntryNormal && entry.data.first() == Some(&APPLICATION)
+    };
+    matches!(job, ApplyJob::Entries(entries) if entries.len() <= MAX_INLINE && entries.iter().all(is_command))
+}
+
+/// An apply loop that its thread and the node's loop run by turns.
+pub(crate) struct SharedApply {
+    /// Applies all jobs that wait. `None` once the loop has ended.
+    turn: Mutex<Option<ApplyTurn>>,
+    /// Whether jobs wait for the thread. It clears this only with `turn` locked, and then takes them all.
+    is_due: Mutex<bool>,
+    due: Condvar,
+}
+
+impl SharedApply {
+    /// Runs the loop on this thread, and offers it to the node's, until `turn` returns `false`.
+    pub(super) fn serve(shared: &NodeState, turn: ApplyTurn) {
+        let (turn, is_due) = (Mutex::new(Some(turn)), Mutex::new(true));
+        let this = shared
+            .shared_apply
+            .get_or_init(|| Box::new(Self { turn, is_due, due: Condvar::new() }));
+        loop {
+            let mut is_due = this.is_due.lock();
+            this.due.wait_while(&mut is_due, |is_due| !*is_due);
+            let mut turn = this.turn.lock();
+            *is_due = false;
+            drop(is_due);
+            if !turn.as_mut().is_some_and(|turn| turn()) {
+                return *turn = None;
+            }
+        }
+    }
+
+    /// Applies the job that was just sent, unless earlier ones wait or run. Returns whether it has.
+    fn run_if_idle(&self) -> bool {
+        let is_due = self.is_due.lock();
+        let turn = self.turn.try_lock().filter(|_| !*is_due);
+        drop(is_due);
+        turn.is_some_and(|mut turn| turn.as_mut().is_some_and(|turn| turn()))
+    }
+
+    fn wake(&self) {
+        *self.is_due.lock() = true;
+        self.due.notify_one();
+    }
+}

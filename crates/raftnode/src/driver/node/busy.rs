@@ -1,0 +1,87 @@
+//! A supported node postpones its ticks while entries keep coming (H25).
+//!
+//! A tick costs as much as a write, and its heartbeats as much again. So the slower the writes of many groups were, the
+//! more each would pay for ticks, and overload would feed itself.
+
+use std::time::{Duration, Instant};
+
+use oarlock_core::Role;
+
+use super::Node;
+
+/// The most heartbeat intervals between two ticks. Half an election timeout is a limit too.
+const MAX_INTERVALS: u32 = 5;
+/// A leader waits for progress this many times as long as its followers have lately taken to answer.
+const PATIENCE_FACTOR: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Flow {
+    /// The last index and the commit index at the end of the last pass.
+    position: (u64, u64),
+    /// Until when the next progress is expected.
+    expected: Option<Instant>,
+    /// When the followers' positions were published last.
+    published: Option<Instant>,
+    /// Whether there is news that the next tick publishes.
+    pub(super) awaits_tick: bool,
+}
+
+impl Node {
+    /// One tick. If it comes only because it could not be postponed any further, the wait for progress goes on.
+    pub(super) fn tick(&mut self) {
+        match self.flow.expected.filter(|until| self.now < *until) {
+            Some(until) => {
+                self.core.handle_busy_tick();
+                self.ticker.keep_postponing(until, self.max_intervals());
+            }
+            None => self.core.handle_tick(),
+        }
+    }
+
+    fn max_intervals(&self) -> u32 {
+        MAX_INTERVALS.min(self.shared.config.election_ticks / 2)
+    }
+
+    /// Ends a pass of a node that is awake.
+    pub(super) fn follow_flow(&mut self) {
+        let (config, now, vitals) = (&self.shared.config, self.now, self.core.vitals());
+        let position = (self.core.log_bounds().1, vitals.commit);
+        let has_progress = std::mem::replace(&mut self.flow.position, position) != position;
+        if !has_progress && !self.ticker.is_postponed() {
+            return;
+        }
+        let is_steady = self.sleep.is_watched()
+            && self.max_intervals() > 1
+            && !self.flow.awaits_tick
+            && config.promise().is_zero() // leases are renewed and counted by ticks
+            && self.needs_no_ticks()
+            && self.core.is_steady();
+        if !is_steady {
+            self.flow.expected = None;
+            if self.ticker.resume(now) {
+                self.out.heartbeats.reset();
+            }
+            return;
+        }
+        let interval = config.heartbeat_interval;
+        let intervals = self.max_intervals();
+        if has_progress {
+            let patience = match vitals.role {
+                Role::Leader => self.disks.round_trip(now) * PATIENCE_FACTOR,
+                // The leader will tell the commit.
+                _ if position.0 > position.1 => interval * intervals,
+                _ => Duration::ZERO,
+            };
+            let until = now + patience.clamp(interval, interval * intervals);
+            self.flow.expected = Some(until);
+            self.ticker.postpone(until, intervals);
+            self.out.heartbeats.reset(); // the next one is not late (O11)
+        }
+        // A peer that comes back with a shorter log is compared with these positions (M1).
+        if vitals.role == Role::Leader && self.flow.published.is_none_or(|at| now >= at + interval)
+        {
+            self.flow.published = Some(now);
+            self.publish_counters();
+        }
+    }
+}
