@@ -104,7 +104,8 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Starts all threads. The timer thread wakes every `grain`, so deadlines within one share their bundles.
+    /// Starts all threads. The timer thread wakes every `grain`, so deadlines within one share their bundles, and half
+    /// as often while no group runs.
     pub(crate) fn start<M: Machines>(
         &self,
         groups: &Arc<Groups<M>>,
@@ -164,7 +165,11 @@ impl Threads {
         let (groups, pools, (stop, stopping)) =
             (Arc::clone(groups), Arc::clone(&self.pools), channel());
         let timer = thread::Builder::new().name("oarlock-timer".into()).spawn(move || {
-            while stopping.recv_timeout(grain) == Err(RecvTimeoutError::Timeout) {
+            let (mut pause, mut passes) = (grain, 0);
+            while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                // These wakes are most of what a host costs while all its groups sleep.
+                let before = std::mem::replace(&mut passes, groups.engine.passes.load(Relaxed));
+                pause = if before == passes { 2 * grain } else { grain };
                 groups.tick();
                 pools.lock().iter_mut().for_each(|pool| pool.supervise(Instant::now()));
             }

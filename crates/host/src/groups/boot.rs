@@ -104,7 +104,7 @@ impl<M: Machines> Groups<M> {
         }
         // They get their first pass in turn, unless a caller or a message wakes them before.
         self.has_reopened.store(true, Relaxed);
-        self.engine.router.wake_all();
+        self.engine.router.warm_up();
         self.repeat_reservations();
         for child in self.engine.guard.record.forks() {
             self.claim(child)?.settle_fork();
@@ -434,7 +434,8 @@ impl<M: Machines> Claim<M> {
         let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
             host.upgrade().is_some_and(|it| it.takes_snapshot(group, descriptor))
         });
-        let replica = Replica::new(group, Arc::clone(&engine.scheduler), takes_snapshot, |owner| {
+        let (commit, scheduler) = (recovered.hard_state.commit, Arc::clone(&engine.scheduler));
+        let replica = Replica::new(group, commit, scheduler, takes_snapshot, |owner| {
             Endpoint::new(
                 group.id,
                 recovered.identity(),

@@ -61,15 +61,18 @@ impl<M: Machines> Groups<M> {
     pub(crate) fn remove_everywhere(&self, group: u64, timeout: Duration) -> Pending<(), Error> {
         let (resolver, removed) = pending();
         // A member that leaves is found too, so that the call can be repeated.
-        let (node, endpoint) = match (self.started_node(group), self.replica(group)) {
-            (Ok(node), Some(replica)) => (node, Arc::clone(&replica.endpoint)),
+        let (node, replica) = match (self.started_node(group), self.replica(group)) {
+            (Ok(node), Some(replica)) => (node, replica),
             (found, _) => {
                 resolver.resolve(Err(found.err().unwrap_or(Error::Removed { group })));
                 return removed;
             }
         };
-        let (own, cluster) = (self.engine.guard.host, endpoint.cluster_id());
-        let (key, members) = ((group, cluster), node.cluster());
+        let (own, endpoint) = (self.engine.guard.host, Arc::clone(&replica.endpoint));
+        let key = (group, endpoint.cluster_id());
+        let mut members = (!replica.is_replaying(&node)).then(|| node.cluster());
+        endpoint.wake_if_dormant();
+        let replica = Arc::downgrade(&replica);
         let (mut next, deadline) = (self.after(Duration::ZERO), self.after(timeout));
         let (mut resolver, mut history) = (Some(resolver), None);
         let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
@@ -85,7 +88,16 @@ impl<M: Machines> Groups<M> {
                 order.clone()
             });
             let linked = groups.engine.links.linked();
-            let hosts = order.map_or_else(Vec::new, |it| it.awaited(&members, own, &linked));
+            if members.is_none() && replica.upgrade().is_none_or(|it| !it.is_replaying(&node)) {
+                members = Some(node.cluster());
+            }
+            let hosts = order.map_or_else(Vec::new, |order| match &members {
+                Some(members) => order.awaited(members, own, &linked),
+                // Any host may have one.
+                None => (groups.engine.links.ids().into_iter().chain([own]))
+                    .filter(|host| !order.confirmed.contains(host))
+                    .collect(),
+            });
             let outcome = match now >= deadline {
                 _ if hosts.is_empty() => Ok(()),
                 true => Err(Error::Unconfirmed { group, hosts }),

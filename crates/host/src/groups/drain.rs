@@ -199,6 +199,9 @@ impl<M: Machines> Groups<M> {
             Err(Error::NotFound { .. } | Error::Removed { .. }) => return None,
             Err(_) => return Some(Stayed::Down),
         };
+        if self.replica(group).is_some_and(|replica| replica.is_replaying(&node)) {
+            return Some(Stayed::NoLeader);
+        }
         let cluster = node.cluster();
         let old = member_on(&cluster, from)?;
         let successor = cluster.members().find(|it| replaced_by(&it.peer_urls) == Some(old.id));

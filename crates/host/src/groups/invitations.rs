@@ -135,6 +135,8 @@ impl<M: Machines> Claim<M> {
         let first = origin.creation.as_ref().map(|it| it.group).filter(|it| *it != self.id);
         let awaits = is_behind || first.is_some_and(is_down);
         if awaits {
+            let parent = origin.split.and_then(|split| self.groups.replica(split.parent));
+            parent.inspect(|parent| parent.endpoint.wake_if_dormant());
             self.groups.deferrals.fetch_add(1, Relaxed);
             let (host, id) = (self.groups.engine.guard.host, self.id);
             log::info!("host {host} defers group {id}, because its parent here has yet to split");

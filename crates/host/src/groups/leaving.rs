@@ -202,6 +202,7 @@ impl<M: Machines> Groups<M> {
         let Some(own) = own else { return };
         let (known, Started { node, replica, .. }) = (own.history(), own);
         let (cluster, from) = (replica.endpoint.cluster_id(), node.id());
+        replica.endpoint.wake_if_dormant();
         let deleted = self.engine.guard.record.journal().deletions(group, cluster).max();
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
         // The history may have begun since the deletion.

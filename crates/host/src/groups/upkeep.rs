@@ -71,6 +71,11 @@ impl<M: Machines> Groups<M> {
         let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
         engine.links.beat(now, Health { is_stuck, round, last_round });
         engine.router.wake_affected(&engine.links, wakes);
+        engine.router.wake_dormant(
+            engine.scheduler.warm_up_window(),
+            now,
+            now + 2 * timing.election_timeout(),
+        );
         engine.scheduler.elections.tick(now, timing.election_timeout());
         if !engine.guard.follow_probe(now) {
             self.take_invitations();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -23,6 +23,7 @@ use super::descriptor::Descriptor;
 use super::links::Links;
 use super::row::{Body, Greeting, Refused, Row};
 use super::session::Session;
+use super::warm_up::Wakefulness;
 use crate::members::{generation_of, has_own_urls, host_of};
 use crate::queue::{Clock, MemberJobs};
 
@@ -53,6 +54,11 @@ pub(crate) struct Endpoint {
     handler: RwLock<Option<Arc<dyn Handler>>>,
     /// Boxed, because a B-tree has room for eleven.
     pub(super) sessions: Mutex<BTreeMap<u64, Box<Session>>>,
+    /// Whether the sessions or the links have changed since [`maintain`](Self::maintain) has run, and since the node
+    /// has asked for its support.
+    pub(crate) upkeep: Seen,
+    pub(crate) liveness: Seen,
+    pub(super) wakefulness: Wakefulness,
     pub(super) is_paused: AtomicBool,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
@@ -63,7 +69,23 @@ pub(crate) struct Endpoint {
     pub(super) this: Weak<Self>,
 }
 
+/// The version of the links that some work has seen; 0 if something else has changed since.
+#[derive(Default)]
+pub(crate) struct Seen(AtomicU64);
+
 impl Endpoint {
+    /// Whether the work has to be done again, which the caller does.
+    pub(crate) fn take_news(&self, seen: &Seen) -> bool {
+        let version = self.links.version();
+        seen.0.load(Relaxed) != version && seen.0.swap(version, SeqCst) != version
+    }
+
+    /// A session has changed. The next pass looks at it.
+    pub(super) fn touch(&self) {
+        self.upkeep.0.store(0, SeqCst);
+        self.liveness.0.store(0, SeqCst);
+    }
+
     pub(crate) fn new(
         group: u64,
         identity: Identity,
@@ -83,6 +105,9 @@ impl Endpoint {
             jobs: MemberJobs::new(&links.jobs),
             handler: RwLock::default(),
             sessions: Mutex::default(),
+            upkeep: Seen::default(),
+            liveness: Seen::default(),
+            wakefulness: Wakefulness::default(),
             is_paused: AtomicBool::new(false),
             removed_by: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
@@ -145,44 +170,51 @@ impl Endpoint {
     ) -> Option<T> {
         let mut sessions = self.sessions.lock();
         let has_room = sessions.len() < MAX_SESSIONS || sessions.contains_key(&member);
+        self.touch();
         has_room.then(|| change(sessions.entry(member).or_default()))
+    }
+
+    /// The number of the present session with `member`.
+    fn admitted(&self, member: u64) -> Option<u64> {
+        let sessions = self.sessions.lock();
+        let session = sessions.get(&member)?;
+        Some(self.links.read(host_of(member), |link| session.admitted(link))??.session)
     }
 
     fn end_session(&self, member: u64) {
         if let Some(session) = self.sessions.lock().get_mut(&member) {
             session.refuse();
+            self.touch();
         }
     }
 
     /// The session for a row to `member`. Without one, the row counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
-        let link = self.links.get(host_of(member));
-        self.with_session(member, |session| {
-            let admitted = link.and_then(|link| session.admitted(&link));
-            session.needs_hello |= admitted.is_none();
-            session.has_dropped |= admitted.is_none();
-            Some(admitted?.session)
-        })?
+        let admitted = self.admitted(member);
+        if admitted.is_none() {
+            self.with_session(member, |it| (it.needs_hello, it.has_dropped) = (true, true));
+        }
+        admitted
     }
 
     /// Whether a row from `member` belongs to the present session. If not, the next pass begins a handshake.
     pub(super) fn is_admitted(&self, member: u64, row_session: u64) -> bool {
-        let Some(link) = self.links.get(host_of(member)) else { return false };
-        let check = |session: &mut Session| {
-            let is_admitted = session.admitted(&link).is_some_and(|it| it.session == row_session);
-            session.needs_hello |= !is_admitted;
-            is_admitted
-        };
-        self.with_session(member, check) == Some(true)
+        let is_admitted = self.admitted(member) == Some(row_session);
+        if !is_admitted && self.links.contains(host_of(member)) {
+            self.with_session(member, |session| session.needs_hello = true);
+        }
+        is_admitted
     }
 
     pub(super) fn wake(&self) {
+        self.touch();
         if let Some(owner) = self.owner.upgrade() {
             owner.wake_for_pass();
         }
     }
 
-    /// Sends the hellos that are due, and reports losses. Call it after each pass. Returns when to call it again.
+    /// Sends the hellos that are due, and reports losses. Call it after a pass if it has
+    /// [news](Self::take_news). Returns when to call it again without any.
     pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
         let mut due = None;
@@ -239,6 +271,7 @@ impl Endpoint {
 
     /// Tells the member `from` of this `cluster`, in this `run`, if it was removed.
     pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
+        self.wake_if_dormant(); // for the next query, since it may not have applied the removal yet
         let members =
             self.handler().filter(|_| cluster == self.identity.cluster).and_then(|it| it.members());
         if members.is_some_and(|it| Cluster::decode(&it).is_ok_and(|known| known.is_removed(from)))
@@ -391,6 +424,7 @@ impl Transport for Endpoint {
 
     fn add_peer(&self, id: u64, _: &[String]) -> Result<(), PeerError> {
         self.sessions.lock().entry(id).or_default().is_peer = true;
+        self.touch();
         Ok(())
     }
 
@@ -409,6 +443,7 @@ impl Transport for Endpoint {
 
     fn remove_peer(&self, id: u64) {
         let session = self.sessions.lock().remove(&id);
+        self.touch();
         let sent = session.inspect(|it| self.withdraw(id, it)).and_then(|session| session.snapshot);
         sent.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::PeerRemoved)));
     }

@@ -33,6 +33,8 @@ pub(crate) struct Links {
     next_id: AtomicU64,
     /// The hosts whose link has begun or ended, and whose groups do not know yet.
     pub(super) changed: Mutex<BTreeSet<u32>>,
+    /// Rises with each change or loss on any link, so that a pass need not look at the links otherwise. It is never 0.
+    version: AtomicU64,
     /// The number of threads that will flush soon.
     holds: AtomicUsize,
     pub(crate) rows_sent: AtomicU64,
@@ -98,7 +100,34 @@ impl Links {
     ) -> Self {
         let (hosts, changed, holds, rows_sent, bundles_sent) = Default::default();
         let next_id = AtomicU64::new(start << 32);
-        Self { transport, jobs, timing, hosts, next_id, changed, holds, rows_sent, bundles_sent }
+        let version = AtomicU64::new(1);
+        Self {
+            transport,
+            jobs,
+            timing,
+            hosts,
+            next_id,
+            changed,
+            version,
+            holds,
+            rows_sent,
+            bundles_sent,
+        }
+    }
+
+    /// A link has changed in a way that members need not be woken for.
+    pub(super) fn touch(&self) {
+        self.version.fetch_add(1, SeqCst);
+    }
+
+    /// The link to a host has begun or ended.
+    pub(super) fn change(&self, host: u32) {
+        self.touch();
+        self.changed.lock().insert(host);
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(SeqCst)
     }
 
     /// Adds a host, or replaces its URL.
@@ -112,6 +141,7 @@ impl Links {
         };
         let link = Arc::clone(self.hosts.write().entry(host).or_insert_with(link)); // before its first handshake
         *link.catalog.lock() = Catalog::at(&urls);
+        self.touch();
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
             self.hosts.write().retain(|known, _| !is_new || *known != host);
         })
@@ -120,7 +150,7 @@ impl Links {
     pub(crate) fn remove(&self, host: u32) {
         self.hosts.write().remove(&host);
         self.transport.remove_peer(host.into());
-        self.changed.lock().insert(host);
+        self.change(host);
     }
 
     /// The cluster id under which another host runs a group, if it does and answers. May block for a second.
@@ -159,8 +189,13 @@ impl Links {
     }
 
     pub(super) fn get(&self, host: u32) -> Option<Arc<Link>> {
+        self.read(host, Arc::clone)
+    }
+
+    /// Reads the link to a host, if there is one.
+    pub(super) fn read<T>(&self, host: u32, read: impl FnOnce(&Arc<Link>) -> T) -> Option<T> {
         // Not behind a waiting writer: callers hold locks for which another reader may wait.
-        self.hosts.read_recursive().get(&host).cloned()
+        self.hosts.read_recursive().get(&host).map(read)
     }
 
     /// The hosts that answer this one's beats.
@@ -183,7 +218,7 @@ impl Links {
                     "host {host} has not answered for an election timeout, or this host has stalled; the groups go on \
                      without that link"
                 );
-                self.changed.lock().insert(host);
+                self.change(host);
             }
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));

@@ -27,3 +27,4 @@ mod session;
 mod snapshots;
 mod support;
 mod transfers;
+mod warm_up;

@@ -17,6 +17,7 @@ use super::endpoint::Endpoint;
 use super::links::Links;
 use super::notes::{Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
+use super::warm_up::WarmUp;
 use crate::journal::Origin;
 use crate::members::{host_of, member_id};
 
@@ -29,8 +30,8 @@ const MAX_NOTES: usize = 32_768;
 const MAX_LETTERS: usize = 1024;
 /// The most large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
-/// The most groups that one tick checks for a member on a host whose link has changed.
-const MAX_VISITS: usize = 8192;
+/// The most groups that one tick looks at, to find those that it has to wake.
+pub(super) const MAX_VISITS: usize = 8192;
 
 /// The handshake between hosts.
 pub(crate) trait Admission: Send + Sync + 'static {
@@ -55,7 +56,7 @@ pub(crate) struct Invitation {
     pub(crate) origin: Origin,
 }
 
-type Batch = fn(&mut dyn FnMut());
+pub(super) type Batch = fn(&mut dyn FnMut());
 
 pub(crate) struct Router {
     host: u32,
@@ -63,7 +64,7 @@ pub(crate) struct Router {
     links: Weak<Links>,
     admission: Weak<dyn Admission>,
     /// Runs the delivery of a bundle, so that its groups are woken together.
-    batch: Batch,
+    pub(super) batch: Batch,
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
@@ -74,6 +75,7 @@ pub(crate) struct Router {
     pub(crate) rescue_letters: Mutex<Vec<(u32, Bytes)>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
+    pub(super) warm_up: Mutex<WarmUp>,
     receiving: AtomicUsize,
 }
 
@@ -95,6 +97,7 @@ impl Router {
             transfers: Mutex::default(),
             rescue_letters: Mutex::default(),
             unwoken: Mutex::default(),
+            warm_up: Mutex::default(),
             receiving: AtomicUsize::new(0),
         }
     }
@@ -105,11 +108,6 @@ impl Router {
         let endpoint = endpoints.get(&group)?;
         (endpoint.member() == member_id(self.host, generation) && endpoint.is_running())
             .then(|| Arc::clone(endpoint))
-    }
-
-    /// Lets [`wake_affected`](Self::wake_affected) wake every group.
-    pub(crate) fn wake_all(&self) {
-        self.unwoken.lock().insert(self.host, 0);
     }
 
     /// Wakes up to `most` of the groups with a member on a host whose link has changed. All at once would keep those
@@ -123,6 +121,7 @@ impl Router {
             has_round
         });
         let (mut affected, share) = (Vec::new(), most.div_ceil(unwoken.len().max(1)));
+        let mut has_ended = false;
         unwoken.retain(|host, next| {
             let (endpoints, enough) = (self.endpoints.read(), affected.len() + share);
             for (visits, (group, endpoint)) in endpoints.range(*next..).enumerate() {
@@ -130,13 +129,17 @@ impl Router {
                     *next = *group;
                     return true;
                 }
-                let is_affected = *host == self.host
-                    || endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
+                let is_affected = !endpoint.wakefulness.is_dormant()
+                    && endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
                 affected.extend(is_affected.then(|| Arc::clone(endpoint)));
             }
+            has_ended = true;
             false
         });
         drop(unwoken);
+        if has_ended {
+            self.warm_up(); // for the dormant ones, which were passed over
+        }
         (self.batch)(&mut || affected.drain(..).for_each(|endpoint| endpoint.wake()));
     }
 
@@ -148,7 +151,7 @@ impl Router {
             }
         };
         if links.get(from).is_some_and(|link| link.beats.receive(beat, deliver)) {
-            links.changed.lock().insert(from);
+            links.change(from);
         }
     }
 
@@ -232,11 +235,13 @@ impl Handler for Router {
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        let link = u32::try_from(peer.id).ok().and_then(|id| self.links.upgrade()?.get(id));
-        let admission = self.admission.upgrade().ok_or(Refusal::Stopping)?;
+        let (links, admission) =
+            self.links.upgrade().zip(self.admission.upgrade()).ok_or(Refusal::Stopping)?;
+        let link = u32::try_from(peer.id).ok().and_then(|id| links.get(id));
         let link = link.ok_or_else(|| admission.refuse_unlisted(peer))?;
         let start = admission.admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
+        links.touch();
         link.beats.hasten();
         Ok(())
     }
@@ -298,8 +303,9 @@ impl Handler for Router {
 
     /// Each member learns of it in its next pass, so that a report costs the same for any number of groups.
     fn unreachable(&self, peer: u64) {
-        if let Some(link) = self.links.upgrade().and_then(|links| links.get(host(peer))) {
-            link.losses.fetch_add(1, Relaxed);
+        if let Some(links) = self.links.upgrade() {
+            links.read(host(peer), |link| link.losses.fetch_add(1, Relaxed));
+            links.touch();
         }
         self.admission.upgrade().inspect(|it| it.unreachable(host(peer)));
     }

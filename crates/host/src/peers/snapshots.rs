@@ -97,6 +97,7 @@ impl Endpoint {
         }
         let sent = SentSnapshot { number, deadline: (self.clock)() + OUTCOME_TIMEOUT, done };
         let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(Box::new(sent));
+        self.touch();
         earlier.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
         let Some(this) = self.this.upgrade() else { return };
         self.jobs.spawn(JobKind::Read, move || {

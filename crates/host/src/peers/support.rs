@@ -42,6 +42,7 @@ impl Endpoint {
                 liveness.supporters.push(member);
             }
         }
+        self.wakefulness.follow(standing, &liveness.silent);
         liveness
     }
 

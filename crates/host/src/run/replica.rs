@@ -6,10 +6,11 @@ use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::hosted::{
     Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work, random_id,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::budget::Budgets;
 use super::elections::{Candidacy, Elections};
@@ -25,7 +26,12 @@ const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 /// One tick of the host wakes groups until so many wait for a turn, and at least so many; for each worker.
 const WAKES: (usize, usize) = (256, 16);
 
-/// A deadline beyond this is that of a node that sleeps, and gets no timer.
+/// So many dormant members may be electing at a time, and so many while more groups than `BEHIND` wait for a turn; all
+/// for each worker.
+const WARM_UP: (usize, usize) = (192, 8);
+const BEHIND: usize = 32;
+
+/// Longer than any host runs, and shorter than a node sleeps.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
 /// Whether a member takes a snapshot with this descriptor.
@@ -67,6 +73,8 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 pub(crate) struct Scheduler {
     pub(crate) mode: Mode,
     pub(crate) clock: Clock,
+    /// A deadline from here on is that of a node that sleeps, and gets no timer.
+    never: Instant,
     pub(crate) budgets: Budgets,
     workers: usize,
     pub(crate) elections: Elections,
@@ -85,6 +93,7 @@ impl Scheduler {
         let (elections, rounds, unsettled, successors, queues, timers) = Default::default();
         Self {
             mode,
+            never: clock() + NEVER,
             clock,
             budgets,
             workers,
@@ -104,24 +113,27 @@ impl Scheduler {
     /// How many groups the host's own schedule may wake now. Under overload, ticks and other such passes come late, and
     /// leave the threads to messages and callers: on time, they would make so much work that no group got done.
     pub(crate) fn spare_wakes(&self) -> usize {
-        let waiting: usize = self.queues.iter().map(Queue::len).sum();
-        (WAKES.0 * self.workers).saturating_sub(waiting).max(WAKES.1 * self.workers)
+        (WAKES.0 * self.workers).saturating_sub(self.waiting()).max(WAKES.1 * self.workers)
+    }
+
+    /// How many dormant members may be electing now, so that groups with callers do not wait for them (H26).
+    pub(crate) fn warm_up_window(&self) -> usize {
+        self.workers * if self.waiting() > BEHIND * self.workers { WARM_UP.1 } else { WARM_UP.0 }
+    }
+
+    fn waiting(&self) -> usize {
+        self.queues.iter().map(Queue::len).sum()
     }
 
     /// Wakes up to `most` of the groups whose next pass is due, the longest overdue first.
     pub(crate) fn fire_timers(&self, now: Instant, most: usize) {
-        let mut timers = self.timers.lock();
-        let next = || Some(timers.first_entry().filter(|it| it.key().0 <= now)?.remove_entry());
-        let due: Vec<_> = std::iter::from_fn(next).take(most).collect();
-        drop(timers);
-        batch_wakes(&mut || {
-            for ((deadline, _), replica) in &due {
-                if let Some(replica) = replica.upgrade() {
-                    replica.timer.lock().take_if(|timer| timer == deadline);
-                    replica.wake(Work::Pass);
-                }
-            }
-        });
+        let next = || {
+            Some(self.timers.lock().first_entry().filter(|it| it.key().0 <= now)?.remove_entry())
+        };
+        let fire = |((armed, _), replica): &(_, Weak<Replica>)| {
+            replica.upgrade().is_some_and(|replica| replica.fire(*armed, now))
+        };
+        batch_wakes(&mut || std::iter::from_fn(next).filter(fire).take(most).for_each(drop));
     }
 
     pub(crate) fn close(&self) {
@@ -133,49 +145,61 @@ impl Scheduler {
 pub(crate) struct Replica {
     pub(crate) group: GroupMember,
     pub(crate) endpoint: Arc<Endpoint>,
+    /// The commit index at its start.
+    first_commit: u64,
     pub(super) scheduler: Arc<Scheduler>,
     takes_snapshot: TakesSnapshot,
     candidacy: Mutex<Candidacy>,
     /// Set before any work is queued.
     node: OnceLock<Hosted>,
-    turns: [Turn; 3],
-    /// The deadline that the scheduler has for the next pass.
-    timer: Mutex<Option<Instant>>,
-    /// What the budgets count for this group.
-    memory: Mutex<Memory>,
+    runtime: Arc<NodeRuntime>,
+    timer: Mutex<Timer>,
+}
+
+#[derive(Default)]
+struct Timer {
+    /// When the next pass is due, and the deadline that the scheduler has for it. That may be earlier, because moving it
+    /// when it comes is cheaper than moving it in each pass.
+    due: Option<Instant>,
+    armed: Option<Instant>,
+    /// When the endpoint's upkeep is due.
+    upkeep: Option<Instant>,
 }
 
 impl Replica {
     pub(crate) fn new(
         group: GroupMember,
+        first_commit: u64,
         scheduler: Arc<Scheduler>,
         takes_snapshot: TakesSnapshot,
         endpoint: impl FnOnce(Weak<dyn Owner>) -> Arc<Endpoint>,
     ) -> Arc<Self> {
-        let (candidacy, node, timer, memory) = Default::default();
-        let turns = WORKS.map(|_| Turn::running());
+        let (candidacy, node, timer) = Default::default();
         Arc::new_cyclic(|this: &Weak<Self>| {
             let endpoint = endpoint(Weak::clone(this) as _);
+            let runtime = Arc::new(NodeRuntime {
+                replica: Weak::clone(this),
+                endpoint: Arc::clone(&endpoint),
+                scheduler: Arc::clone(&scheduler),
+                turns: WORKS.map(|_| Turn::running()),
+                memory: Mutex::default(),
+            });
             Self {
                 group,
                 endpoint,
+                first_commit,
                 scheduler,
                 takes_snapshot,
                 candidacy,
                 node,
-                turns,
+                runtime,
                 timer,
-                memory,
             }
         })
     }
 
-    pub(crate) fn runtime(self: &Arc<Self>) -> Arc<dyn Runtime> {
-        Arc::new(NodeRuntime {
-            replica: Arc::downgrade(self),
-            mode: self.scheduler.mode,
-            clock: Arc::clone(&self.scheduler.clock),
-        })
+    pub(crate) fn runtime(&self) -> Arc<dyn Runtime> {
+        Arc::clone(&self.runtime) as _
     }
 
     /// Queues the work that the node has had since it was built. Unless it `runs_at_once`, its first pass waits for the
@@ -184,10 +208,16 @@ impl Replica {
         let _ = self.node.set(node); // set here only
         for work in WORKS {
             match work {
-                Work::Pass if !runs_at_once => self.turns[work as usize].postpone(),
+                Work::Pass if !runs_at_once => self.runtime.turns[work as usize].postpone(),
                 _ => self.end(work),
             }
         }
+    }
+
+    /// Whether its `node` runs, and has yet to apply what was committed at its start. Until then, it may know earlier
+    /// members, or none.
+    pub(crate) fn is_replaying<R: Send + 'static>(&self, node: &NodeHandle<R>) -> bool {
+        node.vitals().applied < self.first_commit && node.end().is_none()
     }
 
     /// Lets the member campaign as soon as it reaches a majority.
@@ -207,29 +237,33 @@ impl Replica {
     }
 
     pub(super) fn wake(self: &Arc<Self>, work: Work) {
-        if self.turns[work as usize].wake() {
-            self.enqueue(work);
+        if self.runtime.turns[work as usize].wake() {
+            Arc::clone(self).enqueue(work);
         }
     }
 
-    fn enqueue(self: &Arc<Self>, work: Work) {
-        let add = |batch: &RefCell<Option<Woken>>| {
-            batch.borrow_mut().as_mut().map(|woken| woken[work as usize].push(Arc::clone(self)))
-        };
-        if BATCH.try_with(add).ok().flatten().is_none() {
-            self.scheduler.queue(work).push(Arc::clone(self));
+    fn enqueue(self: Arc<Self>, work: Work) {
+        let mut replica = Some(self);
+        let _ = BATCH.try_with(|batch| {
+            batch
+                .borrow_mut()
+                .iter_mut()
+                .for_each(|woken| woken[work as usize].extend(replica.take()));
+        });
+        if let Some(replica) = replica {
+            Arc::clone(&replica.scheduler).queue(work).push(replica);
         }
     }
 
     /// Begins the work for which this replica was taken from its queue.
     fn begin(&self, work: Work) -> Option<&Hosted> {
-        self.turns[work as usize].begin();
+        self.runtime.turns[work as usize].begin();
         self.node.get()
     }
 
     fn end(self: &Arc<Self>, work: Work) {
-        if self.turns[work as usize].end() {
-            self.enqueue(work);
+        if self.runtime.turns[work as usize].end() {
+            Arc::clone(self).enqueue(work);
         }
     }
 
@@ -237,28 +271,57 @@ impl Replica {
         let _scope = self.endpoint.log_scope().enter();
         let due = self.begin(Work::Pass).and_then(Hosted::pass);
         match due {
-            Some(due) => {
-                let now = (self.scheduler.clock)();
-                let others = [self.endpoint.maintain(now), self.candidacy.lock().due()];
-                let due = others.into_iter().flatten().fold(due, Instant::min);
-                let mut timer = self.timer.lock();
-                let due = Some(due).filter(|due| *due < now + NEVER);
-                // A timer that comes too early costs a pass. That is cheaper than moving it, unless the node sleeps.
-                if due.is_some_and(|due| timer.is_none_or(|it| due < it))
-                    || due.is_none() && timer.is_some()
-                {
-                    let (mut timers, id) = (self.scheduler.timers.lock(), self.group.id);
-                    std::mem::replace(&mut *timer, due)
-                        .inspect(|earlier| _ = timers.remove(&(*earlier, id)));
-                    timers.extend(due.map(|due| ((due, id), Arc::downgrade(self))));
-                }
-            }
-            None => _ = self.hold(Memory::default()),
+            Some(due) => self.schedule(due),
+            None => _ = self.runtime.budget(Memory::default()),
         }
         if due.is_none() || self.endpoint.removed_by().is_some() {
             self.scheduler.unsettled.lock().insert(self.group.id);
         }
         self.end(Work::Pass);
+    }
+
+    /// Does the endpoint's upkeep if it needs any, and sets the timer. The node needs its next pass when that is `due`.
+    fn schedule(self: &Arc<Self>, due: Instant) {
+        let mut timer = self.timer.lock();
+        let is_overdue = timer.upkeep.is_some_and(|at| at <= (self.scheduler.clock)());
+        if self.endpoint.take_news(&self.endpoint.upkeep) || is_overdue {
+            timer.upkeep = MutexGuard::unlocked(&mut timer, || {
+                self.endpoint.maintain((self.scheduler.clock)())
+            });
+        }
+        let due = [timer.upkeep, self.candidacy.lock().due()]
+            .into_iter()
+            .flatten()
+            .fold(due, Instant::min);
+        timer.due = Some(due).filter(|due| *due < self.scheduler.never);
+        // The timer of a node that sleeps is removed, since it would stay for long.
+        if timer.due.is_none() || timer.armed.is_none_or(|armed| due < armed) {
+            self.arm(&mut timer);
+        }
+    }
+
+    /// Gives the scheduler the time at which the next pass is due.
+    fn arm(self: &Arc<Self>, timer: &mut Timer) {
+        if timer.armed != timer.due {
+            let (mut timers, id) = (self.scheduler.timers.lock(), self.group.id);
+            std::mem::replace(&mut timer.armed, timer.due)
+                .inspect(|earlier| _ = timers.remove(&(*earlier, id)));
+            timers.extend(timer.due.map(|due| ((due, id), Arc::downgrade(self))));
+        }
+    }
+
+    /// The scheduler has dropped the deadline `armed`, which has come. Returns whether a pass is due.
+    fn fire(self: &Arc<Self>, armed: Instant, now: Instant) -> bool {
+        let mut timer = self.timer.lock();
+        timer.armed.take_if(|it| *it == armed);
+        let is_due = timer.due.is_some_and(|due| due <= now);
+        if is_due {
+            drop(timer);
+            self.wake(Work::Pass);
+        } else {
+            self.arm(&mut timer);
+        }
+        is_due
     }
 
     /// Appends to the log. Returns the bytes, and whether they need a sync. [`sync`](Self::sync) must follow.
@@ -279,13 +342,8 @@ impl Replica {
         self.end(Work::Apply);
     }
 
-    fn hold(&self, held: Memory) -> Memory {
-        let mut memory = self.memory.lock();
-        self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
-    }
-
     pub(crate) fn memory(&self) -> Memory {
-        *self.memory.lock()
+        *self.runtime.memory.lock()
     }
 
     pub(crate) fn log_bytes(&self) -> u64 {
@@ -314,29 +372,35 @@ impl Owner for Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        self.hold(Memory::default());
+        self.runtime.budget(Memory::default());
     }
 }
 
-/// Weak, because the replica owns the node, and the node its runtime.
+/// What a node uses of its replica in each pass.
 struct NodeRuntime {
+    /// Weak, because the replica owns the node, and the node its runtime.
     replica: Weak<Replica>,
-    mode: Mode,
-    clock: Clock,
+    endpoint: Arc<Endpoint>,
+    scheduler: Arc<Scheduler>,
+    turns: [Turn; 3],
+    /// What the budgets count for this group.
+    memory: Mutex<Memory>,
 }
 
 impl Runtime for NodeRuntime {
     fn now(&self) -> Instant {
-        (self.clock)()
+        (self.scheduler.clock)()
     }
 
     fn random(&self) -> u64 {
-        self.mode.with_ids(random_id)
+        self.scheduler.mode.with_ids(random_id)
     }
 
     fn wake(&self, work: Work) {
-        if let Some(replica) = self.replica.upgrade() {
-            replica.wake(work);
+        if self.turns[work as usize].wake()
+            && let Some(replica) = self.replica.upgrade()
+        {
+            replica.enqueue(work);
         }
     }
 
@@ -346,7 +410,12 @@ impl Runtime for NodeRuntime {
     }
 
     fn budget(&self, held: Memory) -> Memory {
-        self.replica.upgrade().map_or(Memory::UNLIMITED, |replica| replica.hold(held))
+        let mut memory = self.memory.lock();
+        self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
+    }
+
+    fn has_liveness_changed(&self) -> bool {
+        self.endpoint.take_news(&self.endpoint.liveness)
     }
 
     fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {
@@ -354,10 +423,10 @@ impl Runtime for NodeRuntime {
     }
 
     fn may_take_snapshot_for(&self, follower: u64) -> bool {
-        self.replica.upgrade().is_some_and(|replica| replica.endpoint.take_snapshot_slot(follower))
+        self.endpoint.take_snapshot_slot(follower)
     }
 
     fn min_join_index(&self) -> u64 {
-        self.replica.upgrade().map_or(0, |replica| replica.endpoint.descriptor.since())
+        self.endpoint.descriptor.since()
     }
 }

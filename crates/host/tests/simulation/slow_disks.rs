@@ -1,4 +1,4 @@
-//! Disks that are slow everywhere cause no election, and one that hangs does (H20, O49).
+//! Disks that are slow everywhere cause no election, and one that hangs or trails does (H20, O49, O51).
 
 use std::time::Duration;
 
@@ -132,5 +132,32 @@ fn one_disk_that_hangs_among_slow_ones_costs_its_leaderships() {
         slow.load(3 * TIMEOUT);
         let steps = slow.failover();
         assert!(steps <= 15 * TIMEOUT, "seed {seed}: {steps} steps (H20)");
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_keeps_trailing_hands_over_and_one_long_sync_moves_nothing() {
+    for seed in 0..4 {
+        let mut slow = Slow::new(seed);
+        let (terms, leader) =
+            (slow.terms(), slow.fleet.leader(&HOSTS, 1).expect("it has a leader"));
+        let write_for = |slow: &mut Slow, sync_steps, steps| {
+            slow.sync_steps[host_of(leader.id()) as usize - 1] = sync_steps;
+            for _ in 0..steps {
+                drop(leader.propose(encode(ORIGINAL, 7)));
+                slow.step();
+            }
+        };
+        for _ in 0..5 {
+            write_for(&mut slow, 3 * TICK, 3 * TICK);
+            write_for(&mut slow, 0, 2 * TICK);
+        }
+        assert_eq!(slow.terms(), terms, "seed {seed}: single long syncs have moved a leader (O51)");
+        write_for(&mut slow, 2, 5 * TIMEOUT);
+        assert!(
+            ![0, leader.id()].contains(&leader.leader()),
+            "seed {seed}: the slow one leads (O51)"
+        );
+        assert_eq!(slow.terms()[0], terms[0] + 1, "seed {seed}: one election is enough");
     }
 }

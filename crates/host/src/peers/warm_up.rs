@@ -1,0 +1,102 @@
+//! Wakes dormant members a few at a time: after the host's start, and when a link has changed (H26).
+//!
+//! An election costs each of the group's hosts some dozens of turns. If all groups held theirs at once, one with a
+//! caller would wait in line with them. So the next members are woken only as earlier ones find their leader.
+
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use oarlock_raftnode::hosted::Standing;
+
+use super::endpoint::Endpoint;
+use super::router::{MAX_VISITS, Router};
+
+/// One tick fills at most this part of the window, so that the first turns of its members are spread out.
+const TICKS_PER_WINDOW: usize = 16;
+
+/// Whether a member has a leader, as of its last pass.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leadership {
+    /// It has had no pass yet, or the hosts of too many voters are silent.
+    Dormant,
+    Electing,
+    Led,
+}
+
+#[derive(Default)]
+pub(super) struct Wakefulness(AtomicU8);
+
+impl Wakefulness {
+    pub(super) fn follow(&self, standing: &Standing<'_>, silent: &[u64]) {
+        let voters = standing.configuration.voters();
+        let absent = silent.iter().filter(|id| voters.contains(id)).count();
+        self.set(match standing.leader {
+            0 if absent > 0 && 2 * absent >= voters.len() && !standing.has_unapplied_change => {
+                Leadership::Dormant
+            }
+            0 => Leadership::Electing,
+            _ => Leadership::Led,
+        });
+    }
+
+    pub(super) fn is_dormant(&self) -> bool {
+        self.is(Leadership::Dormant)
+    }
+
+    fn is(&self, leadership: Leadership) -> bool {
+        self.0.load(Relaxed) == leadership as u8
+    }
+
+    fn set(&self, leadership: Leadership) {
+        self.0.store(leadership as u8, Relaxed);
+    }
+}
+
+impl Endpoint {
+    /// Lets a dormant member go first, because somebody needs it.
+    pub(crate) fn wake_if_dormant(&self) {
+        if self.wakefulness.is_dormant() {
+            self.wake();
+        }
+    }
+}
+
+/// A round through all groups.
+#[derive(Default)]
+pub(super) struct WarmUp {
+    /// The next group; `None` between two rounds.
+    next: Option<u64>,
+    /// Whether another round is to follow. Beginning anew at once, a link that flaps would starve the last groups.
+    is_due: bool,
+    /// The members that were woken and have no leader yet, each with the time until which it is waited for.
+    electing: Vec<(Weak<Endpoint>, Instant)>,
+}
+
+impl Router {
+    /// Lets [`wake_dormant`](Self::wake_dormant) visit all groups once more.
+    pub(crate) fn warm_up(&self) {
+        self.warm_up.lock().is_due = true;
+    }
+
+    /// Wakes dormant members while fewer than `window` of them are electing. Each counts at most `until` then.
+    pub(crate) fn wake_dormant(&self, window: usize, now: Instant, until: Instant) {
+        let mut warm_up = self.warm_up.lock();
+        let WarmUp { next, is_due, electing } = &mut *warm_up;
+        let is_electing = |it: Arc<Endpoint>| it.wakefulness.is(Leadership::Electing);
+        electing.retain(|(endpoint, until)| {
+            now < *until && endpoint.upgrade().is_some_and(is_electing)
+        });
+        let Some(first) = next.or_else(|| std::mem::take(is_due).then_some(0)) else { return };
+        let most = window.saturating_sub(electing.len()).min(window.div_ceil(TICKS_PER_WINDOW));
+        let endpoints = self.endpoints.read();
+        let mut rest = endpoints.range(first..).map(|(_, endpoint)| endpoint);
+        let dormant = rest.by_ref().take(MAX_VISITS).filter(|it| it.wakefulness.is_dormant());
+        let mut woken: Vec<_> = dormant.take(most).cloned().collect();
+        *next = rest.next().map(|endpoint| endpoint.group);
+        woken.iter().for_each(|endpoint| endpoint.wakefulness.set(Leadership::Electing));
+        electing.extend(woken.iter().map(|endpoint| (Arc::downgrade(endpoint), until)));
+        drop((endpoints, warm_up));
+        (self.batch)(&mut || woken.drain(..).for_each(|endpoint| endpoint.wake()));
+    }
+}
