@@ -1,7 +1,6 @@
 //! Closed-loop callers, the same for every contender, and the check that their writes were applied.
 
 use std::{
-    any::Any,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -10,13 +9,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use oarlock_bench_harness::{Result, data::Noise, machine};
+use oarlock_bench_harness::{
+    Result,
+    costs::{Costs, Counters, Traffic},
+    data::Noise,
+    machine,
+};
 use tokio::runtime::{Builder, Runtime};
 
 /// The ids of the hosts, which are also those of each group's members.
 pub(crate) const HOSTS: [u64; 3] = [1, 2, 3];
 /// How long a contender may take for anything that is not measured.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The same for what may wait in line with the elections of 100,000 groups.
+const LONGEST_WAIT: Duration = Duration::from_secs(400);
 
 /// The host that is to lead `group`.
 pub(crate) const fn home(group: u64) -> u64 {
@@ -27,8 +33,8 @@ pub(crate) const fn home(group: u64) -> u64 {
 pub(crate) fn wait_for(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
     let begun = Instant::now();
     while !is_done()? {
-        if begun.elapsed() > PATIENCE {
-            return Err(format!("no {what} within {PATIENCE:?}").into());
+        if begun.elapsed() > LONGEST_WAIT {
+            return Err(format!("no {what} within {LONGEST_WAIT:?}").into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -95,8 +101,8 @@ pub(crate) struct Cluster<L> {
     acknowledged: Tallies,
     /// What the state machines of each host have applied.
     applied: Vec<Tallies>,
-    /// Stops the hosts when it is dropped.
-    _hosts: Box<dyn Any>,
+    /// It owns the hosts, and stops them when it is dropped.
+    traffic: Box<dyn Fn() -> Traffic>,
 }
 
 /// What the callers do in one turn.
@@ -112,8 +118,7 @@ pub(crate) struct Load {
 pub(crate) struct Measured {
     /// Nanoseconds for each write.
     pub(crate) time: f64,
-    /// Nanoseconds of the whole process's processor time for each write.
-    pub(crate) cpu: f64,
+    pub(crate) costs: Costs,
     pub(crate) refused: u64,
     pub(crate) elections: u64,
 }
@@ -153,9 +158,13 @@ async fn call(leader: impl Leader, noise: Bytes, len: usize, phase: Arc<Phase>) 
 }
 
 impl<L: Leader> Cluster<L> {
-    pub(crate) fn new(leaders: Vec<L>, applied: Vec<Tallies>, hosts: impl Any) -> Self {
+    pub(crate) fn new(
+        leaders: Vec<L>,
+        applied: Vec<Tallies>,
+        traffic: impl Fn() -> Traffic + 'static,
+    ) -> Self {
         let acknowledged = tallies(leaders.len() as u64);
-        Self { leaders, acknowledged, applied, _hosts: Box::new(hosts) }
+        Self { leaders, acknowledged, applied, traffic: Box::new(traffic) }
     }
 
     /// Runs the callers on `runtime`, for `warm_up` and then while `window` runs. Only the window is timed.
@@ -167,7 +176,7 @@ impl<L: Leader> Cluster<L> {
         window: impl Future<Output = Result<()>>,
     ) -> Result<Measured> {
         let terms = || self.leaders.iter().map(L::term).sum::<u64>();
-        let processor_time = || machine::processor_time(std::process::id());
+        let counters = || Counters::read((self.traffic)());
         let (noise, phase, terms_before) = (Noise::new(), Arc::new(Phase::default()), terms());
         let mut callers = Vec::new();
         for (leader, acknowledged) in self.leaders.iter().zip(&*self.acknowledged) {
@@ -179,11 +188,11 @@ impl<L: Leader> Cluster<L> {
         }
         runtime.block_on(async {
             tokio::time::sleep(warm_up).await;
-            let (cpu_before, begun) = (processor_time()?, Instant::now());
+            let (before, begun) = (counters()?, Instant::now());
             phase.is_timed.store(true, Relaxed);
             let outcome = window.await;
             phase.is_timed.store(false, Relaxed);
-            let (time, cpu) = (begun.elapsed(), processor_time()? - cpu_before);
+            let (time, after) = (begun.elapsed(), counters()?);
             phase.is_over.store(true, Relaxed);
             let (mut writes, mut refused) = (0, 0);
             for (caller, acknowledged) in callers {
@@ -193,8 +202,9 @@ impl<L: Leader> Cluster<L> {
                 (writes, refused) = (writes + calls.timed, refused + calls.refused);
             }
             outcome?;
-            let [time, cpu] = [time.as_nanos() as f64, cpu].map(|it| it / writes as f64);
-            Ok(Measured { time, cpu, refused, elections: terms() - terms_before })
+            let (time, costs) =
+                (time.as_nanos() as f64 / writes as f64, after.since(&before, writes));
+            Ok(Measured { time, costs, refused, elections: terms() - terms_before })
         })
     }
 

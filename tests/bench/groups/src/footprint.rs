@@ -55,7 +55,11 @@ pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
 
     next_step()??;
     let own = (1..=groups).filter(|&group| home(group) == id);
-    let cluster = Cluster::new(own.map(|group| host.node(group).clone()).collect(), Vec::new(), ());
+    let cluster = Cluster::new(
+        own.map(|group| host.node(group).clone()).collect(),
+        Vec::new(),
+        Default::default,
+    );
     let runtime = Builder::new_current_thread().enable_time().build()?;
     let (load, window) = (Load { callers: 1, len: LEN }, lasting(args.budget(0).time));
     let measured = cluster.run(&runtime, load, Duration::ZERO, window)?;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use oarlock_bench_harness::Result;
+use oarlock_bench_harness::{Result, costs::Traffic};
 use oarlock_host::{Group, GroupStatus, HostBuilder, Machines};
 use oarlock_raftnode::{
     ApplyError, Committed, NodeHandle, NodeSetup, ProposeError, RestoreError, Role, SnapshotId,
@@ -117,12 +117,17 @@ pub(crate) fn start_nodes(dir: &Path) -> Result<Cluster<Node>> {
     }
     let leader = nodes[0].wait_leader(PATIENCE);
     let leader = nodes.iter().find(|node| Some(node.id()) == leader).ok_or("no leader")?;
-    Ok(Cluster::new(vec![leader.clone()], applied.into(), nodes))
+    let leaders = vec![leader.clone()];
+    let traffic = move || {
+        let log_reads = nodes.iter().map(|node| node.stats().log_reads).sum();
+        Traffic { log_reads, ..Traffic::default() } // no workload shows their messages
+    };
+    Ok(Cluster::new(leaders, applied.into(), traffic))
 }
 
 /// A host with its members of groups 1 and up.
 pub(crate) struct Host {
-    id: u64,
+    pub(crate) id: u64,
     pub(crate) host: oarlock_host::Host<Counters>,
     nodes: Vec<Node>,
     pub(crate) applied: Tallies,
@@ -233,5 +238,13 @@ pub(crate) fn start(dir: &Path, groups: u64, idle: u64) -> Result<Cluster<Node>>
     }
     let leaders = (1..=groups).map(|group| hosts[home(group) as usize - 1].node(group).clone());
     let applied = hosts.iter().map(|host| Arc::clone(&host.applied)).collect();
-    Ok(Cluster::new(leaders.collect(), applied, hosts))
+    Ok(Cluster::new(leaders.collect(), applied, move || traffic(&hosts)))
+}
+
+/// The rows between the hosts, their beats included, and the reads in the groups that have callers.
+pub(crate) fn traffic(hosts: &[Host]) -> Traffic {
+    Traffic {
+        messages: hosts.iter().map(|it| it.host.status().rows_sent).sum(),
+        log_reads: hosts.iter().flat_map(|it| &it.nodes).map(|node| node.stats().log_reads).sum(),
+    }
 }

@@ -1,6 +1,9 @@
 //! Hosts with many idle groups: what those cost, and how soon they serve after a host's death and its return.
 
-use std::{io::stdin, time::Instant};
+use std::{
+    io::stdin,
+    time::{Duration, Instant},
+};
 
 use oarlock_bench_harness::{
     Result,
@@ -30,7 +33,8 @@ pub(crate) const IDLE: Work = Work {
     title: "100,000 idle groups, for each host",
     notes: "Each host is a process. The figures are those of the host with the highest, once all groups have a leader \
             and sleep: after their creation, and after all hosts were killed and started again. Memory is all \
-            anonymous memory of the process. Times count from the start of the processes.",
+            anonymous memory of the process. Times count from the start of the processes. Once `start` has returned on all, \
+            each host asks 300 groups from all over the range of ids for a linearizable read, within six seconds.",
     run: |setting, report| {
         let mut earlier: Option<[f64; 3]> = None;
         for groups in [IDLE_GROUPS, 10 * IDLE_GROUPS].map(|it| setting.args.scaled(it)) {
@@ -44,11 +48,16 @@ pub(crate) const IDLE: Work = Work {
             hosts.running.clear();
             let begun = Instant::now();
             HOSTS.into_iter().try_for_each(|host| hosts.spawn(host))?;
-            let (started, (asleep, said)) = (hosts.answers()?.0, hosts.step("sleep")?);
+            let (started, asked) = (hosts.answers()?.0, hosts.step("ask")?.1);
+            let (asleep, said) = hosts.step("sleep")?;
             let [started, asleep] = [started, asleep].map(since(begun));
             let mut row = Row::new(IDLE.name, format!("{groups}, restarted"), Unit::Milliseconds);
             said.into_iter().for_each(|line| row.note(line));
             row.cell("`start` returns", summary(&[started]));
+            let waits = asked.iter().filter_map(|line| line.split(' ').next()?.parse().ok());
+            let longest = waits.reduce(f64::max).ok_or("no host has asked")?;
+            let timeouts = longest / group_config().election_timeout().as_nanos() as f64;
+            row.check("slowest answer, in election timeouts", timeouts, Bound::AtMost(3.0));
             row.cell("all sleep", summary(&[asleep]));
             let memory = at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut row)?;
             if let Some(tenth) = earlier.replace([memory, asleep, started]) {
@@ -167,6 +176,7 @@ pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
                 host.wait_for_all("new leader", |it| !absent.contains(&host_of(it.vitals.leader)))?;
             }
             ["read"] => read_all(&host)?,
+            ["ask"] => print!("{} ns for the slowest answer on ", ask_some(&host)?.as_nanos()),
             _ => return Err("not a host's step".into()),
         }
         let HostStatus { groups, leading, passes, rows_sent, .. } = host.host.status();
@@ -193,6 +203,26 @@ fn read_all(Host { host, .. }: &Host) -> Result<()> {
             read??;
         }
         Ok(())
+    })
+}
+
+/// Reads in one group after another, without waiting for the answers. Returns the longest time until one has answered.
+fn ask_some(Host { host, id, .. }: &Host) -> Result<Duration> {
+    Builder::new_current_thread().enable_time().build()?.block_on(async {
+        let (groups, mut reads) = (host.groups(), JoinSet::new());
+        for number in 0..300 {
+            let node = host.group(groups[(3 * number + *id as usize) * 104_729 % groups.len()])?;
+            let begun = Instant::now();
+            reads.spawn(async move {
+                tokio::time::timeout(PATIENCE, read(node)).await.map(|()| begun.elapsed())
+            });
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        reads
+            .join_all()
+            .await
+            .into_iter()
+            .try_fold(Duration::ZERO, |longest, took| Ok(longest.max(took?)))
     })
 }
 

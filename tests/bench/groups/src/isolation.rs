@@ -53,7 +53,8 @@ pub(crate) const ISOLATION: Work = Work {
         }
         let terms = || (1..=GROUPS).map(|group| scene.leader(group).term()).sum::<u64>();
         let (runtime, terms_before) = (runtime()?, terms());
-        let flooded = Cluster::new(vec![scene.leader(FLOODED).clone()], Vec::new(), ());
+        let flooded =
+            Cluster::new(vec![scene.leader(FLOODED).clone()], Vec::new(), Default::default);
         let (mut floods, mut refused) = (Vec::new(), 0);
         let turns: [Turn<'_, Error>; 4] = [
             Box::new(|samples| scene.calls(samples)),

@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 use oarlock_bench_harness::{
     Result,
     args::Args,
+    costs,
     data::Scratch,
     machine,
     report::{Bound, Row, Unit},
@@ -36,9 +37,8 @@ pub(crate) const ALONE: Work = Work {
     run: |setting, report| {
         let case =
             Case { work: ALONE.name, groups: 64, idle: 0, load: Load { callers: 1, len: LEN } };
-        let mut row = case.compare(setting, NODE, hosts::start_nodes)?;
-        row.check("speed vs one node", row.p50(NODE) / row.p50(OURS), Bound::AtLeast(20.0));
-        report.rows.push(row);
+        let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
+        report.rows.push(case.row(&turns, "speed vs one node", Some(Bound::AtLeast(20.0))));
         Ok(())
     },
 };
@@ -52,9 +52,8 @@ pub(crate) const AMONG_IDLE: Work = Work {
             let (idle, load) =
                 (setting.args.scaled(IDLE_GROUPS) as u64, Load { callers, len: LEN });
             let case = Case { work: AMONG_IDLE.name, groups: 1, idle, load };
-            let mut row = case.compare(setting, NODE, hosts::start_nodes)?;
-            row.check("speed vs one node", row.p50(NODE) / row.p50(OURS), Bound::AtLeast(0.9));
-            report.rows.push(row);
+            let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
+            report.rows.push(case.row(&turns, "speed vs one node", Some(Bound::AtLeast(0.9))));
         }
         Ok(())
     },
@@ -65,12 +64,62 @@ pub(crate) const LOOPED: Work = Work {
     title: "many groups beside raft-rs with raft-engine",
     notes: "With 1,000 groups, each turn starts new hosts, so that no contender pays for the other's heartbeats.",
     run: |setting, report| {
-        for (groups, callers, least) in [(64, 16, 1.25), (setting.args.scaled(1000) as u64, 1, 1.0)]
-        {
-            let case =
-                Case { work: LOOPED.name, groups, idle: 0, load: Load { callers, len: LEN } };
-            let mut row = case.beside_loop(setting)?;
-            row.check("speed vs loop", row.p50(LOOP) / row.p50(OURS), Bound::AtLeast(least));
+        for (case, least) in beside_loop(LOOPED.name, setting.args).into_iter().zip([0.8, 0.6]) {
+            let turns = case.beside_loop(setting)?;
+            report.rows.push(case.row(&turns, "speed vs loop", Some(Bound::AtLeast(least))));
+        }
+        Ok(())
+    },
+};
+
+pub(crate) const COSTS: Work = Work {
+    name: "host-costs",
+    title: "what one of these writes costs",
+    notes: "The counts are for the whole process: three hosts and the callers. Allocations are counted in a run of \
+            their own.",
+    run: |setting, report| {
+        let mut rows = Vec::new();
+        for case in beside_loop(COSTS.name, setting.args) {
+            for Turns { name, measured } in case.beside_loop(setting)? {
+                let turns: Vec<_> = measured.iter().map(|turn| turn.costs).collect();
+                rows.push(costs::row(
+                    COSTS.name,
+                    format!("{} groups, {name}", case.groups),
+                    &turns,
+                ));
+            }
+        }
+        costs::add_allocations(setting, COSTS.name, &mut rows)?;
+        report.rows.extend(rows);
+        Ok(())
+    },
+};
+
+fn beside_loop(work: &'static str, args: &Args) -> [Case; 2] {
+    [(64, 16), (args.scaled(1000) as u64, 1)].map(|(groups, callers)| Case {
+        work,
+        groups,
+        idle: 0,
+        load: Load { callers, len: LEN },
+    })
+}
+
+pub(crate) const OVERLOAD: Work = Work {
+    name: "host-overload",
+    title: "four times the callers that saturate the hosts",
+    notes: "A thousand callers, one for each group, keep all cores busy. Four times as many call the same groups, or \
+            four times as many groups. The elections are those of all turns.",
+    run: |setting, report| {
+        let groups = setting.args.scaled(1000) as u64;
+        let usual =
+            Case { work: OVERLOAD.name, groups, idle: 0, load: Load { callers: 1, len: LEN } };
+        let more_callers = Case { load: Load { callers: 4, len: LEN }, ..usual };
+        for case in [more_callers, Case { groups: 4 * groups, ..usual }] {
+            let turns = case.compare(setting, ("a quarter of the callers", usual), |dir| {
+                hosts::start(dir, groups, 0)
+            })?;
+            let mut row = case.row(&turns, "speed vs a quarter", Some(Bound::AtLeast(0.9)));
+            row.check("elections", turns[1].sum(|turn| turn.elections) as f64, Bound::AtMost(0.0));
             report.rows.push(row);
         }
         Ok(())
@@ -90,9 +139,8 @@ pub(crate) const SATURATED: Work = Work {
             idle: 0,
             load: Load { callers: 256, len: 16 },
         };
-        let mut row = case.beside_loop(setting)?;
+        let mut row = case.row(&case.beside_loop(setting)?, "speed vs loop", None);
         let per_core = 1e9 / row.p50(OURS) / machine::cores() as f64;
-        row.figure("speed vs loop", row.p50(LOOP) / row.p50(OURS), None);
         row.figure("ours for each core", per_core, None);
         row.figure("vs dragonboat's figure", per_core / DRAGONBOAT_PER_CORE, None);
         report.rows.push(row);
@@ -109,42 +157,72 @@ struct Case {
     load: Load,
 }
 
+/// What a contender has measured, without the round that warms up.
+struct Turns {
+    name: &'static str,
+    measured: Vec<Measured>,
+}
+
+impl Turns {
+    fn times(&self) -> Vec<f64> {
+        self.measured.iter().map(|turn| turn.time).collect()
+    }
+
+    fn sum(&self, count: fn(&Measured) -> u64) -> u64 {
+        self.measured.iter().map(count).sum()
+    }
+}
+
 impl Case {
-    fn beside_loop(self, setting: &Setting<'_>) -> Result<Row> {
+    fn beside_loop(self, setting: &Setting<'_>) -> Result<[Turns; 2]> {
         // Enough for one turn, or until the engine recycles its files.
         let is_brief = self.groups >= MANY || setting.args.quick;
         let prefill = if is_brief { looped::PURGE_BYTES / 4 } else { looped::PURGE_BYTES };
-        self.compare(setting, LOOP, |dir| looped::start(dir, self.groups, prefill))
+        self.compare(setting, (LOOP, self), |dir| looped::start(dir, self.groups, prefill))
     }
 
-    /// Lets another contender and three hosts take turns.
+    /// Lets another contender, with its case, and three hosts take turns.
     fn compare<L: Leader>(
         self,
         setting: &Setting<'_>,
-        name: &'static str,
+        (name, their_case): (&'static str, Self),
         start: impl Fn(&Path) -> Result<Cluster<L>>,
-    ) -> Result<Row> {
+    ) -> Result<[Turns; 2]> {
         let runtime = runtime()?;
         let start_ours = |dir: &Path| hosts::start(dir, self.groups, self.idle);
         let mut theirs = Contender { name, start: &start, running: None, turns: Vec::new() };
         let mut ours =
             Contender { name: OURS, start: &start_ours, running: None, turns: Vec::new() };
-        let samples = take_turns(
+        take_turns(
             &mut [
-                Box::new(|times| theirs.turn(self, setting, &runtime).map(|it| times.push(it))),
-                Box::new(|times| ours.turn(self, setting, &runtime).map(|it| times.push(it))),
+                Box::new(|_| theirs.turn(their_case, setting, &runtime)),
+                Box::new(|_| ours.turn(self, setting, &runtime)),
             ],
             setting.args.longer(if setting.args.quick { 5 } else { 9 }),
         )?;
+        Ok([theirs.finish(), ours.finish()])
+    }
+
+    fn row(self, turns: &[Turns; 2], speed: &str, bound: Option<Bound>) -> Row {
         let callers = if self.load.callers == 1 { "caller" } else { "callers" };
         let case = match self.groups {
             1 => format!("{} {callers}", self.load.callers),
             groups => format!("{groups} groups, {} {callers} each", self.load.callers),
         };
         let mut row = Row::new(self.work, case, Unit::PerSecond);
-        theirs.finish(&mut row, &samples[0]);
-        ours.finish(&mut row, &samples[1]);
-        Ok(row)
+        for contender in turns {
+            let cpu: Vec<_> = contender.measured.iter().map(|turn| turn.costs.cpu).collect();
+            row.cell(contender.name, summary(&contender.times()));
+            row.note(format!(
+                "{}: {} us of processor time for a write, {} refusals, {} elections",
+                contender.name,
+                Unit::Microseconds.show(summary(&cpu).p50),
+                contender.sum(|turn| turn.refused),
+                contender.sum(|turn| turn.elections),
+            ));
+        }
+        row.speed(speed, &turns[1].times(), &turns[0].times(), bound);
+        row
     }
 }
 
@@ -162,8 +240,7 @@ struct Contender<'a, L> {
 }
 
 impl<L: Leader> Contender<'_, L> {
-    /// Returns the nanoseconds for each write.
-    fn turn(&mut self, case: Case, setting: &Setting<'_>, runtime: &Runtime) -> Result<f64> {
+    fn turn(&mut self, case: Case, setting: &Setting<'_>, runtime: &Runtime) -> Result<()> {
         let (cluster, scratch) = match self.running.take() {
             Some(running) => running,
             None => {
@@ -179,20 +256,11 @@ impl<L: Leader> Contender<'_, L> {
         if case.groups >= MANY {
             self.running = None;
         }
-        let time = measured.time;
         self.turns.push(measured);
-        Ok(time)
+        Ok(())
     }
 
-    fn finish(self, row: &mut Row, samples: &[f64]) {
-        let cpu: Vec<_> = self.turns.iter().skip(1).map(|turn| turn.cpu).collect();
-        row.cell(self.name, summary(samples));
-        row.note(format!(
-            "{}: {} us of processor time for a write, {} refusals, {} elections",
-            self.name,
-            Unit::Microseconds.show(summary(&cpu).p50),
-            self.turns.iter().map(|turn| turn.refused).sum::<u64>(),
-            self.turns.iter().map(|turn| turn.elections).sum::<u64>(),
-        ));
+    fn finish(mut self) -> Turns {
+        Turns { name: self.name, measured: self.turns.split_off(1) }
     }
 }

@@ -9,6 +9,7 @@ pub mod limit;
 pub mod turns;
 
 pub mod args;
+pub mod costs;
 pub mod data;
 pub mod machine;
 mod page;

@@ -133,6 +133,18 @@ impl Row {
         self.figures.push(Figure { what: what.into(), measured, bound });
     }
 
+    /// Adds how many times as fast a contender was as another: the median of the rounds, and their range without
+    /// the lowest and the highest tenth. Both have one sample of time for each round.
+    pub fn speed(&mut self, what: &str, ours: &[f64], theirs: &[f64], bound: Option<Bound>) {
+        let mut ratios: Vec<_> =
+            theirs.iter().zip(ours).map(|(theirs, ours)| theirs / ours).collect();
+        ratios.sort_by(f64::total_cmp);
+        let (last, tenth) = (ratios.len() - 1, ratios.len() / 10);
+        self.figure(what, ratios[last / 2].midpoint(ratios[ratios.len() / 2]), bound);
+        self.figure("from", ratios[tenth], None);
+        self.figure("to", ratios[last - tenth], None);
+    }
+
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use oarlock_bench_harness::Result;
+use oarlock_bench_harness::costs::Traffic;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{
@@ -27,6 +29,7 @@ struct Direct {
     /// Set once all members run and have admitted each other.
     handlers: Arc<OnceLock<Handlers>>,
     since: Instant,
+    sent: Arc<AtomicU64>,
 }
 
 impl Direct {
@@ -37,6 +40,7 @@ impl Direct {
 
 impl Transport for Direct {
     fn send(&self, envelopes: Vec<Envelope>) {
+        self.sent.fetch_add(envelopes.len() as u64, Relaxed);
         for Envelope { to, lane, head, payloads, .. } in envelopes {
             if let Some(handler) = self.handler(to) {
                 handler.receive(self.id, lane, head, payloads).expect("a peer's message decodes");
@@ -95,12 +99,14 @@ pub(crate) fn unlistening(members: usize) -> Result<Cluster> {
 /// Three members.
 pub(crate) struct DirectNodes {
     pub(crate) leader: Node,
-    _all: Vec<Node>,
+    /// Each with the number of messages that it has sent.
+    all: Vec<(Node, Arc<AtomicU64>)>,
 }
 
 impl DirectNodes {
-    /// Starts the members, with their files below `dir` or in memory, and waits for a leader.
-    pub(crate) fn start(config: &Config, dir: Option<&Path>) -> Result<Self> {
+    /// Starts the members, with their files below `dir` or in memory, and waits for a leader. The state machines,
+    /// and logs in memory, declare whether they `never_block`.
+    pub(crate) fn start(config: &Config, dir: Option<&Path>, never_block: bool) -> Result<Self> {
         let cluster = unlistening(3)?;
         let (connected, mut handlers) = (Arc::new(OnceLock::new()), Handlers::new());
         let mut all = Vec::new();
@@ -111,15 +117,18 @@ impl DirectNodes {
                     let snapshots = log.snapshots();
                     (Box::new(log), snapshots)
                 }
-                None => (Box::new(MemoryLog::default()), Arc::new(MemSnapshots::new())),
+                None => (Box::new(MemoryLog::new(never_block)), Arc::new(MemSnapshots::new())),
             };
             let recovered =
                 boot(&mut *log, &*snapshots, &Boot::New { id, cluster: cluster.clone() })?;
             let builder = NodeBuilder::new(config.clone(), recovered, log, snapshots);
-            all.push(builder.start(Counter::default(), |handler| {
+            let sent = Arc::<AtomicU64>::default();
+            let node = builder.start(Counter::new(never_block), |handler| {
                 handlers.insert(id, handler);
-                Ok(Arc::new(Direct { id, handlers: connected.clone(), since: Instant::now() }))
-            })?);
+                let (handlers, sent) = (connected.clone(), sent.clone());
+                Ok(Arc::new(Direct { id, handlers, since: Instant::now(), sent }))
+            })?;
+            all.push((node, sent));
         }
         for (&from, dialler) in &handlers {
             for (&to, acceptor) in handlers.iter().filter(|(to, _)| **to != from) {
@@ -129,8 +138,16 @@ impl DirectNodes {
             }
         }
         connected.get_or_init(|| handlers);
-        let leader = all[0].wait_leader(PATIENCE).ok_or("no leader")?;
-        let leader = all.iter().find(|node| node.id() == leader).ok_or("an unknown leader")?;
-        Ok(Self { leader: leader.clone(), _all: all })
+        let leader = all[0].0.wait_leader(PATIENCE).ok_or("no leader")?;
+        let (leader, _) =
+            all.iter().find(|(node, _)| node.id() == leader).ok_or("an unknown leader")?;
+        Ok(Self { leader: leader.clone(), all })
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic {
+            messages: self.all.iter().map(|(_, sent)| sent.load(Relaxed)).sum(),
+            log_reads: self.all.iter().map(|(node, _)| node.stats().log_reads).sum(),
+        }
     }
 }

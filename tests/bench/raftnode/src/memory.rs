@@ -8,7 +8,10 @@ use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore};
 
 /// Durable as long as the process lives.
 #[derive(Clone, Default)]
-pub(crate) struct MemoryLog(Arc<RwLock<Held>>);
+pub(crate) struct MemoryLog {
+    held: Arc<RwLock<Held>>,
+    never_blocks: bool,
+}
 
 #[derive(Default)]
 struct Held {
@@ -32,12 +35,17 @@ impl Held {
 }
 
 impl MemoryLog {
+    /// A log that declares whether it `never_blocks`.
+    pub(crate) fn new(never_blocks: bool) -> Self {
+        Self { never_blocks, ..Self::default() }
+    }
+
     fn read<T>(&self, read: impl FnOnce(&Held) -> T) -> T {
-        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.held.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn write<T>(&self, write: impl FnOnce(&mut Held) -> T) -> T {
-        write(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+        write(&mut self.held.write().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -76,6 +84,10 @@ impl LogStore for MemoryLog {
             }
             Ok(())
         })
+    }
+
+    fn never_blocks(&self) -> bool {
+        self.never_blocks
     }
 
     fn sync(&mut self) -> Result<(), LogError> {

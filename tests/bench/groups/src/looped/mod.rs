@@ -14,13 +14,14 @@ use std::{
     path::Path,
     sync::{
         Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
         mpsc::{Sender, channel},
     },
     thread::JoinHandle,
 };
 
 use bytes::Bytes;
-use oarlock_bench_harness::{Result, machine};
+use oarlock_bench_harness::{Result, costs::Traffic, machine};
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport};
 use raft_engine::Engine;
 use tokio::sync::oneshot;
@@ -33,6 +34,10 @@ use self::{
 use crate::callers::{
     Cluster, HOSTS, Leader, PATIENCE, Tallies, home, in_parallel, tallies, wait_for,
 };
+
+/// What all loops of the process have sent, and have read from their engines.
+static MESSAGES: AtomicU64 = AtomicU64::new(0);
+static LOG_READS: AtomicU64 = AtomicU64::new(0);
 
 /// A group's leader, as its callers see it.
 #[derive(Clone)]
@@ -85,7 +90,10 @@ pub(crate) fn start(dir: &Path, groups: u64, prefill: u64) -> Result<Cluster<Loo
         Looped { group, inbox }
     };
     let applied = hosts.iter().map(|host| Arc::clone(&host.applied)).collect();
-    Ok(Cluster::new((1..=groups).map(leader).collect(), applied, hosts))
+    Ok(Cluster::new((1..=groups).map(leader).collect(), applied, move || {
+        let _running = &hosts;
+        Traffic { messages: MESSAGES.load(Relaxed), log_reads: LOG_READS.load(Relaxed) }
+    }))
 }
 
 struct Host {

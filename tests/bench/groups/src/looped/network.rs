@@ -2,7 +2,7 @@
 
 use std::{
     io::Read,
-    sync::{Arc, mpsc::Sender},
+    sync::{Arc, atomic::Ordering::Relaxed, mpsc::Sender},
 };
 
 use bytes::Bytes;
@@ -25,10 +25,12 @@ pub(super) struct Bundles {
     /// By host and lane.
     open: [[Vec<u8>; 2]; HOSTS.len()],
     full: Vec<Envelope>,
+    messages: u64,
 }
 
 impl Bundles {
     pub(super) fn add(&mut self, group: u64, messages: &[Message]) -> Result<()> {
+        self.messages += messages.len() as u64;
         for message in messages {
             let lane = usize::from(message.get_msg_type() == MessageType::MsgAppend);
             let bundle = &mut self.open[message.to as usize - 1][lane];
@@ -51,6 +53,7 @@ impl Bundles {
                 self.full.push(Envelope::new(to, lane, std::mem::replace(bundle, next)));
             }
         }
+        super::MESSAGES.fetch_add(std::mem::take(&mut self.messages), Relaxed);
         std::mem::take(&mut self.full)
     }
 }

@@ -1,6 +1,9 @@
 //! A group's log as raft-rs reads it: recent entries from a cache, older ones from the engine.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use raft::{
     GetEntriesContext, RaftState, Storage, StorageError,
@@ -70,6 +73,7 @@ impl Storage for Log {
         let (first, mut room) = (self.first_cached(), max_size.into().unwrap_or(u64::MAX));
         let mut entries = Vec::new();
         if low < first {
+            super::LOG_READS.fetch_add(1, Relaxed);
             // raft-rs takes a short answer as cut by the limit, and asks again.
             let (end, limit) = (high.min(first), Some(room as usize));
             self.engine

@@ -1,14 +1,16 @@
-//! The program that the bench starts to count allocations. It prints figures, separated by spaces.
+//! The program that the bench starts to count allocations. It runs a workload, or prints figures separated by spaces.
 
 use std::alloc::System;
 use std::process::ExitCode;
 
+use oarlock_bench_harness::costs::ALLOCATIONS;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 #[global_allocator]
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 fn main() -> ExitCode {
+    ALLOCATIONS.get_or_init(|| || COUNTED.stats().allocations + COUNTED.stats().reallocations);
     match oarlock_bench_raftnode::counting::run(COUNTED) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
+use oarlock_bench_harness::costs::Traffic;
 use openraft::type_config::alias::DefaultEntryOf;
 use openraft::{Config, RaftTypeConfig, ServerState, SnapshotPolicy, impls};
 use tokio::runtime::Runtime;
@@ -65,6 +67,7 @@ impl Writer for Raft {
 /// Three members, which end with their runtime.
 pub(crate) struct OpenNodes {
     pub(crate) leader: Raft,
+    network: Network,
     _runtime: Runtime,
 }
 
@@ -84,8 +87,8 @@ impl OpenNodes {
         }
         let config = Arc::new(config.validate()?);
         let runtime = runtime("openraft", workers)?;
+        let (ids, network) = (BTreeSet::from([0, 1, 2]), Network::default());
         let leader = runtime.block_on(async {
-            let (ids, network) = (BTreeSet::from([0, 1, 2]), Network::default());
             for &id in &ids {
                 let log = Log::new(dir.map(|dir| dir.join(id.to_string())))?;
                 let machine = Machine::default();
@@ -98,6 +101,11 @@ impl OpenNodes {
             leader.wait(Some(PATIENCE)).applied_index_at_least(Some(1), "the first entry").await?;
             Result::<_>::Ok(leader)
         })?;
-        Ok(Self { leader, _runtime: runtime })
+        Ok(Self { leader, network, _runtime: runtime })
+    }
+
+    /// A call and its answer are two messages. Its logs answer all reads from memory.
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic { messages: 2 * self.network.calls.load(Relaxed), log_reads: 0 }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -15,15 +16,19 @@ use super::{Raft, Types};
 
 /// The members, by id.
 #[derive(Clone, Default)]
-pub(super) struct Network(Arc<Mutex<BTreeMap<u64, Raft>>>);
+pub(super) struct Network {
+    members: Arc<Mutex<BTreeMap<u64, Raft>>>,
+    /// The calls of `append_entries`, which are its heartbeats too.
+    pub(super) calls: Arc<AtomicU64>,
+}
 
 impl Network {
     pub(super) fn add(&self, id: u64, member: Raft) {
-        self.0.lock().insert(id, member);
+        self.members.lock().insert(id, member);
     }
 
     pub(super) fn member(&self, id: u64) -> Raft {
-        self.0.lock()[&id].clone()
+        self.members.lock()[&id].clone()
     }
 }
 
@@ -31,11 +36,11 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, (): &()) -> Peer {
-        Peer(self.member(target))
+        Peer(self.member(target), Arc::clone(&self.calls))
     }
 }
 
-pub(super) struct Peer(Raft);
+pub(super) struct Peer(Raft, Arc<AtomicU64>);
 
 impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = ();
@@ -45,6 +50,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        self.1.fetch_add(1, Relaxed);
         Ok(self.0.append_entries(request).await.map_err(|error| Unreachable::new(&error))?)
     }
 

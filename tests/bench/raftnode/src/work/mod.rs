@@ -31,6 +31,7 @@ pub const BENCH: Bench = Bench {
 const ALL: &[Work] = &[
     openraft::IN_MEMORY,
     openraft::SYNCED,
+    openraft::COSTS,
     memory::MEMORY,
     lone::LONE,
     alone::ONE,
@@ -38,6 +39,7 @@ const ALL: &[Work] = &[
     three::THREE,
     typed::TYPED,
     slow::SLOW,
+    slow::HAND_OVER,
     behind::BEHIND,
     stall::STALLED,
 ];

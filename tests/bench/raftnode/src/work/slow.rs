@@ -1,10 +1,10 @@
 //! Three members, one of which has a slow disk.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::data::Noise;
 use oarlock_bench_harness::report::{Bound, Report, Row, Unit, digits};
-use oarlock_bench_harness::turns::{Turn, summary, take_turns};
+use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
 
@@ -12,7 +12,7 @@ use super::LEN;
 use super::three::{LOOP, OURS};
 use crate::disk::Disk;
 use crate::looped::LoopedNodes;
-use crate::nodes::{Nodes, without_snapshots};
+use crate::nodes::{Nodes, PATIENCE, without_snapshots};
 use crate::service::{Caller, Service};
 use crate::watched::Heartbeats;
 
@@ -25,7 +25,7 @@ pub(super) const SLOW: Work = Work {
     title: "three members, one's syncs delayed by 100 ms",
     notes: "Cases name the slow member, the proposals in flight, and where the callers are. A member answers only what \
             its own disk holds, so a lone caller at a slow leader waits for one sync in both contenders. A heartbeat \
-            is late after 200 ms.",
+            is late after 200 ms. Turns are too short for a slow leader to hand over.",
     run: |setting, report| {
         let noise = Noise::new();
         let nodes = Nodes::start(&without_snapshots(), &setting.dir.join("nodes"), 3)?;
@@ -70,6 +70,46 @@ pub(super) const SLOW: Work = Work {
             }
         }
         heartbeats(report, &their_gaps, &our_gaps);
+        Ok(())
+    },
+};
+
+pub(super) const HAND_OVER: Work = Work {
+    name: "hand-over",
+    title: "the leader's syncs begin to take 100 ms longer",
+    notes: "One caller writes at whichever member leads. *Usual* is the median write before the delay, and *afterwards* \
+            that of 200 writes once another member leads. The election timeout is 1 s. There are five rounds.",
+    run: |setting, report| {
+        let (config, noise) = (without_snapshots(), Noise::new());
+        let nodes = Nodes::start(&config, setting.dir, 3)?;
+        let write = |at: usize| timed(|| nodes.nodes[at].propose(noise.payload(0, LEN)).wait());
+        let median = |at| {
+            Result::<_>::Ok(
+                summary(&(0..200).map(|_| write(at)).collect::<Result<Vec<_>, _>>()?).p50,
+            )
+        };
+        let (mut usual, mut until, mut afterwards) = (Vec::new(), Vec::new(), Vec::new());
+        for _ in 0..5 {
+            let slow = nodes.leader()?;
+            usual.push(median(slow)?);
+            nodes.disks[slow].delay(DELAY);
+            let begun = Instant::now();
+            while nodes.leader().unwrap_or(slow) == slow && begun.elapsed() < PATIENCE {
+                write(slow)?;
+            }
+            until.push(begun.elapsed().as_nanos() as f64);
+            afterwards.push(median(nodes.leader()?)?);
+            nodes.disks[slow].delay(Duration::ZERO);
+            std::thread::sleep(3 * DELAY); // until its last slow sync has ended
+        }
+        let mut row = Row::new(HAND_OVER.name, "one caller", Unit::Milliseconds);
+        row.cell("usual", summary(&usual));
+        row.cell("until another leads", summary(&until));
+        row.cell("afterwards", summary(&afterwards));
+        let timeouts =
+            until.iter().copied().fold(0.0, f64::max) / config.election_timeout().as_nanos() as f64;
+        row.check("worst round, in election timeouts", timeouts, Bound::AtMost(5.0));
+        report.rows.push(row);
         Ok(())
     },
 };
