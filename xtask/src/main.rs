@@ -67,6 +67,7 @@ usage: cargo xtask <task>
                      TCP, and the physical limit; or the server beside etcd. Builds them first
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
   release --dry-run  packs the crates, builds each from its tarball, and runs the examples against the tarballs
+  release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume
   semver             compares the public API with the latest release; needs cargo-semver-checks
   api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
   codegen [--check]  Rust from crates/kv/proto and crates/etcd-proto/proto (no protoc needed)";

@@ -1,9 +1,10 @@
-//! `cargo xtask release --dry-run`: tries the crates in the form in which a registry would hand them out.
+//! `cargo xtask release`: tests the crates from their tarballs, or publishes them. See `docs/releasing.md`.
 //!
 //! A tarball has no files from outside its crate and no dev-dependencies that have only a path, so code that builds in
-//! the checkout may fail there. The task uploads nothing: `docs/releasing.md` says how to publish.
+//! the checkout may fail there.
 
 mod packages;
+mod publish;
 mod tarballs;
 
 use crate::steps::Steps;
@@ -12,15 +13,27 @@ use packages::Package;
 use std::path::Path;
 
 const USAGE: &str = "\
-usage: cargo xtask release --dry-run
+usage: cargo xtask release --dry-run | --publish
 
-This task only tries the packages. They are published by hand: see docs/releasing.md.";
+  --dry-run  tests the crates from their tarballs, and uploads nothing
+  --publish  uploads the tagged commit's crates to crates.io; run it again to resume
+
+docs/releasing.md has the steps of a release.";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
-    if args != ["--dry-run"] {
-        return Err(USAGE.to_owned());
+    let root = sh::root();
+    let cargo_publish = || {
+        let mut cargo = sh::cargo(&root);
+        cargo.args(["publish", "--registry=crates-io"]);
+        cargo
+    };
+    match args {
+        [arg] if arg == "--dry-run" => dry_run(&root),
+        [arg] if arg == "--publish" => {
+            publish::workspace(&root, &cargo_publish, &publish::SystemClock)
+        }
+        _ => Err(USAGE.to_owned()),
     }
-    dry_run(&sh::root())
 }
 
 fn dry_run(root: &Path) -> Result<(), String> {
@@ -65,7 +78,7 @@ mod tests {
     use crate::fixture::Fixture;
 
     #[test]
-    fn only_a_dry_run_is_accepted() {
+    fn nothing_happens_without_exactly_one_mode() {
         assert_eq!(run(&[]), Err(USAGE.to_owned()));
         assert_eq!(run(&["--dry-run".into(), "wal".into()]), Err(USAGE.to_owned()));
     }
