@@ -24,7 +24,7 @@ jobs:
       OARLOCK_REQUIRE: all # a test that cannot find its tool fails here; on a developer's machine it is counted
       OARLOCK_SINCE: ${{ github.event.pull_request.base.sha || github.event.before }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the commits after OARLOCK_SINCE choose the planted bugs
       - uses: dtolnay/rust-toolchain@1.95.0
@@ -32,7 +32,7 @@ jobs:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
       - uses: taiki-e/install-action@cargo-deny
-      - run: sudo apt-get update && sudo apt-get install --yes $(cut -d ' ' -f 1 .ci/packages)
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: .ci/run
 
   semver:
@@ -42,7 +42,7 @@ jobs:
     env:
       OARLOCK_REQUIRE: all
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the last release is the baseline
       - uses: dtolnay/rust-toolchain@1.95.0
@@ -56,7 +56,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask release --dry-run
@@ -66,21 +66,26 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.89.0
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --locked --workspace
 
   macos:
     name: builds and tests its log on macOS
-    runs-on: macos-14
+    runs-on: macos-26
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - name: protoc 3.x (raft-proto bundles none for Apple silicon, raft-rs issue 535)
-        run: brew install protobuf@21 && echo "$(brew --prefix protobuf@21)/bin" >> "$GITHUB_PATH"
+        working-directory: ${{ runner.temp }}
+        run: |
+          curl --fail --location --output protoc.zip https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
+          echo "96839af0caed64352442fc8236f4bdf7c1cd6efcfaa98fa5db37307a73fc7c70  protoc.zip" | shasum --algorithm 256 --check
+          unzip -q protoc.zip -d protoc
+          echo "$PWD/protoc/bin" >> "$GITHUB_PATH"
       - run: cargo build --locked --workspace
       - name: the loopback addresses of the members in the tests of TLS
         run: sudo ifconfig lo0 alias 127.0.0.2 && sudo ifconfig lo0 alias 127.0.0.3

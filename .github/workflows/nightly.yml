@@ -22,13 +22,13 @@ jobs:
           - { members: 1, rounds: 200 }
           - { members: 3, rounds: 100 }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       # The seed of the day is printed; `cargo xtask crash --seed S` repeats the choices it makes.
       - run: cargo xtask crash --members ${{ matrix.members }} --rounds ${{ matrix.rounds }} --seed "$(date +%Y%m%d)"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: crash-${{ matrix.members }}
           path: target/oarlock-tests/
@@ -42,12 +42,19 @@ jobs:
       matrix:
         part: [planted, features, long, schedules, hosts, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes, prometheus]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # `upgrade` builds the releases
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
-      - run: sudo apt-get update && sudo apt-get install --yes $(cut -d ' ' -f 1 .ci/packages)
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - if: matrix.part == 'etcd'
+        name: etcd 3.5.30 (with Ubuntu's older one, the comparison of users and roles is skipped)
+        working-directory: ${{ runner.temp }}
+        run: |
+          curl --fail --location --output etcd.tar.gz https://github.com/etcd-io/etcd/releases/download/v3.5.30/etcd-v3.5.30-linux-amd64.tar.gz
+          tar --extract --gzip --file etcd.tar.gz
+          echo "$PWD/etcd-v3.5.30-linux-amd64" >> "$GITHUB_PATH"
       - if: matrix.part == 'patroni'
         run: sudo apt-get install --yes patroni postgresql
       - if: matrix.part == 'kubernetes'
@@ -62,7 +69,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: taiki-e/install-action@cargo-deny
       - run: cargo deny --workspace check
 
@@ -71,7 +78,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@stable
       - run: cargo update
       - run: cargo test --workspace --no-fail-fast

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - name: the tag is the version of the workspace
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
@@ -26,7 +26,7 @@ jobs:
           cp target/dist/oarlock README.md LICENSE-APACHE LICENSE-MIT crates/server/CHANGELOG.md "$name"
           tar --create --gzip --file "$name.tar.gz" "$name"
           sha256sum "$name.tar.gz" > "$name.tar.gz.sha256"
-      # The crates themselves are published by hand, in dependency order: docs/releasing.md.
+      # A maintainer publishes the crates with `cargo xtask release --publish`: see docs/releasing.md.
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --draft --generate-notes oarlock-*.tar.gz*
         env:
           GH_TOKEN: ${{ github.token }}
