@@ -439,7 +439,8 @@ fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
         writes.push(leader.propose("slow"));
         (leader.stats().disk_stalls >= 2).then_some(())
     });
-    traces.iter().for_each(|trace| trace.slow(Duration::ZERO));
+    traces[0].slow(Duration::ZERO); // followers that were fast first would be a reason to hand over
     let failed = writes.into_iter().filter_map(|write| write.wait().err()).count();
+    traces.iter().for_each(|trace| trace.slow(Duration::ZERO));
     assert_eq!((leader.vitals().term, failed), (term, 0), "(O49)");
 }
