@@ -1,8 +1,7 @@
 //! `cargo xtask test [NAME]`: every behaviour, or that of one package. Each test runs once, and one that fails fails
 //! the run. The end says where the time went, and how much ran and what did not.
 //!
-//! The whole run may take eight minutes on two processors, with the dependencies built and our own code not. A longer
-//! test belongs to `cargo xtask prove`, with a short form here.
+//! A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
 
 use crate::programs::Program;
 use crate::steps::Steps;

@@ -14,7 +14,7 @@ const MAX_SERVER_LINES: usize = 3200;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
 /// share, and they read the private state of the boot and of the log. So are the answers to slow and full disks.
-const MAX_CORE_LINES: usize = 10_100;
+const MAX_CORE_LINES: usize = 10_300;
 
 /// The same for the API. Its services, their admission and the JSON gateway in front of them are tested together,
 /// against one backend without a cluster, so that no path to a method escapes the admission.
@@ -23,11 +23,11 @@ const MAX_API_LINES: usize = 9500;
 /// The same for the node. `NodeSetup` is released there, and its ways to start share the node's private queries and
 /// weak handles, so that services and plain state machines get the same guards. Its metrics read the state that its
 /// threads share, so that they neither wait for a thread nor keep the node running.
-const MAX_RAFTNODE_LINES: usize = 10_400;
+const MAX_RAFTNODE_LINES: usize = 10_800;
 
 /// The same for the host. A rescue stops, marks and boots members under the private claims of the table of groups, and
 /// shares the host's record with splits and removals.
-const MAX_HOST_LINES: usize = 9400;
+const MAX_HOST_LINES: usize = 9700;
 
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {

@@ -178,7 +178,8 @@ impl Core {
 
     /// A leader keeps the newest entries in memory for followers that lack them. Frees those that are applied here, and
     /// that every member has if this one leads, except the last: raft-rs asks for its term to send the next one, and
-    /// must not wait for a disk (O12). Members that join later, or lag behind a new leader, get the others from the log.
+    /// must not wait for a disk (O12). Members that join later, or lag behind a new leader, get the others from the
+    /// log.
     fn free_delivered(&mut self) {
         let raft = &self.raw.raft;
         let followers = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);

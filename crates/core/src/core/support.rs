@@ -35,7 +35,9 @@ impl Core {
         let raft = &mut raw.raft;
         let (term, timeout) = (raft.term, raft.election_timeout());
         let had_support = |id: u64| support.term == term && support.supporters.contains(&id);
+        let mut is_majority = false;
         if raft.state == StateRole::Leader {
+            is_majority = has_quorum(raft, supporters);
             let mut has_lost = false;
             for (id, progress) in raft.mut_prs().iter_mut() {
                 let is_lost = silent.contains(id) && had_support(*id);
@@ -46,7 +48,7 @@ impl Core {
                     has_lost = true;
                 }
             }
-            if has_lost && !has_quorum(raft, supporters) {
+            if has_lost && !is_majority {
                 // The silence counts. Check-quorum comes after one more round of heartbeats.
                 raft.election_elapsed = raft.election_elapsed.max(timeout - 2);
             }
@@ -61,7 +63,7 @@ impl Core {
         support.term = term;
         supporters.clone_into(&mut support.supporters);
         silent.clone_into(&mut support.silent);
-        support.is_majority = raft.state == StateRole::Leader && has_quorum(raft, supporters);
+        support.is_majority = is_majority;
         let mut voters = self.configuration.voters().iter();
         support.has_preferred = voters.any(|id| self.cluster.profile(*id).priority() > 0);
     }

@@ -23,8 +23,8 @@ pub struct WriteLatency {
 }
 
 impl WriteLatency {
-    /// The leader's log ends at `last_index`, and the member has it up to `durable`. Returns how long the entry that was
-    /// measured took, if it is durable now.
+    /// The leader's log ends at `last_index`, and the member has it up to `durable`. Returns how long the entry that
+    /// was measured took, if it is durable now.
     pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) -> Option<Duration> {
         let ended = self.pending.take_if(|(index, _)| *index <= durable);
         let took = ended.map(|(_, since)| now.saturating_duration_since(since));
@@ -47,7 +47,7 @@ impl WriteLatency {
     }
 }
 
-/// Notices a leader whose disk keeps trailing that of another voter (O51).
+/// Notices a leader whose disk keeps trailing that of another voter.
 #[derive(Debug, Default)]
 pub struct Trailing {
     /// When the first of the slow writes in a row ended, and their number.

@@ -23,7 +23,8 @@ impl Ticker {
         if self.postponed.is_some() { self.postponed } else { self.next }
     }
 
-    /// Moves the next tick to `until`, but to no more than `intervals` after the last. The ticks in between are dropped.
+    /// Moves the next tick to `until`, but to no more than `intervals` after the last. The ticks in between are
+    /// dropped.
     pub fn postpone(&mut self, until: Instant, intervals: u32) {
         let latest = |due: Instant| due + self.interval * intervals.saturating_sub(1);
         self.postponed = self.next.map(|due| until.clamp(due, latest(due)));

@@ -158,8 +158,8 @@ pub(crate) struct Replica {
 
 #[derive(Default)]
 struct Timer {
-    /// When the next pass is due, and the deadline that the scheduler has for it. That may be earlier, because moving it
-    /// when it comes is cheaper than moving it in each pass.
+    /// When the next pass is due, and the deadline that the scheduler has for it. That may be earlier, because moving
+    /// it when it comes is cheaper than moving it in each pass.
     due: Option<Instant>,
     armed: Option<Instant>,
     /// When the endpoint's upkeep is due.

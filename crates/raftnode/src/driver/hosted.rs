@@ -10,9 +10,7 @@ use super::inbox::EventLoop;
 use super::node::HostedLoop;
 use super::runtime::Work;
 use super::state::NodeState;
-
-/// Applies some batches. Returns `false` when the node has ended, or the state machine has failed.
-pub(super) type ApplyTurn = Box<dyn FnMut() -> bool + Send>;
+use super::state::shared_apply::ApplyTurn;
 
 /// The work of a node without threads, from [`NodeBuilder::start_hosted`](crate::NodeBuilder::start_hosted).
 ///

@@ -18,7 +18,6 @@ use oarlock_transport::Transport;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
-use super::apply::jobs::SharedApply;
 use super::inbox::input::Control;
 use super::inbox::{EventLoop, Inbox};
 use super::padded::Padded;
@@ -36,12 +35,14 @@ mod levels;
 mod links;
 pub(super) mod membership_check;
 pub(super) mod questions;
+pub(super) mod shared_apply;
 pub(super) mod stalls;
 pub(super) mod url_overrides;
 pub(super) mod watchdog;
 use answers::IncomingQuestions;
 use links::Links;
 use questions::OutgoingQuestions;
+use shared_apply::SharedApply;
 
 pub(crate) struct NodeState {
     pub(crate) id: u64,

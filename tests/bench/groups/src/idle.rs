@@ -33,8 +33,9 @@ pub(crate) const IDLE: Work = Work {
     title: "100,000 idle groups, for each host",
     notes: "Each host is a process. The figures are those of the host with the highest, once all groups have a leader \
             and sleep: after their creation, and after all hosts were killed and started again. Memory is all \
-            anonymous memory of the process. Times count from the start of the processes. Once `start` has returned on all, \
-            each host asks 300 groups from all over the range of ids for a linearizable read, within six seconds.",
+            anonymous memory of the process. Times count from the start of the processes. Once `start` has \
+            returned on all, each host asks 300 groups from all over the range of ids for a linearizable read, within \
+            six seconds.",
     run: |setting, report| {
         let mut earlier: Option<[f64; 3]> = None;
         for groups in [IDLE_GROUPS, 10 * IDLE_GROUPS].map(|it| setting.args.scaled(it)) {

@@ -1,4 +1,4 @@
-//! What one write costs the whole process: processor time, messages, allocations, context switches and reads of the log.
+//! What one write costs the process: processor time, messages, allocations, context switches and reads of the log.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use oarlock_wire::APPLICATION;
-use parking_lot::{Condvar, Mutex};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::handoff::ApplyJob;
-use crate::driver::hosted::ApplyTurn;
 use crate::driver::runtime::Work;
 use crate::driver::state::NodeState;
 
@@ -60,46 +58,4 @@ fn is_short(job: &ApplyJob) -> bool {
         entry.get_entry_type() == EntryType::EntryNormal && entry.data.first() == Some(&APPLICATION)
     };
     matches!(job, ApplyJob::Entries(entries) if entries.len() <= MAX_INLINE && entries.iter().all(is_command))
-}
-
-/// An apply loop that its thread and the node's loop run by turns.
-pub(crate) struct SharedApply {
-    /// Applies all jobs that wait. `None` once the loop has ended.
-    turn: Mutex<Option<ApplyTurn>>,
-    /// Whether jobs wait for the thread. It clears this only with `turn` locked, and then takes them all.
-    is_due: Mutex<bool>,
-    due: Condvar,
-}
-
-impl SharedApply {
-    /// Runs the loop on this thread, and offers it to the node's, until `turn` returns `false`.
-    pub(super) fn serve(shared: &NodeState, turn: ApplyTurn) {
-        let (turn, is_due) = (Mutex::new(Some(turn)), Mutex::new(true));
-        let this = shared
-            .shared_apply
-            .get_or_init(|| Box::new(Self { turn, is_due, due: Condvar::new() }));
-        loop {
-            let mut is_due = this.is_due.lock();
-            this.due.wait_while(&mut is_due, |is_due| !*is_due);
-            let mut turn = this.turn.lock();
-            *is_due = false;
-            drop(is_due);
-            if !turn.as_mut().is_some_and(|turn| turn()) {
-                return *turn = None;
-            }
-        }
-    }
-
-    /// Applies the job that was just sent, unless earlier ones wait or run. Returns whether it has.
-    fn run_if_idle(&self) -> bool {
-        let is_due = self.is_due.lock();
-        let turn = self.turn.try_lock().filter(|_| !*is_due);
-        drop(is_due);
-        turn.is_some_and(|mut turn| turn.as_mut().is_some_and(|turn| turn()))
-    }
-
-    fn wake(&self) {
-        *self.is_due.lock() = true;
-        self.due.notify_one();
-    }
 }

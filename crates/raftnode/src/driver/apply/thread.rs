@@ -8,9 +8,9 @@ use oarlock_core::{ApplyError, NodeError, StateMachine};
 
 use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
-use super::jobs::SharedApply;
 use crate::driver::panic_message;
 use crate::driver::runtime::Work;
+use crate::driver::state::shared_apply::SharedApply;
 
 /// The number of entries for one call of [`StateMachine::prefetch`].
 const PREFETCHED: usize = 16;

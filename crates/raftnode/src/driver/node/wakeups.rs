@@ -36,7 +36,8 @@ impl Node {
     }
 }
 
-/// The urgency of a write's report. It is routine if the write only records a commit index, and no message waits for it.
+/// The urgency of a write's report. It is routine if the write only records a commit index, and no message waits for
+/// it.
 pub(super) fn urgency_of_write(effects: &Effects, leads: bool) -> Urgency {
     match effects.after_persist.messages.is_empty() {
         true if only_commits(effects) => Urgency::Routine,

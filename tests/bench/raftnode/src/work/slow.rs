@@ -77,8 +77,9 @@ pub(super) const SLOW: Work = Work {
 pub(super) const HAND_OVER: Work = Work {
     name: "hand-over",
     title: "the leader's syncs begin to take 100 ms longer",
-    notes: "One caller writes at whichever member leads. *Usual* is the median write before the delay, and *afterwards* \
-            that of 200 writes once another member leads. The election timeout is 1 s. There are five rounds.",
+    notes: "One caller writes at whichever member leads. *Usual* is the median write before the delay, and \
+            *afterwards* that of 200 writes once another member leads. The election timeout is 1 s. There are five \
+            rounds.",
     run: |setting, report| {
         let (config, noise) = (without_snapshots(), Noise::new());
         let nodes = Nodes::start(&config, setting.dir, 3)?;

@@ -1,0 +1,50 @@
+//! The apply loop of a state machine that never blocks (O52).
+
+use parking_lot::{Condvar, Mutex};
+
+use super::NodeState;
+
+/// Applies some batches. Returns `false` when the node has ended, or the state machine has failed.
+pub(crate) type ApplyTurn = Box<dyn FnMut() -> bool + Send>;
+
+/// An apply loop that its thread and the node's loop run by turns.
+pub(crate) struct SharedApply {
+    /// Applies all jobs that wait. `None` once the loop has ended.
+    turn: Mutex<Option<ApplyTurn>>,
+    /// Whether jobs wait for the thread. It clears this only with `turn` locked, and then takes them all.
+    is_due: Mutex<bool>,
+    due: Condvar,
+}
+
+impl SharedApply {
+    /// Runs the loop on this thread, and offers it to the node's, until `turn` returns `false`.
+    pub(crate) fn serve(shared: &NodeState, turn: ApplyTurn) {
+        let (turn, is_due) = (Mutex::new(Some(turn)), Mutex::new(true));
+        let this = shared
+            .shared_apply
+            .get_or_init(|| Box::new(Self { turn, is_due, due: Condvar::new() }));
+        loop {
+            let mut is_due = this.is_due.lock();
+            this.due.wait_while(&mut is_due, |is_due| !*is_due);
+            let mut turn = this.turn.lock();
+            *is_due = false;
+            drop(is_due);
+            if !turn.as_mut().is_some_and(|turn| turn()) {
+                return *turn = None;
+            }
+        }
+    }
+
+    /// Applies the job that was just sent, unless earlier ones wait or run. Returns whether it has.
+    pub(crate) fn run_if_idle(&self) -> bool {
+        let is_due = self.is_due.lock();
+        let turn = self.turn.try_lock().filter(|_| !*is_due);
+        drop(is_due);
+        turn.is_some_and(|mut turn| turn.as_mut().is_some_and(|turn| turn()))
+    }
+
+    pub(crate) fn wake(&self) {
+        *self.is_due.lock() = true;
+        self.due.notify_one();
+    }
+}
