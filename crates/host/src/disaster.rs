@@ -95,7 +95,7 @@ impl<M: Machines> Host<M> {
     ///
     /// All survivors of such a group are stopped. The one with the highest last term, and then index, goes on alone
     /// with its whole log, under a new history. The others rejoin as new members; [add](Self::add_member) more
-    /// yourself, one at a time. **Writes that reached no survivor are lost, although they were acknowledged**, and
+    /// yourself, one at a time. **Writes that this survivor lacks are lost, although they were acknowledged**, and
     /// writes that got no answer may appear. Groups that have a majority are not touched: [move](Self::move_member)
     /// their lost members.
     ///

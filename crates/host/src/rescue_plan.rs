@@ -118,7 +118,7 @@ impl fmt::Display for RescuePlan {
             refused.len()
         )?;
         if !groups.is_empty() {
-            f.write_str("\nacknowledged writes that reached no survivor are lost")?;
+            f.write_str("\nacknowledged writes that these survivors lack are lost")?;
         }
         for GroupRescue { group, host, last_term, last_index, uncommitted, rejoining } in groups {
             write!(

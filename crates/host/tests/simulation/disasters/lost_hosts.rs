@@ -125,5 +125,5 @@ fn a_plan_says_what_is_lost_and_a_held_member_advises_no_restart() {
     let held = format!("{:?}", site.host(1).group(1).map(drop).expect_err("it is held"));
     assert!(held.contains("`Host::rescue`") && !held.contains("`Host::restart`"), "{held}");
     let plan = site.plan(1).expect("it answers").to_string();
-    assert!(plan.contains("reached no survivor are lost") && !plan.contains("rescued"), "{plan}");
+    assert!(plan.contains("these survivors lack are lost") && !plan.contains("rescued"), "{plan}");
 }
