@@ -94,7 +94,7 @@ pub(crate) struct Origin {
 }
 
 /// The parent's entry that has forked a group.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Split {
     #[prost(uint64, tag = "1")]
     pub(crate) parent: u64,

@@ -101,7 +101,9 @@ pub enum Obstacle {
         host: u32,
     },
     /// The group is a child that survives under both of its [ids](crate::Host::rename_child), and only one may serve.
-    #[error("it is the same child as group {other}, which is at least as advanced: remove it")]
+    #[error(
+        "it is the same child as group {other}, which may be more advanced: remove it, once that one serves"
+    )]
     SameChild {
         /// The child's other id.
         other: u64,

@@ -169,7 +169,11 @@ impl Threads {
             while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 // These wakes are most of what a host costs while all its groups sleep.
                 let before = std::mem::replace(&mut passes, groups.engine.passes.load(Relaxed));
-                pause = if before == passes { 2 * grain } else { grain };
+                pause = if before == passes {
+                    (2 * grain).min(groups.engine.links.timing.tick).max(grain)
+                } else {
+                    grain
+                };
                 groups.tick();
                 pools.lock().iter_mut().for_each(|pool| pool.supervise(Instant::now()));
             }

@@ -88,7 +88,8 @@ impl<M: Machines> Groups<M> {
                 order.clone()
             });
             let linked = groups.engine.links.linked();
-            if members.is_none() && replica.upgrade().is_none_or(|it| !it.is_replaying(&node)) {
+            let is_replaying = || replica.upgrade().is_some_and(|it| it.is_replaying(&node));
+            if members.is_none() && (node.end().is_some() || !is_replaying()) {
                 members = Some(node.cluster());
             }
             let hosts = order.map_or_else(Vec::new, |order| match &members {

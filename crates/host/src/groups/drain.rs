@@ -200,7 +200,11 @@ impl<M: Machines> Groups<M> {
             Err(_) => return Some(Stayed::Down),
         };
         if self.replica(group).is_some_and(|replica| replica.is_replaying(&node)) {
-            return Some(Stayed::NoLeader);
+            return match node.end() {
+                None => Some(Stayed::NoLeader),
+                Some(NodeEnd::Removed) => None,
+                Some(_) => Some(Stayed::Down),
+            };
         }
         let cluster = node.cluster();
         let old = member_on(&cluster, from)?;

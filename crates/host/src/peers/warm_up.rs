@@ -14,6 +14,8 @@ use super::router::{MAX_VISITS, Router};
 
 /// One tick fills at most this part of the window, so that the first turns of its members are spread out.
 const TICKS_PER_WINDOW: usize = 16;
+/// A round begins anew at most so often. Otherwise a link that flaps would starve the last groups.
+const MAX_RESTARTS: u8 = 4;
 
 /// Whether a member has a leader, as of its last pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,8 +69,9 @@ impl Endpoint {
 pub(super) struct WarmUp {
     /// The next group; `None` between two rounds.
     next: Option<u64>,
-    /// Whether another round is to follow. Beginning anew at once, a link that flaps would starve the last groups.
+    /// Whether another round is to follow, and how often this one has begun anew.
     is_due: bool,
+    restarts: u8,
     /// The members that were woken and have no leader yet, each with the time until which it is waited for.
     electing: Vec<(Weak<Endpoint>, Instant)>,
 }
@@ -76,13 +79,20 @@ pub(super) struct WarmUp {
 impl Router {
     /// Lets [`wake_dormant`](Self::wake_dormant) visit all groups once more.
     pub(crate) fn warm_up(&self) {
-        self.warm_up.lock().is_due = true;
+        let warm_up = &mut *self.warm_up.lock();
+        warm_up.is_due = true;
+        if warm_up.next.is_none() {
+            warm_up.restarts = 0;
+        } else if warm_up.restarts < MAX_RESTARTS {
+            (warm_up.next, warm_up.is_due, warm_up.restarts) =
+                (Some(0), false, warm_up.restarts + 1);
+        }
     }
 
     /// Wakes dormant members while fewer than `window` of them are electing. Each counts at most `until` then.
     pub(crate) fn wake_dormant(&self, window: usize, now: Instant, until: Instant) {
         let mut warm_up = self.warm_up.lock();
-        let WarmUp { next, is_due, electing } = &mut *warm_up;
+        let WarmUp { next, is_due, electing, .. } = &mut *warm_up;
         let is_electing = |it: Arc<Endpoint>| it.wakefulness.is(Leadership::Electing);
         electing.retain(|(endpoint, until)| {
             now < *until && endpoint.upgrade().is_some_and(is_electing)

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::journal::Split;
 use crate::letters::{Action, Condition, Order, Report, Stage};
-use crate::members::{generation_of, member_id};
-use crate::{Error, GroupRescue, Obstacle, host_of};
+use crate::members::{generation_of, member_id, renamed_id};
+use crate::{Error, Group, GroupRescue, Obstacle, host_of};
 
 /// The reports of one round, by group.
 pub(super) type Survey = BTreeMap<u64, Vec<Report>>;
@@ -23,8 +23,8 @@ pub(super) struct Judge {
     left: BTreeMap<u64, BTreeSet<u32>>,
     /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
     buried: BTreeSet<(u64, u32)>,
-    /// By child. A single report may lack it.
-    splits: BTreeMap<u64, Split>,
+    /// Each child with its split, which a single report may lack. Namesakes have different ones.
+    splits: BTreeSet<(u64, Split)>,
 }
 
 /// What follows from one survey.
@@ -85,10 +85,9 @@ impl Report {
             && (self.removed.contains(&other.member) || is_stray)
     }
 
-    /// Whether this member of a parent is known to have the `split` that has made the `children`.
-    fn has_split(&self, split: &Split, children: &[Self]) -> bool {
-        // An entry above the commit index may be another one, unless this host has the child.
-        let has_child = children.iter().any(|it| it.host() == self.host());
+    /// Whether this member of a parent is known to have a `split`. An entry above the commit index may be another one,
+    /// unless its host `has_child`.
+    const fn has_split(&self, split: Split, has_child: bool) -> bool {
         self.cluster != split.cluster
             || split.index <= if has_child { self.last_index } else { self.commit }
     }
@@ -166,22 +165,25 @@ impl Judge {
     fn obstacles_of_splits(&mut self, survey: &Survey) -> BTreeMap<u64, Obstacle> {
         self.splits.extend(survey.values().flatten().filter_map(|it| Some((it.group, it.split?))));
         let mut obstacles = BTreeMap::new();
-        // By parent and index, the child that may be rescued, and its best report.
-        let mut owners = BTreeMap::new();
-        for (&child, split) in &self.splits {
-            let Some(children) = survey.get(&child) else { continue };
+        // By split, the rank and the id of the child that may be rescued.
+        let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
+        for &(child, split) in &self.splits {
+            // A member whose log is not known may have the longest, and may not say its split.
+            let is_unknown =
+                |it: &Report| matches!(it.condition(), Condition::Busy | Condition::Unreadable);
+            let is_own = |it: &&Report| it.split.map_or(is_unknown(it), |it| it == split);
+            let own = || survey.get(&child).into_iter().flatten().filter(is_own);
+            let Some(end) = own().map(|it| (is_unknown(it), it.end())).max() else { continue };
             let parents = survey.get(&split.parent).map_or(&[][..], Vec::as_slice);
+            let has_split =
+                |it: &Report| it.has_split(split, own().any(|own| own.host() == it.host()));
             if let Some(best) = best_of(parents)
-                && !parents.iter().any(|it| it.has_split(split, children))
+                && !parents.iter().any(has_split)
             {
                 obstacles.insert(split.parent, Obstacle::LacksSplit { host: best.host(), child });
             }
-            // A busy member may have the longest log, and may not say its split. Others may be of a namesake.
-            let is_busy = |it: &Report| it.condition() == Condition::Busy;
-            let own = children.iter().filter(|it| it.split.map_or(is_busy(it), |it| it == *split));
-            let Some(end) = own.map(|it| (is_busy(it), it.end())).max() else { continue };
-            let owner =
-                owners.entry((split.parent, split.cluster, split.index)).or_insert((end, child));
+            with_data.extend(own().any(|it| it.last_index > 0).then_some(split));
+            let owner = owners.entry(split).or_insert((end, child));
             let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
             *owner = winner;
             if loser != winner {
@@ -192,7 +194,11 @@ impl Judge {
             let is_only_copy = |it: &&Report| {
                 it.paused_at != 0
                     && best_of(reports).is_some_and(|best| best.paused_at != it.paused_at)
-                    && !owners.contains_key(&(group, it.cluster, it.paused_at))
+                    && !with_data.contains(&Split {
+                        parent: group,
+                        cluster: it.cluster,
+                        index: it.paused_at,
+                    })
             };
             let paused = reports.iter().find(is_only_copy);
             obstacles.extend(paused.map(|it| (group, Obstacle::Paused { host: it.host() })));
@@ -212,7 +218,12 @@ impl Judge {
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
-        let survives = |id: &&u64| self.survives(of.group, **id, reports);
+        // A host that has had the child under its first id joins the second only once that has had a leader (H14).
+        let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= Group::FORK_INDEX;
+        let is_present = |id: u64| reports.iter().any(|it| it.member == id);
+        let survives = |id: &&u64| {
+            self.survives(of.group, **id, reports) && (!awaits_none || is_present(**id))
+        };
         let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();
         !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
     }
@@ -370,4 +381,60 @@ fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obs
     // Term 1 is that of the founding. A child or a restored group has its content at index 1.
     let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
     (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SPLIT: Split = Split { parent: 1, cluster: 0, index: 5 };
+
+    fn report(group: u64, member: u64, last_index: u64, split: Option<Split>) -> Report {
+        let (condition, commit) = (Condition::Held.into(), last_index);
+        Report {
+            group,
+            member,
+            condition,
+            last_term: 1,
+            last_index,
+            commit,
+            split,
+            ..Report::default()
+        }
+    }
+
+    fn obstacles(reports: impl IntoIterator<Item = Report>) -> Vec<(u64, Obstacle)> {
+        let mut survey = Survey::new();
+        reports.into_iter().for_each(|it| survey.entry(it.group).or_default().push(it));
+        Judge::new(BTreeSet::new()).obstacles_of_splits(&survey).into_iter().collect()
+    }
+
+    #[test]
+    fn an_empty_member_of_a_child_is_no_copy_of_its_data() {
+        let with_child = |last_index| {
+            let paused = Report { paused_at: SPLIT.index, ..report(1, 1, 5, None) };
+            obstacles([paused, report(1, 2, 9, None), report(7, 2, last_index, Some(SPLIT))])
+        };
+        assert_eq!(
+            (with_child(0), with_child(1)),
+            (vec![(1, Obstacle::Paused { host: 1 })], vec![])
+        );
+    }
+
+    #[test]
+    fn a_child_that_cannot_be_read_may_be_ahead_of_its_other_id() {
+        let unreadable =
+            Report { condition: Condition::Unreadable.into(), ..report(7, 1, 0, Some(SPLIT)) };
+        assert_eq!(
+            obstacles([unreadable, report(8, 2, 1, Some(SPLIT))]),
+            [(8, Obstacle::SameChild { other: 7 })]
+        );
+    }
+
+    #[test]
+    fn a_namesake_that_is_a_child_too_hides_no_split() {
+        let namesake = report(7, 3, 1, Some(Split { parent: 2, ..SPLIT }));
+        let reports = [report(7, 1, 4, Some(SPLIT)), namesake, report(8, 2, 1, Some(SPLIT))];
+        assert_eq!(obstacles(reports), [(8, Obstacle::SameChild { other: 7 })]);
+    }
 }

@@ -214,10 +214,10 @@ impl Replica {
         }
     }
 
-    /// Whether its `node` runs, and has yet to apply what was committed at its start. Until then, it may know earlier
+    /// Whether its `node` has yet to apply what was committed at its start. Until then, it may know earlier
     /// members, or none.
     pub(crate) fn is_replaying<R: Send + 'static>(&self, node: &NodeHandle<R>) -> bool {
-        node.vitals().applied < self.first_commit && node.end().is_none()
+        node.vitals().applied < self.first_commit
     }
 
     /// Lets the member campaign as soon as it reaches a majority.

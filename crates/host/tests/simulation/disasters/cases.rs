@@ -496,10 +496,10 @@ fn many_groups_share_their_letters_and_syncs() {
     assert!(syncs(&site) - before < 100, "{} syncs", syncs(&site) - before);
 }
 
-/// Five voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes on,
+/// So many voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes on,
 /// and the others are lost before they have split.
-fn a_paused_survivor() -> Site {
-    let mut site = site(5, 5);
+fn a_paused_survivor(voters: u32) -> Site {
+    let (mut site, others) = (site(voters, voters), Vec::from_iter(3..=voters));
     site.found(8, &[1], &Shard { range: 200..300, keys: [].into() });
     site.command(1, 8, &[250, 9]);
     site.host(1).remove(9).expect("it exists");
@@ -507,17 +507,17 @@ fn a_paused_survivor() -> Site {
     lead(&mut site, 2);
     site.command(2, 1, &[70]);
     site.applied.lock().clear();
-    site.stalled.extend([3, 4, 5]);
+    site.stalled.extend(&others);
     site.command(2, 1, &[50, 9]);
     site.until("it pauses", |it| it.node(1, 1).is_some_and(|node| node.end().is_some()));
     site.command(2, 1, &[7]);
-    site.lose(&[3, 4, 5]);
+    site.lose(&others);
     site
 }
 
 #[test]
 fn a_paused_survivor_with_the_only_copy_of_a_child_is_refused_by_name() {
-    let mut site = a_paused_survivor();
+    let mut site = a_paused_survivor(5);
     site.host(2).remove(9).expect("it exists");
     site.until("it is destroyed", |it| it.host(2).status().removals == 0);
     let plan = site.plan(1).expect("all survivors answer");
@@ -531,13 +531,15 @@ fn a_paused_survivor_with_the_only_copy_of_a_child_is_refused_by_name() {
 
 #[test]
 fn a_child_that_survives_under_both_its_ids_is_rescued_under_one() {
-    let mut site = a_paused_survivor();
-    let second = site.host(1).rename_child(1).expect("it is paused");
-    site.until("it splits", |it| it.node(1, second).is_some());
-    let plan = site.plan(1).expect("all survivors answer");
-    assert_eq!(plan.refused, [(9, Obstacle::SameChild { other: second })], "(H18)");
-    site.host(2).remove(9).expect("it exists");
-    site.rescue(1).expect("nothing is in the way");
-    site.command(1, second, &[71]);
-    assert!(site.leader(9).is_none());
+    for voters in [3, 5] {
+        let mut site = a_paused_survivor(voters);
+        let second = site.host(1).rename_child(1).expect("it is paused");
+        site.until("it splits", |it| it.node(1, second).is_some());
+        let plan = site.plan(1).expect("all survivors answer");
+        assert_eq!(plan.refused, [(9, Obstacle::SameChild { other: second })], "(H18)");
+        site.host(2).remove(9).expect("it exists");
+        site.rescue(1).expect("nothing is in the way");
+        site.command(1, second, &[71]);
+        assert!(site.leader(9).is_none());
+    }
 }
