@@ -97,7 +97,9 @@ fn the_series_move_with_writes_and_elections() {
     wait_for("no leader", || {
         (Page::of(&node).value("etcd_server_has_leader") == 0.0).then_some(())
     });
-    node.propose_by("lost", Instant::now()).wait().expect_err("there is no majority");
+    // A deadline that has passed before the proposal is in the inbox may be counted twice.
+    let deadline = Instant::now() + Duration::from_millis(200);
+    node.propose_by("lost", deadline).wait().expect_err("there is no majority");
     wait_for("the failure", || (rise("etcd_server_proposals_failed_total") == 1.0).then_some(()));
 }
 
