@@ -496,8 +496,8 @@ fn many_groups_share_their_letters_and_syncs() {
     assert!(syncs(&site) - before < 100, "{} syncs", syncs(&site) - before);
 }
 
-/// So many voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes on,
-/// and the others are lost before they have split.
+/// So many voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes
+/// on, and the others are lost before they have split.
 fn a_paused_survivor(voters: u32) -> Site {
     let (mut site, others) = (site(voters, voters), Vec::from_iter(3..=voters));
     site.found(8, &[1], &Shard { range: 200..300, keys: [].into() });
