@@ -258,8 +258,9 @@ impl Node {
     }
 
     pub(super) fn refuse(&self, id: oarlock_membership::ProposalId, error: ProposeError) {
-        self.shared.counters.proposals_failed.add(1);
-        self.waiters.refuse(id, error);
+        if self.waiters.refuse(id, error) {
+            self.shared.counters.proposals_failed.add(1);
+        }
     }
 
     fn answer_reads(&mut self) {

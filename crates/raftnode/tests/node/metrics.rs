@@ -97,10 +97,20 @@ fn the_series_move_with_writes_and_elections() {
     wait_for("no leader", || {
         (Page::of(&node).value("etcd_server_has_leader") == 0.0).then_some(())
     });
-    // A deadline that has passed before the proposal is in the inbox may be counted twice.
-    let deadline = Instant::now() + Duration::from_millis(200);
-    node.propose_by("lost", deadline).wait().expect_err("there is no majority");
+    node.propose_by("lost", Instant::now()).wait().expect_err("there is no majority");
     wait_for("the failure", || (rise("etcd_server_proposals_failed_total") == 1.0).then_some(()));
+}
+
+/// The timer and the inbox can both find that a proposal has expired, and the node makes proposals of its own.
+#[test]
+fn a_failed_proposal_counts_once() {
+    const PROPOSALS: u64 = 2_000;
+    let cluster = TestCluster::new(1, config());
+    let node = cluster.handle(cluster.leader());
+    let late: Vec<_> = (0..PROPOSALS).map(|_| node.propose_by("late", Instant::now())).collect();
+    node.propose("the last").wait().expect("applied");
+    assert!(late.into_iter().all(|proposal| proposal.wait().is_err()));
+    assert_eq!(node.stats().proposals_failed, PROPOSALS);
 }
 
 #[test]

@@ -85,7 +85,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
         match self.applier.take(entry, |entry| ask_node(&self.shared, &self.stop, entry))? {
             Action::Skip | Action::Contained(_) => {}
             Action::Stale(id) => {
-                self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale));
+                if self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale)) {
+                    self.shared.counters.proposals_failed.add(1);
+                }
             }
             Action::Command(command) => {
                 fail_point!(

@@ -195,8 +195,8 @@ impl<R> Drop for ResultBatcher<R> {
 
 /// The node thread's view of the waiters, without the type of the answers.
 pub(crate) trait WaiterTable: Send + Sync + 'static {
-    /// Ends a proposal without a result.
-    fn refuse(&self, id: ProposalId, error: ProposeError);
+    /// Ends a proposal without a result. Returns whether a caller was still registered for it.
+    fn refuse(&self, id: ProposalId, error: ProposeError) -> bool;
     /// Answers a change of members.
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>);
     /// Delivers answers that the apply thread has been holding back for too long.
@@ -360,10 +360,8 @@ impl<R> ProposalTable<R> {
 }
 
 impl<R: Send + 'static> WaiterTable for Waiters<R> {
-    fn refuse(&self, id: ProposalId, error: ProposeError) {
-        if let Some(waiter) = self.take(id) {
-            waiter.refuse(error);
-        }
+    fn refuse(&self, id: ProposalId, error: ProposeError) -> bool {
+        self.take(id).map(|waiter| waiter.refuse(error)).is_some()
     }
 
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>) {
