@@ -104,17 +104,6 @@ impl Member {
         })
     }
 
-    /// A cluster of one member with the default flags of its program.
-    pub(crate) fn with_defaults(contender: &Contender, dir: &Path) -> Result<Self> {
-        Ok(Self::cluster_with(contender, dir, 1, |flags| flags.extra.clear())?.remove(0))
-    }
-
-    /// A cluster of one member that takes no snapshot for the number of its entries.
-    pub(crate) fn with_long_log(contender: &Contender, dir: &Path) -> Result<Self> {
-        let rarely = |flags: &mut Flags| flags.extra.push("--snapshot-count=10000000".into());
-        Ok(Self::cluster_with(contender, dir, 1, rarely)?.remove(0))
-    }
-
     /// A cluster of one member with further flags, and a name that sets it apart from others of its program.
     pub(crate) fn with_flags(
         contender: &Contender,

@@ -6,7 +6,6 @@ mod footprint;
 mod light;
 mod load;
 mod measure;
-mod slow_reader;
 mod watcher;
 mod work;
 mod writers;

@@ -14,7 +14,6 @@ use crate::measure;
 pub(crate) const CONNECTIONS: usize = 100;
 
 /// Clients that write: each one waits for its answer before it puts again.
-#[derive(Clone)]
 pub(crate) struct Writers {
     clients: Vec<Client>,
     data: Data,
@@ -70,7 +69,7 @@ impl Writers {
     }
 
     /// All clients put random keys while `goes_on` returns true for the number of puts that a client has done.
-    pub(crate) async fn run(
+    async fn run(
         &self,
         goes_on: impl Fn(usize) -> bool + Clone + Send + 'static,
     ) -> Result<Wrote> {

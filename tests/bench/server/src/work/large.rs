@@ -16,7 +16,7 @@ use crate::writers::Writers;
 const SINGLE_PUTS: usize = 16_000;
 
 /// How long a server has to put its memory in order.
-pub(super) const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE: Duration = Duration::from_secs(5);
 
 pub(super) const LARGE: Work = Work {
     name: "large",
@@ -33,23 +33,22 @@ pub(super) const LARGE: Work = Work {
             })?;
         }
         std::thread::sleep(SETTLE);
-        report.rows.push(memory(LARGE.name, "memory", &members, Some(0.7))?);
-        report.rows.extend(starts(LARGE.name, &mut members, setting.args.repeats(), Some(0.5))?);
-        report.rows.push(memory(LARGE.name, "memory after a start", &members, None)?);
+        report.rows.push(memory("memory", &members, Some(0.7))?);
+        report.rows.extend(starts(&mut members, setting.args.repeats(), Some(0.5))?);
+        report.rows.push(memory("memory after a start", &members, None)?);
         Ok(())
     },
 };
 
 /// Measures the members' memory. `oarlock` may take at most `most` times as much as etcd.
-pub(super) fn memory(
-    work: &'static str,
+fn memory(
     case: &str,
     members: &[Member],
     most: Option<f64>,
 ) -> Result<Row> {
     let resident: Vec<_> =
         members.iter().map(|member| Ok(vec![member.resident()?])).collect::<Result<_>>()?;
-    let mut row = Row::new(work, case, Unit::Mebibytes);
+    let mut row = Row::new(LARGE.name, case, Unit::Mebibytes);
     let rounds = rounds(members, &resident);
     cells(&mut row, &rounds);
     if let Some(most) = most {
@@ -60,8 +59,7 @@ pub(super) fn memory(
 
 /// How long the members take to start again, and their processor time until they are idle. `oarlock` may take at most
 /// `most` times as long as etcd.
-pub(super) fn starts(
-    work: &'static str,
+fn starts(
     members: &mut [Member],
     repeats: usize,
     most: Option<f64>,
@@ -74,9 +72,9 @@ pub(super) fn starts(
             used[at].push(member.processor_time()?);
         }
     }
-    let mut processor = Row::new(work, "start, CPU until idle", Unit::Milliseconds);
+    let mut processor = Row::new(LARGE.name, "start, CPU until idle", Unit::Milliseconds);
     cells(&mut processor, &rounds(members, &used));
-    let mut row = Row::new(work, "start", Unit::Milliseconds);
+    let mut row = Row::new(LARGE.name, "start", Unit::Milliseconds);
     let rounds = rounds(members, &starts);
     cells(&mut row, &rounds);
     if let Some(most) = most {

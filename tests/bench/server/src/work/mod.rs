@@ -1,15 +1,12 @@
 //! The workloads, by name.
 
 mod calls;
-mod compaction;
 mod earlier;
-mod history;
 mod large;
 mod leases;
 mod lists;
 mod secure;
 mod size;
-mod slow;
 mod users;
 mod watches;
 
@@ -34,16 +31,13 @@ pub(crate) const BENCH: Bench = Bench {
         calls::READS,
         calls::VALUES,
         calls::TXNS,
-        history::HISTORY,
         earlier::EARLIER,
         watches::WATCH,
         watches::WATCHERS,
         lists::LISTS,
         large::LARGE,
         size::SIZE,
-        compaction::COMPACTION,
         leases::LEASES,
-        slow::SLOW,
         secure::SECURE,
         users::USERS,
     ],
