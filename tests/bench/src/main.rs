@@ -1,7 +1,7 @@
 //! `cargo xtask bench wal`: oarlock-wal, its peers and the physical limit, in one run.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
-//! mean anything. Each workload has its targets, and says which of them were reached.
+//! mean anything.
 
 mod peers;
 mod work;

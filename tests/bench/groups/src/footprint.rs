@@ -5,7 +5,7 @@ use std::{io::stdin, time::Duration};
 use oarlock_bench_harness::{
     Result,
     args::Args,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::summary,
     work::Work,
 };
@@ -35,8 +35,8 @@ pub(crate) const FOOTPRINT: Work = Work {
             let mut row =
                 Row::new(FOOTPRINT.name, format!("host {}", process.host), Unit::Mebibytes);
             row.cell("memory", summary(&[memory as f64]));
-            row.check("threads", threads as f64, Bound::AtMost(24.0));
-            row.check("open files", files as f64, Bound::AtMost(100.0));
+            row.figure("threads", threads as f64);
+            row.figure("open files", files as f64);
             row.note(said);
             report.rows.push(row);
         }

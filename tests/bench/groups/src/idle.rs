@@ -10,7 +10,7 @@ use oarlock_bench_harness::{
     args::Args,
     data::Scratch,
     machine,
-    report::{Bound, Report, Row, Unit, digits},
+    report::{Report, Row, Unit, digits},
     turns::summary,
     work::{Setting, Work},
 };
@@ -44,7 +44,7 @@ pub(crate) const IDLE: Work = Work {
             let (begun, mut hosts) = (Instant::now(), create(&setting, groups)?);
             let mut created = Row::new(IDLE.name, format!("{groups}, created"), Unit::Milliseconds);
             created.note(format!("created and asleep in {:.1?}", begun.elapsed()));
-            at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut created)?;
+            at_rest(&hosts, groups, setting.args, &mut created)?;
 
             hosts.running.clear();
             let begun = Instant::now();
@@ -58,13 +58,13 @@ pub(crate) const IDLE: Work = Work {
             let waits = asked.iter().filter_map(|line| line.split(' ').next()?.parse().ok());
             let longest = waits.reduce(f64::max).ok_or("no host has asked")?;
             let timeouts = longest / group_config().election_timeout().as_nanos() as f64;
-            row.check("slowest answer, in election timeouts", timeouts, Bound::AtMost(3.0));
+            row.figure("slowest answer, in election timeouts", timeouts);
             row.cell("all sleep", summary(&[asleep]));
-            let memory = at_rest(&hosts, groups, setting.args, earlier.is_some(), &mut row)?;
+            let memory = at_rest(&hosts, groups, setting.args, &mut row)?;
             if let Some(tenth) = earlier.replace([memory, asleep, started]) {
-                row.check("memory vs a tenth", memory / tenth[0], Bound::AtMost(10.0));
-                row.check("time vs a tenth", asleep / tenth[1], Bound::AtMost(10.0));
-                row.figure("`start` vs a tenth", started / tenth[2], None);
+                row.figure("memory vs a tenth", memory / tenth[0]);
+                row.figure("time vs a tenth", asleep / tenth[1]);
+                row.figure("`start` vs a tenth", started / tenth[2]);
             }
             report.rows.extend([created, row]);
         }
@@ -102,13 +102,7 @@ fn create<'a>(setting: &'a Setting<'a>, groups: usize) -> Result<Processes<'a>> 
 }
 
 /// Adds what the hosts take while nothing happens. Returns the bytes of memory.
-fn at_rest(
-    hosts: &Processes<'_>,
-    groups: usize,
-    args: &Args,
-    has_targets: bool,
-    row: &mut Row,
-) -> Result<f64> {
+fn at_rest(hosts: &Processes<'_>, groups: usize, args: &Args, row: &mut Row) -> Result<f64> {
     let times = || hosts.running.iter().map(Process::processor_time).collect::<Result<Vec<_>>>();
     let (before, window) = (times()?, 2 * args.budget(0).time); // the times come in steps of 10 ms
     std::thread::sleep(window);
@@ -118,14 +112,10 @@ fn at_rest(
         .running
         .iter()
         .try_fold(Usage::default(), |most, it| it.usage().map(|it| it.max(most)))?;
-    for (what, measured, most) in [
-        ("KB a group", memory as f64 / 1e3 / groups as f64, 24.0),
-        ("% of a core", 100.0 * busy / window.as_nanos() as f64, 1.0),
-        ("threads", threads as f64, 24.0),
-        ("open files", files as f64, 100.0),
-    ] {
-        row.figure(what, measured, has_targets.then_some(Bound::AtMost(most)));
-    }
+    row.figure("KB a group", memory as f64 / 1e3 / groups as f64);
+    row.figure("% of a core", 100.0 * busy / window.as_nanos() as f64);
+    row.figure("threads", threads as f64);
+    row.figure("open files", files as f64);
     Ok(memory as f64)
 }
 
@@ -143,7 +133,7 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
         let mut death = Row::new(DEATH.name, case, Unit::Milliseconds);
         said.iter().chain(&survivors).for_each(|line| death.note(line));
         death.cell("all have a leader", summary(&[elected]));
-        death.check("election timeouts", elected / timeout, Bound::AtMost(3.0));
+        death.figure("election timeouts", elected / timeout);
         hosts.step("sleep")?;
 
         let (begun, last) = (Instant::now(), hosts.running.len());
@@ -156,8 +146,8 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
         back.cell("`start` returns", summary(&[started]));
         back.cell("the first serves", summary(&[first]));
         back.cell("all serve", summary(&[all]));
-        back.check("the first, in election timeouts", first / timeout, Bound::AtMost(1.0));
-        back.check("all, in election timeouts", all / timeout, Bound::AtMost(3.0));
+        back.figure("the first, in election timeouts", first / timeout);
+        back.figure("all, in election timeouts", all / timeout);
         report.rows.extend([death, back].into_iter().filter(|row| row.work == work));
     }
     Ok(())

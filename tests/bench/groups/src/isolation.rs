@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use oarlock_bench_harness::{
     Error, Result,
     data::Noise,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::{Turn, summary, take_turns, timed},
     work::Work,
 };
@@ -75,20 +75,15 @@ pub(crate) const ISOLATION: Work = Work {
         )?;
 
         let alone = summary(&samples[0]).p99;
-        let cases = [
-            ("alone", None),
-            ("beside a hung machine", Some(2.0)),
-            ("beside a sweep", Some(2.0)),
-            ("beside a flood", Some(5.0)),
-        ];
-        for ((case, most), samples) in cases.into_iter().zip(&samples) {
+        let cases = ["alone", "beside a hung machine", "beside a sweep", "beside a flood"];
+        for (case, samples) in cases.into_iter().zip(&samples) {
             let (mut row, all) =
                 (Row::new(ISOLATION.name, case, Unit::Milliseconds), summary(samples));
             row.cell("median", all);
             row.cell("p99", summary(&[all.p99]));
             row.cell("longest", summary(&[samples.iter().copied().fold(0.0, f64::max)]));
-            if let Some(most) = most {
-                row.check("p99 vs alone", all.p99 / alone, Bound::AtMost(most));
+            if case != cases[0] {
+                row.figure("p99 vs alone", all.p99 / alone);
             }
             report.rows.push(row);
         }

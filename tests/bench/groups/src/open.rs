@@ -7,7 +7,7 @@ use oarlock_bench_harness::{
     args::Args,
     data::Noise,
     machine,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::{Turn, summary, take_turns, timed},
     work::Work,
 };
@@ -47,10 +47,9 @@ pub(crate) const OPEN: Work = Work {
             let bytes: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
             memory.cell(*name, summary(&[bytes / (rounds * GROUPS) as f64]));
         }
-        for (mut row, most) in [(time, 0.2), (memory, 0.5)] {
-            row.check("vs raft-engine", row.p50(NAMES[1]) / row.p50(NAMES[0]), Bound::AtMost(most));
-            report.rows.push(row);
-        }
+        time.ratio("vs raft-engine", &samples[1], &samples[0]);
+        memory.figure("vs raft-engine", memory.p50(NAMES[1]) / memory.p50(NAMES[0]));
+        report.rows.extend([time, memory]);
         Ok(())
     },
 };

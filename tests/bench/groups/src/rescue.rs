@@ -7,7 +7,7 @@ use std::{
 
 use oarlock_bench_harness::{
     Result,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::summary,
     work::Work,
 };
@@ -38,7 +38,7 @@ pub(crate) const RESCUE: Work = Work {
             row.cell("rescue", summary(&rescues));
             let took = row.p50("rescue");
             if let Some(fewest) = fewest.replace(took) {
-                row.check("vs a tenth of the groups", took / fewest, Bound::AtMost(12.0));
+                row.figure("vs a tenth of the groups", took / fewest);
             }
             report.rows.push(row);
         }

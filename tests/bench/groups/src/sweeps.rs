@@ -3,7 +3,7 @@
 use oarlock_bench_harness::{
     Result,
     data::Noise,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::{summary, timed},
     work::Work,
 };
@@ -50,17 +50,13 @@ pub(crate) const SWEEPS: Work = Work {
         ] {
             bytes.cell(name, summary(&[count as f64]));
         }
-        bytes.check(
-            "written vs appended",
-            written as f64 / stats.appended_bytes as f64,
-            Bound::AtMost(1.5),
-        );
+        bytes.figure("written vs appended", written as f64 / stats.appended_bytes as f64);
         let mut tails = Row::new(SWEEPS.name, "p99 of a round's sync", Unit::Milliseconds);
         if times.iter().all(|times| !times.is_empty()) {
             let [alone, beside] = times.map(|times| summary(&times).p99);
             tails.cell("alone", summary(&[alone]));
             tails.cell("beside a sweep", summary(&[beside]));
-            tails.check("beside a sweep vs alone", beside / alone, Bound::AtMost(2.0));
+            tails.figure("beside a sweep vs alone", beside / alone);
         }
         report.rows.extend([bytes, tails]);
         Ok(())

@@ -8,7 +8,7 @@ use oarlock_bench_harness::{
     costs,
     data::Scratch,
     machine,
-    report::{Bound, Row, Unit},
+    report::{Row, Unit},
     turns::{summary, take_turns},
     work::{Setting, Work},
 };
@@ -38,7 +38,7 @@ pub(crate) const ALONE: Work = Work {
         let case =
             Case { work: ALONE.name, groups: 64, idle: 0, load: Load { callers: 1, len: LEN } };
         let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-        report.rows.push(case.row(&turns, "speed vs one node", Some(Bound::AtLeast(20.0))));
+        report.rows.push(case.row(&turns, "speed vs one node"));
         Ok(())
     },
 };
@@ -53,7 +53,7 @@ pub(crate) const AMONG_IDLE: Work = Work {
                 (setting.args.scaled(IDLE_GROUPS) as u64, Load { callers, len: LEN });
             let case = Case { work: AMONG_IDLE.name, groups: 1, idle, load };
             let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-            report.rows.push(case.row(&turns, "speed vs one node", Some(Bound::AtLeast(0.9))));
+            report.rows.push(case.row(&turns, "speed vs one node"));
         }
         Ok(())
     },
@@ -64,9 +64,9 @@ pub(crate) const LOOPED: Work = Work {
     title: "many groups beside raft-rs with raft-engine",
     notes: "With 1,000 groups, each turn starts new hosts, so that no contender pays for the other's heartbeats.",
     run: |setting, report| {
-        for (case, least) in beside_loop(LOOPED.name, setting.args).into_iter().zip([0.8, 0.6]) {
+        for case in beside_loop(LOOPED.name, setting.args) {
             let turns = case.beside_loop(setting)?;
-            report.rows.push(case.row(&turns, "speed vs loop", Some(Bound::AtLeast(least))));
+            report.rows.push(case.row(&turns, "speed vs loop"));
         }
         Ok(())
     },
@@ -118,8 +118,8 @@ pub(crate) const OVERLOAD: Work = Work {
             let turns = case.compare(setting, ("a quarter of the callers", usual), |dir| {
                 hosts::start(dir, groups, 0)
             })?;
-            let mut row = case.row(&turns, "speed vs a quarter", Some(Bound::AtLeast(0.9)));
-            row.check("elections", turns[1].sum(|turn| turn.elections) as f64, Bound::AtMost(0.0));
+            let mut row = case.row(&turns, "speed vs a quarter");
+            row.figure("elections", turns[1].sum(|turn| turn.elections) as f64);
             report.rows.push(row);
         }
         Ok(())
@@ -139,10 +139,10 @@ pub(crate) const SATURATED: Work = Work {
             idle: 0,
             load: Load { callers: 256, len: 16 },
         };
-        let mut row = case.row(&case.beside_loop(setting)?, "speed vs loop", None);
+        let mut row = case.row(&case.beside_loop(setting)?, "speed vs loop");
         let per_core = 1e9 / row.p50(OURS) / machine::cores() as f64;
-        row.figure("ours for each core", per_core, None);
-        row.figure("vs dragonboat's figure", per_core / DRAGONBOAT_PER_CORE, None);
+        row.figure("ours for each core", per_core);
+        row.figure("vs dragonboat's figure", per_core / DRAGONBOAT_PER_CORE);
         report.rows.push(row);
         Ok(())
     },
@@ -203,7 +203,7 @@ impl Case {
         Ok([theirs.finish(), ours.finish()])
     }
 
-    fn row(self, turns: &[Turns; 2], speed: &str, bound: Option<Bound>) -> Row {
+    fn row(self, turns: &[Turns; 2], speed: &str) -> Row {
         let callers = if self.load.callers == 1 { "caller" } else { "callers" };
         let case = match self.groups {
             1 => format!("{} {callers}", self.load.callers),
@@ -221,7 +221,7 @@ impl Case {
                 contender.sum(|turn| turn.elections),
             ));
         }
-        row.speed(speed, &turns[1].times(), &turns[0].times(), bound);
+        row.ratio(speed, &turns[0].times(), &turns[1].times());
         row
     }
 }

@@ -81,11 +81,11 @@ pub fn row(work: &str, case: String, turns: &[Costs]) -> Row {
     let of = |cost: fn(&Costs) -> f64| summary(&turns.iter().map(cost).collect::<Vec<_>>());
     let mut row = Row::new(work, case, Unit::Microseconds);
     row.cell("processor time", of(|it| it.cpu));
-    row.figure("messages", of(|it| it.messages).p50, None);
-    row.figure("context switches", of(|it| it.switches).p50, None);
-    row.figure("reads of the log", of(|it| it.log_reads).p50, None);
+    row.figure("messages", of(|it| it.messages).p50);
+    row.figure("context switches", of(|it| it.switches).p50);
+    row.figure("reads of the log", of(|it| it.log_reads).p50);
     if ALLOCATIONS.get().is_some() {
-        row.figure(ALLOCATED, of(|it| it.allocations).p50, None);
+        row.figure(ALLOCATED, of(|it| it.allocations).p50);
     }
     row
 }

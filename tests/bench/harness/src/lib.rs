@@ -1,7 +1,7 @@
-//! The harness of all benches: it lets contenders take turns, checks targets, and writes a page of tables.
+//! The harness of all benches: it lets contenders take turns, and writes a page of tables.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
-//! mean anything. Each workload has its targets, and the report says which of them were reached.
+//! mean anything.
 
 #[path = "../../../../crates/wal/benches/floor/limit.rs"]
 pub mod limit;
@@ -65,7 +65,6 @@ impl Bench {
             Some(results) => Report::load(&fs::read_to_string(results)?)?,
             None => self.measure(&args)?,
         };
-        report.print_verdicts();
         if let Some(out) = args.out() {
             fs::create_dir_all(&out)?;
             fs::write(out.join(format!("{}.md", self.name)), report.page(self)?)?;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::report::{Figure, Report, Row, digits};
+use crate::report::{Report, Row, digits};
 use crate::{Bench, Result};
 
 impl Report {
@@ -11,7 +11,7 @@ impl Report {
         let Bench { name, title, about, works, .. } = bench;
         let mut page = format!(
             "# {title}\n\nMade by `cargo xtask bench {name}`: {}.\n\n{about} The [README](README.md) explains the \
-             tables and the missed targets.\n",
+             tables.\n",
             self.label
         );
         for work in *works {
@@ -25,7 +25,7 @@ impl Report {
     }
 }
 
-/// A column for each contender, then one for each figure. A unit or target that all rows share stands in the header.
+/// A column for each contender, then one for each figure. A unit that all rows share stands in the header.
 fn table(page: &mut String, rows: &[&Row]) -> Result<()> {
     let mut columns = Vec::new();
     columns.push(match distinct(rows.iter().map(|row| row.unit))[..] {
@@ -40,14 +40,16 @@ fn table(page: &mut String, rows: &[&Row]) -> Result<()> {
     }
     let figures = || rows.iter().flat_map(|row| &row.figures);
     for what in distinct(figures().map(|figure| &figure.what)) {
-        let targets = distinct(figures().filter(|it| it.what == *what).map(Figure::target));
-        let shared = if let [target] = &targets[..] { Some(target.as_str()) } else { None };
-        columns.push(column(format!("{what}{}", shared.unwrap_or_default()), rows, |row| {
+        let figure = |row: &Row| {
             let figure = row.figures.iter().find(|figure| figure.what == *what)?;
-            let target = if shared.is_some() { String::new() } else { figure.target() };
-            let verdict = if figure.is_missed() { " **missed**" } else { "" };
-            Some(format!("{}{target}{verdict}", digits(figure.measured)))
-        }));
+            Some((figure.measured, figure.spread))
+        };
+        columns.push(column(what.clone(), rows, |row| Some(digits(figure(row)?.0))));
+        if figures().any(|figure| figure.what == *what && figure.spread.is_some()) {
+            for (end, name) in ["from", "to"].into_iter().enumerate() {
+                columns.push(column(name.into(), rows, |row| Some(digits(figure(row)?.1?[end]))));
+            }
+        }
     }
     for line in 0..=rows.len() {
         let cells: Vec<_> = columns.iter().map(|column| column[line].as_str()).collect();
@@ -77,7 +79,7 @@ fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Bound, Unit};
+    use crate::report::Unit;
     use crate::turns::summary;
     use crate::work::Work;
 
@@ -96,35 +98,40 @@ mod tests {
     };
 
     fn report() -> Report {
-        let row = |work, case, unit, measured, bound| {
+        let row = |work, case, unit, rounds: &[f64]| {
             let mut row = Row::new(work, case, unit);
             row.cell("ours", summary(&[2000.0]));
-            row.check("time", measured, bound);
+            row.ratio("time", rounds, &[2.0; 10]);
             row
         };
         let mut rows = vec![
-            row("row", "calm", Unit::Microseconds, 0.5, Bound::AtMost(1.0)),
-            row("row", "storm", Unit::Microseconds, 2.0, Bound::AtMost(1.0)),
-            row("sail", "calm", Unit::Bytes, 0.5, Bound::AtLeast(1.0)),
-            row("sail", "storm", Unit::PerSecond, 2.0, Bound::AtLeast(1.5)),
+            row(
+                "row",
+                "calm",
+                Unit::Microseconds,
+                &[1.0, 9.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 90.0],
+            ),
+            row("row", "storm", Unit::Microseconds, &[4.0]),
+            row("sail", "calm", Unit::Bytes, &[1.0]),
+            row("sail", "storm", Unit::PerSecond, &[4.0]),
         ];
         rows[1].cell("theirs", summary(&[3000.0]));
-        rows[1].figure("oars", 8.0, None);
+        rows[1].figure("oars", 8.0);
         Report { label: "Monday".into(), rows }
     }
 
     #[test]
-    fn each_measured_workload_has_one_table_that_marks_missed_targets() {
+    fn each_measured_workload_has_one_table_with_the_spread_of_its_rounds() {
         let page = report().page(&BENCH).expect("a page");
         let expected = "
 ## `row`: Rowing
 
 Notes.
 
-| us | ours | theirs | time (≤1.00) | oars |
-|---|---:|---:|---:|---:|
-| calm | 2.00 |  | 0.50 |  |
-| storm | 2.00 | 3.00 | 2.00 **missed** | 8.00 |
+| us | ours | theirs | time | from | to | oars |
+|---|---:|---:|---:|---:|---:|---:|
+| calm | 2.00 |  | 2.75 | 1.00 | 4.50 |  |
+| storm | 2.00 | 3.00 | 2.00 |  |  | 8.00 |
 
 ## `sail`: Sailing
 
@@ -132,8 +139,8 @@ Notes.
 
 |  | ours | time |
 |---|---:|---:|
-| calm, B | 2000 | 0.50 (≥1.00) **missed** |
-| storm, calls/s | 500000 | 2.00 (≥1.50) |
+| calm, B | 2000 | 0.50 |
+| storm, calls/s | 500000 | 2.00 |
 ";
         assert!(page.contains("Monday") && page.ends_with(expected), "{page}");
     }

@@ -1,4 +1,4 @@
-//! Measurements, and whether they reach their targets.
+//! Measurements, and the ratios between them.
 
 use crate::turns::Summary;
 
@@ -9,7 +9,7 @@ pub struct Report {
     pub rows: Vec<Row>,
 }
 
-/// One case of a workload: each contender's figures, and the targets.
+/// One case of a workload: each contender's samples, and the figures that follow from them.
 pub struct Row {
     pub work: String,
     pub case: String,
@@ -37,17 +37,12 @@ pub enum Unit {
     PerSecond,
 }
 
-/// A number with a column of its own, such as a ratio, and its target if it has one.
+/// A number with a column of its own, such as a ratio.
 pub struct Figure {
     pub what: String,
     pub measured: f64,
-    pub bound: Option<Bound>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum Bound {
-    AtMost(f64),
-    AtLeast(f64),
+    /// The range of the rounds, if `measured` is their median.
+    pub spread: Option<[f64; 2]>,
 }
 
 impl Unit {
@@ -91,24 +86,6 @@ pub fn digits(value: f64) -> String {
     }
 }
 
-impl Figure {
-    pub(crate) fn is_missed(&self) -> bool {
-        !self.bound.is_none_or(|bound| match bound {
-            Bound::AtMost(bound) => self.measured <= bound,
-            Bound::AtLeast(bound) => self.measured >= bound,
-        })
-    }
-
-    /// The target as a suffix; empty if there is none.
-    pub(crate) fn target(&self) -> String {
-        match self.bound {
-            Some(Bound::AtMost(bound)) => format!(" (≤{})", digits(bound)),
-            Some(Bound::AtLeast(bound)) => format!(" (≥{})", digits(bound)),
-            None => String::new(),
-        }
-    }
-}
-
 impl Row {
     pub fn new(work: &str, case: impl Into<String>, unit: Unit) -> Self {
         Self {
@@ -125,24 +102,20 @@ impl Row {
         self.cells.push(Cell { name: name.into(), summary });
     }
 
-    pub fn check(&mut self, what: impl Into<String>, measured: f64, bound: Bound) {
-        self.figure(what, measured, Some(bound));
+    pub fn figure(&mut self, what: impl Into<String>, measured: f64) {
+        self.figures.push(Figure { what: what.into(), measured, spread: None });
     }
 
-    pub fn figure(&mut self, what: impl Into<String>, measured: f64, bound: Option<Bound>) {
-        self.figures.push(Figure { what: what.into(), measured, bound });
-    }
-
-    /// Adds how many times as fast a contender was as another: the median of the rounds, and their range without
-    /// the lowest and the highest tenth. Both have one sample of time for each round.
-    pub fn speed(&mut self, what: &str, ours: &[f64], theirs: &[f64], bound: Option<Bound>) {
-        let mut ratios: Vec<_> =
-            theirs.iter().zip(ours).map(|(theirs, ours)| theirs / ours).collect();
+    /// Adds `one` as a multiple of `other`, which both have a sample for each round: the median of the rounds' ratios,
+    /// and their range without the lowest and the highest tenth. A single round has no range.
+    pub fn ratio(&mut self, what: &str, one: &[f64], other: &[f64]) {
+        let mut ratios: Vec<_> = one.iter().zip(other).map(|(one, other)| one / other).collect();
         ratios.sort_by(f64::total_cmp);
-        let (last, tenth) = (ratios.len() - 1, ratios.len() / 10);
-        self.figure(what, ratios[last / 2].midpoint(ratios[ratios.len() / 2]), bound);
-        self.figure("from", ratios[tenth], None);
-        self.figure("to", ratios[last - tenth], None);
+        let Some(last) = ratios.len().checked_sub(1) else { return };
+        let (measured, tenth) =
+            (ratios[last / 2].midpoint(ratios[ratios.len() / 2]), ratios.len() / 10);
+        let spread = (last > 0).then(|| [ratios[tenth], ratios[last - tenth]]);
+        self.figures.push(Figure { what: what.into(), measured, spread });
     }
 
     pub fn note(&mut self, text: impl Into<String>) {
@@ -172,18 +145,9 @@ impl Row {
             );
         }
         self.notes.iter().for_each(|note| println!("  ({note})"));
-        for figure in &self.figures {
-            let verdict = if figure.is_missed() { " missed" } else { "" };
-            println!("  {}: {}{}{verdict}", figure.what, digits(figure.measured), figure.target());
+        for Figure { what, measured, spread } in &self.figures {
+            let spread = spread.map(|[from, to]| format!(" ({} to {})", digits(from), digits(to)));
+            println!("  {what}: {}{}", digits(*measured), spread.unwrap_or_default());
         }
-    }
-}
-
-impl Report {
-    pub fn print_verdicts(&self) {
-        let figures = self.rows.iter().flat_map(|row| &row.figures);
-        let targets: Vec<_> = figures.filter(|figure| figure.bound.is_some()).collect();
-        let reached = targets.iter().filter(|figure| !figure.is_missed()).count();
-        println!("\n{reached} of {} targets reached", targets.len());
     }
 }

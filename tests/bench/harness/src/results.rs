@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::Result;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Figure, Report, Row, Unit};
 use crate::turns::summary;
 
 impl Report {
@@ -15,12 +15,9 @@ impl Report {
                 writeln!(text, "cell\t{}\t{}", cell.name, cell.summary.p50)?;
             }
             for figure in &row.figures {
-                let bound = match figure.bound {
-                    Some(Bound::AtMost(bound)) => format!("\tat most\t{bound}"),
-                    Some(Bound::AtLeast(bound)) => format!("\tat least\t{bound}"),
-                    None => String::new(),
-                };
-                writeln!(text, "figure\t{}\t{}{bound}", figure.what, figure.measured)?;
+                let spread =
+                    figure.spread.map(|[from, to]| format!("\t{from}\t{to}")).unwrap_or_default();
+                writeln!(text, "figure\t{}\t{}{spread}", figure.what, figure.measured)?;
             }
         }
         Ok(text)
@@ -35,12 +32,10 @@ impl Report {
                     rows.push(Row::new(work, case, Unit::named(unit).ok_or("an unknown unit")?));
                 }
                 (&["cell", name, p50], Some(row)) => row.cell(name, summary(&[p50.parse()?])),
-                (&["figure", what, value], Some(row)) => row.figure(what, value.parse()?, None),
-                (&["figure", what, value, "at most", bound], Some(row)) => {
-                    row.check(what, value.parse()?, Bound::AtMost(bound.parse()?));
-                }
-                (&["figure", what, value, "at least", bound], Some(row)) => {
-                    row.check(what, value.parse()?, Bound::AtLeast(bound.parse()?));
+                (&["figure", what, value], Some(row)) => row.figure(what, value.parse()?),
+                (&["figure", what, value, from, to], Some(row)) => {
+                    let (measured, spread) = (value.parse()?, Some([from.parse()?, to.parse()?]));
+                    row.figures.push(Figure { what: what.into(), measured, spread });
                 }
                 _ => return Err(format!("not a line of results: {line}").into()),
             }

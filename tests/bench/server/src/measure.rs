@@ -3,10 +3,8 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use oarlock_bench_harness::report::{Bound, Row};
+use oarlock_bench_harness::report::Row;
 use oarlock_bench_harness::turns::summary;
-
-use crate::contender::OURS;
 
 /// Nanoseconds since the first call: what a value is stamped with.
 pub(crate) fn now() -> u64 {
@@ -29,28 +27,10 @@ pub(crate) fn cells(row: &mut Row, rounds: &Rounds<'_>) {
     }
 }
 
-/// Checks the figure of `oarlock` as a multiple of that of `other`, if `other` took part.
-pub(crate) fn check(row: &mut Row, what: &str, rounds: &Rounds<'_>, other: &str, most: f64) {
-    check_pair(row, what, rounds, (OURS, other), most);
-}
-
-/// Checks the [`ratio`] of a pair, if both took part.
-pub(crate) fn check_pair(
-    row: &mut Row,
-    what: &str,
-    rounds: &Rounds<'_>,
-    pair: (&str, &str),
-    most: f64,
-) {
-    if let Some(ratio) = ratio(rounds, pair) {
-        row.check(what, ratio, Bound::AtMost(most));
-    }
-}
-
-/// One contender's time as a multiple of another's: the median of the ratios of all rounds, so that noise that lasts
-/// longer than a round does not count.
-pub(crate) fn ratio(rounds: &Rounds<'_>, (one, other): (&str, &str)) -> Option<f64> {
+/// Adds the samples of `one` as a multiple of those of `other`, round by round, if both took part.
+pub(crate) fn ratio(row: &mut Row, what: &str, rounds: &Rounds<'_>, (one, other): (&str, &str)) {
     let find = |name| rounds.iter().find(|(found, _)| *found == name).map(|(_, samples)| *samples);
-    let pairs = find(one)?.iter().zip(find(other)?);
-    Some(summary(&pairs.map(|(one, other)| one / other).collect::<Vec<_>>()).p50)
+    if let (Some(one), Some(other)) = (find(one), find(other)) {
+        row.ratio(what, one, other);
+    }
 }

@@ -69,10 +69,7 @@ impl Writers {
     }
 
     /// All clients put random keys while `goes_on` returns true for the number of puts that a client has done.
-    async fn run(
-        &self,
-        goes_on: impl Fn(usize) -> bool + Clone + Send + 'static,
-    ) -> Result<Wrote> {
+    async fn run(&self, goes_on: impl Fn(usize) -> bool + Clone + Send + 'static) -> Result<Wrote> {
         let mut tasks = JoinSet::new();
         let (begun, data, call) = (Instant::now(), self.data, self.call);
         for mut client in self.clients.iter().cloned() {

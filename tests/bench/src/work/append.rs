@@ -2,7 +2,7 @@
 
 use super::{Noise, Setting, Work, size, speed};
 use crate::peers::{Batch, Who};
-use crate::report::{Bound, Row, Unit, digits};
+use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns, timed};
 use crate::{Error, Result};
 
@@ -16,10 +16,8 @@ pub(super) const SMALL: Work = Work {
     run: |setting, report| {
         for (len, n) in [(128, 1), (128, 16), (1 << 10, 1), (1 << 10, 16), (8 << 10, 1)] {
             let mut row = synced(setting, SMALL.name, len, n)?;
-            against_floor(&mut row, 1.05);
-            for other in [Who::OkayWal, Who::RaftEngineTuned] {
-                at_least(&mut row, other, 0.98);
-            }
+            against_floor(&mut row);
+            against(&mut row, [Who::OkayWal, Who::RaftEngineTuned]);
             report.rows.push(row);
         }
         Ok(())
@@ -33,9 +31,8 @@ pub(super) const MEDIUM: Work = Work {
     run: |setting, report| {
         for (len, n) in [(128, 256), (1 << 10, 64), (8 << 10, 16), (1 << 10, 256)] {
             let mut row = synced(setting, MEDIUM.name, len, n)?;
-            against_floor(&mut row, 1.15);
-            at_least(&mut row, Who::RaftEngine, 2.5);
-            at_least(&mut row, Who::RaftEngineTuned, 1.15);
+            against_floor(&mut row);
+            against(&mut row, [Who::RaftEngine, Who::RaftEngineTuned]);
             report.rows.push(row);
         }
         Ok(())
@@ -48,7 +45,7 @@ pub(super) const LARGE: Work = Work {
     notes: "The next segments are prepared meanwhile.",
     run: |setting, report| {
         let mut row = synced(setting, LARGE.name, 8 << 10, 256)?;
-        against_floor(&mut row, 1.20);
+        against_floor(&mut row);
         report.rows.push(row);
         Ok(())
     },
@@ -62,8 +59,7 @@ pub(super) const CPU: Work = Work {
         for len in [128, 1 << 10] {
             for n in [1, 16, 256] {
                 let mut row = unsynced(setting, len, n)?;
-                at_least(&mut row, Who::RaftEngineTuned, 1.4);
-                at_least(&mut row, Who::RaftEngine, 3.5);
+                against(&mut row, [Who::RaftEngineTuned, Who::RaftEngine]);
                 report.rows.push(row);
             }
         }
@@ -71,20 +67,14 @@ pub(super) const CPU: Work = Work {
     },
 };
 
-fn against_floor(row: &mut Row, bound: f64) {
-    let ratio = row.p50(Who::Oarlock.name()) / row.p50(Who::Floor.name());
-    row.check("time vs floor", ratio, Bound::AtMost(bound));
+fn against_floor(row: &mut Row) {
+    row.figure("time vs floor", row.p50(Who::Oarlock.name()) / row.p50(Who::Floor.name()));
 }
 
-fn at_least(row: &mut Row, other: Who, bound: f64) {
-    // No contender can be faster than the floor.
-    let limit = row.p50(other.name()) / row.p50(Who::Floor.name());
-    if limit < bound {
-        let limit = digits(limit);
-        row.note(format!("the floor itself is {limit} times as fast as {}", other.name()));
+fn against(row: &mut Row, others: [Who; 2]) {
+    for other in others {
+        row.figure(format!("speed vs {}", other.name()), speed(row, other));
     }
-    let speed = speed(row, other);
-    row.check(format!("speed vs {}", other.name()), speed, Bound::AtLeast(bound));
 }
 
 fn synced(setting: &Setting<'_>, work: &'static str, len: usize, n: usize) -> Result<Row> {

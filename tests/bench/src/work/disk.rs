@@ -9,7 +9,7 @@ use oarlock_wal::Options;
 use super::{Noise, Work, fill};
 use crate::Result;
 use crate::peers::Who;
-use crate::report::{Bound, Row, Unit};
+use crate::report::{Row, Unit};
 use crate::turns::summary;
 
 const LEN: usize = 1 << 10;
@@ -19,8 +19,8 @@ const ENTRIES: usize = 128 << 10;
 pub(super) const SPACE: Work = Work {
     name: "space",
     title: "disk per entry",
-    notes: "The files' blocks after 128 MiB of payload, prepared segments included. The target is the format's \
-            overhead.",
+    notes: "The files' blocks after 128 MiB of payload, prepared segments included. *Used beyond payload* is the \
+            overhead of oarlock-wal's format.",
     run: |setting, report| {
         let noise = Noise::new();
         let n = setting.args.scaled(ENTRIES);
@@ -31,13 +31,8 @@ pub(super) const SPACE: Work = Work {
             fill(&mut *log, &noise, LEN, n, BATCH)?;
             row.cell(who.name(), summary(&[blocks(&dir)? as f64 / n as f64]));
             if who == Who::Oarlock {
-                let (used, segments) = used(&dir.join("wal"))?;
-                // A segment's checkpoint is a frame too.
-                let allowed = 20 * n + 40 * (n / BATCH + segments) + (12 << 10) * segments;
-                let beyond = used as f64 - (n * LEN) as f64;
-                row.check("used beyond payload", beyond / n as f64, {
-                    Bound::AtMost(allowed as f64 / n as f64)
-                });
+                let beyond = used(&dir.join("wal"))? as f64 - (n * LEN) as f64;
+                row.figure("used beyond payload", beyond / n as f64);
             }
         }
         report.rows.push(row);
@@ -56,9 +51,9 @@ fn blocks(dir: &Path) -> Result<u64> {
     Ok(sum)
 }
 
-/// Bytes that are used of the segments, headers and footers included, and how many segments hold frames.
-fn used(dir: &Path) -> Result<(usize, usize)> {
+/// Bytes that are used of the segments, headers and footers included.
+fn used(dir: &Path) -> Result<usize> {
     let log = Options::new().open_read_only(dir)?;
     let held = log.segments().iter().filter_map(|s| Some(s.end? + s.footer.unwrap_or(0)));
-    Ok(held.fold((0, 0), |(sum, segments), used| (sum + used as usize, segments + 1)))
+    Ok(held.map(|used| used as usize).sum())
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use super::{Noise, Work};
 use crate::args::Args;
 use crate::peers::{Batch, Log, Oarlock, Who};
-use crate::report::{Bound, Row, Unit};
+use crate::report::{Row, Unit};
 use crate::turns::summary;
 use crate::{Result, machine};
 
@@ -39,8 +39,8 @@ pub(super) const HEAP: Work = Work {
             }
         }
         let (active, sealed) = ours.ok_or("no word from the index")?;
-        row.check("index, active segment", active, Bound::AtMost(4.5));
-        row.check("index, sealed segment", sealed, Bound::AtMost(0.0));
+        row.figure("index, active segment", active);
+        row.figure("index, sealed segment", sealed);
         report.rows.push(row);
         Ok(())
     },

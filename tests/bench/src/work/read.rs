@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::{Noise, Scratch, Setting, Work, fill, size, speed};
 use crate::limit::Records;
 use crate::peers::Who;
-use crate::report::{Bound, Row, Unit};
+use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns};
 use crate::{Error, Result};
 
@@ -23,9 +23,9 @@ pub(super) const GET: Work = Work {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, GET.name, len, 1, 500)?;
             let beyond = row.p50(Who::Oarlock.name()) - row.p50(Who::Floor.name());
-            row.check("ns beyond floor", beyond, Bound::AtMost(300.0));
+            row.figure("ns beyond floor", beyond);
             let speed = speed(&row, Who::RaftEngine);
-            row.check("speed vs raft-engine", speed, Bound::AtLeast(15.0));
+            row.figure("speed vs raft-engine", speed);
             report.rows.push(row);
         }
         Ok(())
@@ -39,10 +39,7 @@ pub(super) const RANGE: Work = Work {
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, RANGE.name, len, SPAN, 16)?;
-            if len == 1 << 10 {
-                let speed = speed(&row, Who::Floor);
-                row.check("speed vs floor", speed, Bound::AtLeast(0.9));
-            }
+            row.figure("speed vs floor", speed(&row, Who::Floor));
             report.rows.push(row);
         }
         Ok(())

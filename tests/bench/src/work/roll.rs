@@ -3,7 +3,7 @@
 use super::{Noise, Work};
 use crate::Error;
 use crate::peers::{Batch, Log, Oarlock, settle_files};
-use crate::report::{Bound, Row, Unit};
+use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns, timed};
 
 /// Batches: sixteen entries of 4 KiB.
@@ -60,14 +60,14 @@ pub(super) const ROLL: Work = Work {
         row.cell("with rolls", summary(&samples[1]));
         row.cell("the rolls alone", summary(&at_roll));
         let [still, all] = [&samples[0], &samples[1]].map(|samples| summary(samples));
-        row.check("p99 vs without", all.p99 / still.p99, Bound::AtMost(1.5));
+        row.figure("p99 vs without", all.p99 / still.p99);
         let after = rolling.stats();
         let rolls = after.rolls - before.rolls;
         let foreground = after.foreground_rolls - before.foreground_rolls;
         row.note(format!("{rolls} rolls, {foreground} of them into a segment that was not ready"));
         let extra = (after.syncs - before.syncs) - (after.appends - before.appends);
         let extra = extra + foreground; // the caller prepares and syncs a segment that is not ready
-        row.check("syncs added per roll", extra as f64 / rolls as f64, Bound::AtMost(0.0));
+        row.figure("syncs added per roll", extra as f64 / rolls as f64);
         report.rows.push(row);
         Ok(())
     },

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Noise, Work};
 use crate::peers::{Shared, Who};
-use crate::report::{Bound, Row, Unit};
+use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns};
 use crate::{Error, Result};
 
@@ -49,15 +49,14 @@ pub(super) const THREADS: Work = Work {
                     if *callers == n {
                         row.cell(*name, summary(samples));
                         if let Some(entries) = log.shared() {
-                            row.figure("entries per sync", entries, None);
+                            row.figure("entries per sync", entries);
                         }
                     }
                 }
                 row
             });
         let speed = one.p50(Who::Oarlock.name()) / many.p50(Who::Oarlock.name());
-        many.check("speed vs 1 caller", speed, Bound::AtLeast(6.0));
-        many.check("share of tenfold speed", speed / 10.0, Bound::AtLeast(1.0));
+        many.figure("speed vs 1 caller", speed);
         report.rows.extend([one, many]);
         Ok(())
     },

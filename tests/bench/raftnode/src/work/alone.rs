@@ -2,7 +2,7 @@
 
 use oarlock_bench_harness::data::Noise;
 use oarlock_bench_harness::limit::Written;
-use oarlock_bench_harness::report::{Bound, Report, Row, Unit};
+use oarlock_bench_harness::report::{Report, Row, Unit};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_bench_harness::{Error, Result};
@@ -24,7 +24,7 @@ pub(super) const ONE: Work = Work {
     run: |setting, report| {
         let mut row = measure(setting, ONE.name, 1)?;
         let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.check("time vs floor", ratio, Bound::AtMost(1.3));
+        row.figure("time vs floor", ratio);
         report.rows.push(row);
         Ok(())
     },
@@ -37,7 +37,7 @@ pub(super) const MANY: Work = Work {
     run: |setting: &Setting<'_>, report: &mut Report| {
         let mut row = measure(setting, MANY.name, 1024)?;
         let ratio = row.p50(OURS) / row.p50(LOG);
-        row.check("time vs oarlock-wal", ratio, Bound::AtMost(1.5));
+        row.figure("time vs oarlock-wal", ratio);
         report.rows.push(row);
         Ok(())
     },

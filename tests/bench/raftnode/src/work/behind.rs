@@ -1,6 +1,6 @@
 //! Memory use while a follower is away and the log grows.
 
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::Work;
 
@@ -19,7 +19,7 @@ pub(super) const BEHIND: Work = Work {
         row.cell("cache budgets", summary(&[budget]));
         row.cell("heap", summary(&[heap]));
         row.cell("anonymous memory", summary(&[anonymous]));
-        row.check("heap vs budgets", heap / budget, Bound::AtMost(1.0));
+        row.figure("heap vs budgets", heap / budget);
         report.rows.push(row);
         Ok(())
     },

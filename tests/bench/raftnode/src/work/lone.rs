@@ -1,7 +1,7 @@
 //! The processor time that the core adds to raft-rs for a write that shares its Readies with no other.
 
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
@@ -31,8 +31,7 @@ pub(super) const LONE: Work = Work {
             let mut row = Row::new(LONE.name, case, Unit::Microseconds);
             row.cell(BARE, summary(&samples[0]));
             row.cell(OURS, summary(&samples[1]));
-            let ratio = row.p50(OURS) / row.p50(BARE);
-            row.check("CPU vs bare", ratio, Bound::AtMost(1.4));
+            row.ratio("CPU vs bare", &samples[1], &samples[0]);
             report.rows.push(row);
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Row, Unit, digits};
+use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
@@ -63,8 +63,7 @@ pub(super) const MEMORY: Work = Work {
         for (name, samples) in [BARE, ONE_BY_ONE, OURS].iter().zip(&samples) {
             row.cell(*name, summary(samples));
         }
-        let speed = row.p50(BARE) / row.p50(OURS);
-        row.check("speed vs bare", speed, Bound::AtLeast(0.6));
+        row.ratio("speed vs bare", &samples[0], &samples[2]);
         let each = |thread: &str| used_by.get(thread).copied().unwrap_or(0) / turns;
         row.note(format!(
             "processor time for a proposal: {} ns in the node's thread, {} ns where it is applied, {} ns at the \

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::{self, Counters, Traffic};
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Report, Row, Unit};
+use oarlock_bench_harness::report::{Report, Row, Unit};
 use oarlock_bench_harness::turns::{summary, take_turns};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_raftnode::Config;
@@ -23,11 +23,11 @@ const WORKERS: [usize; 3] = [1, 2, 16];
 const OURS: &str = "oarlock-raftnode";
 const TUNED: &str = "with options";
 
-/// A case has the callers, the writes of each in a turn, and the target.
-type Cases = [(usize, usize, f64); 3];
-const IN_MEMORY_CASES: Cases = [(1, 512, 1.5), (256, 128, 1.0), (4096, 32, 1.1)];
+/// A case has the callers, and the writes of each in a turn.
+type Cases = [(usize, usize); 3];
+const IN_MEMORY_CASES: Cases = [(1, 512), (256, 128), (4096, 32)];
 /// Short turns, so that the preparation of a segment, by any of the logs, disturbs few of them.
-const SYNCED_CASES: Cases = [(1, 16, 1.1), (64, 16, 1.1), (1024, 8, 1.1)];
+const SYNCED_CASES: Cases = [(1, 16), (64, 16), (1024, 8)];
 
 pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
@@ -57,7 +57,7 @@ pub(super) const COSTS: Work = Work {
         for (kind, dir) in [("memory", None), ("synced", Some(setting.dir))] {
             let Contenders { theirs, ours, tuned, data, cases } =
                 Contenders::start(&WORKERS[..1], dir)?;
-            for (callers, writes, _) in cases {
+            for (callers, writes) in cases {
                 let tasks =
                     Tasks { runtime: &runtime, callers, writes: 4 * writes, data: data.clone() };
                 let case = |name| format!("{kind}, {callers} at once, {name}");
@@ -114,7 +114,7 @@ fn compare(
 ) -> Result<()> {
     let Contenders { theirs, ours, tuned, data, cases } = Contenders::start(&WORKERS, dir)?;
     let runtime = runtime("callers", 1)?;
-    for (callers, writes, target) in cases {
+    for (callers, writes) in cases {
         let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
         let mut contenders: Vec<_> = theirs.iter().map(|it| tasks.turn(&it.leader)).collect();
         contenders.extend([tasks.turn(&ours.leader), tasks.turn(&tuned.leader)]);
@@ -127,7 +127,7 @@ fn compare(
         let fastest =
             theirs.iter().min_by(|one, other| summary(one).p50.total_cmp(&summary(other).p50));
         let (ours, fastest) = (&ours[usize::from(dir.is_none())], fastest.ok_or("no peer")?);
-        row.speed("speed vs openraft", ours, fastest, Some(Bound::AtLeast(target)));
+        row.ratio("speed vs openraft", fastest, ours);
         report.rows.push(row);
     }
     Ok(())

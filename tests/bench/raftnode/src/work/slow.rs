@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Report, Row, Unit, digits};
+use oarlock_bench_harness::report::{Report, Row, Unit, digits};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
@@ -58,14 +58,7 @@ pub(super) const SLOW: Work = Work {
                 let mut row = Row::new(SLOW.name, case, Unit::Microseconds);
                 row.cell(LOOP, summary(&samples[0]));
                 row.cell(OURS, summary(&samples[1]));
-                let speed = row.p50(LOOP) / row.p50(OURS);
-                let what = "speed vs loop";
-                match (slow, to, in_flight) {
-                    // No target: the answer waits for the leader's own sync (O3), which no other proposal shares.
-                    (Who::Leader, To::Leader, 1) => row.figure(what, speed, None),
-                    (Who::Leader, ..) => row.check(what, speed, Bound::AtLeast(1.5)),
-                    (Who::Follower, ..) => row.check(what, speed, Bound::AtLeast(0.95)),
-                }
+                row.ratio("speed vs loop", &samples[0], &samples[1]);
                 report.rows.push(row);
             }
         }
@@ -109,7 +102,7 @@ pub(super) const HAND_OVER: Work = Work {
         row.cell("afterwards", summary(&afterwards));
         let timeouts =
             until.iter().copied().fold(0.0, f64::max) / config.election_timeout().as_nanos() as f64;
-        row.check("worst round, in election timeouts", timeouts, Bound::AtMost(5.0));
+        row.figure("worst round, in election timeouts", timeouts);
         report.rows.push(row);
         Ok(())
     },
@@ -195,7 +188,7 @@ fn heartbeats(report: &mut Report, theirs: &[f64], ours: &[f64]) {
     row.cell(OURS, summary(ours));
     let late = |gaps: &[f64]| gaps.iter().filter(|gap| **gap > LATE.as_nanos() as f64).count();
     let longest = |gaps: &[f64]| gaps.iter().copied().fold(0.0, f64::max) / 1e6;
-    row.check("late heartbeats", late(ours) as f64, Bound::AtMost(0.0));
+    row.figure("late heartbeats", late(ours) as f64);
     for (name, gaps) in [(LOOP, theirs), (OURS, ours)] {
         row.note(format!(
             "{name}: {} of {} heartbeats were late, the longest time between two was {} ms",

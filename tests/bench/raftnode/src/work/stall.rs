@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::{Noise, Scratch};
-use oarlock_bench_harness::report::{Bound, Row, Unit, digits};
+use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::Work;
 use oarlock_raftnode::{Config, Role};
@@ -19,8 +19,8 @@ const STALL: Duration = Duration::from_secs(5);
 pub(super) const STALLED: Work = Work {
     name: "stall",
     title: "the leader's disk stops for 5 s",
-    notes: "Three members, each with a caller. Times count from the first blocked sync; the targets apply to the worst \
-            of five rounds. The election timeout is 1 s.",
+    notes: "Three members, each with a caller. Times count from the first blocked sync; the ratios and the writes are \
+            those of the worst of five rounds. The election timeout is 1 s.",
     run: |setting, report| {
         let mut seen: Vec<Seen> = Vec::new();
         for round in 0..setting.args.scaled(5).max(1) {
@@ -39,12 +39,12 @@ pub(super) const STALLED: Work = Work {
         row.cell("writes resume", summary(&writes));
         let most = |times: &[f64]| times.iter().copied().fold(0.0, f64::max);
         let over = |times: &[f64]| most(times) / timeout;
-        row.check("reported vs timeout", over(&reported), Bound::AtMost(2.0));
-        row.check("handed over vs timeout", over(&handed_over), Bound::AtMost(2.0));
+        row.figure("reported vs timeout", over(&reported));
+        row.figure("handed over vs timeout", over(&handed_over));
         let late: u64 = seen.iter().map(|seen| seen.late).sum();
-        row.check("late heartbeats", late as f64, Bound::AtMost(0.0));
+        row.figure("late heartbeats", late as f64);
         let least = seen.iter().map(|seen| seen.written).min().unwrap_or(0);
-        row.check("writes at other members", least as f64, Bound::AtLeast(100.0));
+        row.figure("writes at other members", least as f64);
         row.note(format!(
             "the longest time between two heartbeats of the leader was {} ms",
             digits(most(&gap) / 1e6),

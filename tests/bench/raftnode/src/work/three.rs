@@ -2,7 +2,7 @@
 
 use oarlock_bench_harness::Error;
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns};
 use oarlock_bench_harness::work::Work;
 
@@ -34,9 +34,7 @@ pub(super) const THREE: Work = Work {
                 Row::new(THREE.name, format!("{in_flight} in flight"), Unit::Microseconds);
             row.cell(LOOP, summary(&samples[0]));
             row.cell(OURS, summary(&samples[1]));
-            let speed = row.p50(LOOP) / row.p50(OURS);
-            let least = if in_flight == 1 { 1.0 } else { 0.95 };
-            row.check("speed vs loop", speed, Bound::AtLeast(least));
+            row.ratio("speed vs loop", &samples[0], &samples[1]);
             report.rows.push(row);
         }
         Ok(())
@@ -45,9 +43,8 @@ pub(super) const THREE: Work = Work {
 
 fn turn<S: Service>(caller: &Caller<'_>, service: &S, samples: &mut Vec<f64>) -> Result<(), Error> {
     if caller.in_flight == 1 {
-        for _ in 0..8 {
-            samples.push(caller.run(service, 1)?);
-        }
+        let times = (0..8).map(|_| caller.run(service, 1)).collect::<Result<Vec<_>, _>>()?;
+        samples.push(summary(&times).p50);
     } else {
         samples.push(caller.run(service, 8 * caller.in_flight)?);
     }

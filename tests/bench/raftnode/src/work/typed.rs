@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::turns::{summary, take_turns};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
@@ -35,8 +35,7 @@ pub(super) const TYPED: Work = Work {
         let mut row = Row::new(TYPED.name, "64 at once", Unit::PerSecond);
         row.cell(RAFTNODE, summary(&samples[0]));
         row.cell(SERVICE, summary(&samples[1]));
-        let speed = row.p50(RAFTNODE) / row.p50(SERVICE);
-        row.check("speed vs raftnode", speed, Bound::AtLeast(0.85));
+        row.ratio("speed vs raftnode", &samples[0], &samples[1]);
         report.rows.push(row);
         Ok(())
     },

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::machine::processor_time;
-use oarlock_bench_harness::report::{Bound, Report, Row, Unit, digits};
+use oarlock_bench_harness::report::{Report, Row, Unit, digits};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::{Setting, Work};
 
@@ -12,16 +12,12 @@ use super::{TINY, by_turns};
 use crate::client::{Call, Data, block_on, fill};
 use crate::contender::{Contender, ETCD, Member, OURS};
 use crate::load::{Generator, Load};
-use crate::measure::{Rounds, cells, check, p99, ratio};
+use crate::measure::{Rounds, cells, p99, ratio};
 
 /// How long a cluster is called before the next one's turn.
 const TURN: Duration = Duration::from_millis(500);
-/// The most that the 99th percentile of puts may be of etcd's, with more than one client.
-const TAIL: f64 = 0.6;
-
-/// Numbers of clients that put, each with its least speed and its most CPU as multiples of etcd's.
-const ONE_MEMBER: [(usize, f64, f64); 3] = [(1, 1.5, 0.75), (64, 2.0, 0.3), (1000, 1.8, 0.25)];
-const THREE_MEMBERS: [(usize, f64, f64); 3] = [(1, 1.5, 0.6), (64, 3.0, 0.27), (1000, 2.5, 0.25)];
+/// The numbers of clients that the light load generator plays.
+const CLIENTS: [usize; 3] = [1, 64, 1000];
 
 pub(super) const TONIC: Work = Work {
     name: "tonic",
@@ -29,12 +25,12 @@ pub(super) const TONIC: Work = Work {
     notes: "Each client waits for its answer; at most 100 connections are spread over the members. CPU is that of all \
             members, per call. Before reads, 100,000 keys are written and the members restarted.",
     run: |setting, report| {
-        let puts = [(1, ONE_MEMBER), (3, THREE_MEMBERS)]
-            .into_iter()
-            .flat_map(|(members, [_, many @ ..])| many.map(|targets| Case::puts(members, targets)));
-        let reads = [(1, 64), (1, 1000), (3, 64), (3, 1000)]
-            .map(|(members, clients)| Case::new(Call::Get, members, clients, None));
-        let cases = puts.chain(reads).map(|case| Case { generator: Generator::Tonic, ..case });
+        let cases = [Call::Put, Call::Get].into_iter().flat_map(|call| {
+            [(1, 64), (1, 1000), (3, 64), (3, 1000)].map(|(members, clients)| Case {
+                generator: Generator::Tonic,
+                ..Case::new(call, members, clients)
+            })
+        });
         run(TONIC.name, cases, setting, report)
     },
 };
@@ -44,7 +40,7 @@ pub(super) const ONE: Work = Work {
     title: "puts to one member",
     notes: "As `tonic`, with the light load generator.",
     run: |setting, report| {
-        run(ONE.name, ONE_MEMBER.map(|targets| Case::puts(1, targets)), setting, report)
+        run(ONE.name, CLIENTS.map(|clients| Case::new(Call::Put, 1, clients)), setting, report)
     },
 };
 
@@ -53,7 +49,7 @@ pub(super) const THREE: Work = Work {
     title: "puts to three members",
     notes: "With the light load generator. A single client calls the leader.",
     run: |setting, report| {
-        run(THREE.name, THREE_MEMBERS.map(|targets| Case::puts(3, targets)), setting, report)
+        run(THREE.name, CLIENTS.map(|clients| Case::new(Call::Put, 3, clients)), setting, report)
     },
 };
 
@@ -62,10 +58,8 @@ pub(super) const READS: Work = Work {
     title: "linearizable reads",
     notes: "With the light load generator.",
     run: |setting, report| {
-        let one = [(1, 1, Some(2.0)), (1, 64, None), (1, 1000, None)];
-        let three = [(3, 1, Some(2.0)), (3, 64, Some(4.0)), (3, 1000, Some(4.0))];
-        let case = |(members, clients, speed)| Case::new(Call::Get, members, clients, speed);
-        run(READS.name, one.into_iter().chain(three).map(case), setting, report)
+        let cases = |members| CLIENTS.map(|clients| Case::new(Call::Get, members, clients));
+        run(READS.name, [1, 3].into_iter().flat_map(cases), setting, report)
     },
 };
 
@@ -75,7 +69,7 @@ pub(super) const VALUES: Work = Work {
     notes: "With the light load generator.",
     run: |setting, report| {
         let data = Data { value_len: 16 << 10, ..TINY };
-        let case = |members| Case { data, ..Case::new(Call::Put, members, 64, Some(1.5)) };
+        let case = |members| Case { data, ..Case::new(Call::Put, members, 64) };
         run(VALUES.name, [1, 3].map(case), setting, report)
     },
 };
@@ -85,40 +79,23 @@ pub(super) const TXNS: Work = Work {
     title: "compare a revision, then put",
     notes: "With the light load generator. Each comparison holds.",
     run: |setting, report| {
-        let case = |members| Case::new(Call::CompareAndPut, members, 64, Some(2.0));
+        let case = |members| Case::new(Call::CompareAndPut, members, 64);
         run(TXNS.name, [1, 3].map(case), setting, report)
     },
 };
 
-/// A load, and its targets as multiples of etcd's figures.
+/// A load.
 struct Case {
     generator: Generator,
     call: Call,
     data: Data,
     members: usize,
     clients: usize,
-    least_speed: Option<f64>,
-    most_cpu: Option<f64>,
-    most_tail: Option<f64>,
 }
 
 impl Case {
-    fn new(call: Call, members: usize, clients: usize, least_speed: Option<f64>) -> Self {
-        Self {
-            generator: Generator::Light,
-            call,
-            data: TINY,
-            members,
-            clients,
-            least_speed,
-            most_cpu: None,
-            most_tail: None,
-        }
-    }
-
-    fn puts(members: usize, (clients, speed, cpu): (usize, f64, f64)) -> Self {
-        let (most_cpu, most_tail) = (Some(cpu), (clients > 1).then_some(TAIL));
-        Self { most_cpu, most_tail, ..Self::new(Call::Put, members, clients, Some(speed)) }
+    fn new(call: Call, members: usize, clients: usize) -> Self {
+        Self { generator: Generator::Light, call, data: TINY, members, clients }
     }
 
     fn name(&self) -> String {
@@ -215,20 +192,14 @@ fn measure(
     let mut row = Row::new(work, case.name(), Unit::PerSecond);
     let times: Rounds<'_> = names().zip(times.iter().map(Vec::as_slice)).collect();
     cells(&mut row, &times);
-    if let Some(speed) = ratio(&times, (ETCD, OURS)) {
-        row.figure("speed vs etcd", speed, case.least_speed.map(Bound::AtLeast));
-    }
+    ratio(&mut row, "speed vs etcd", &times, (ETCD, OURS));
     let cpu: Rounds<'_> = names().zip(cpu.iter().map(|cpu| &cpu[..])).collect();
     for (name, cpu) in &cpu {
-        row.figure(format!("{name} CPU, us"), cpu[0] / 1e3, None);
+        row.figure(format!("{name} CPU, us"), cpu[0] / 1e3);
     }
-    if let Some(share) = ratio(&cpu, (OURS, ETCD)) {
-        row.figure("CPU vs etcd", share, case.most_cpu.map(Bound::AtMost));
-    }
-    if let Some(most) = case.most_tail {
-        let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
-        check(&mut row, "p99 vs etcd", &tails, ETCD, most);
-    }
+    ratio(&mut row, "CPU vs etcd", &cpu, (OURS, ETCD));
+    let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
+    ratio(&mut row, "p99 vs etcd", &tails, (OURS, ETCD));
     for cluster in &clusters {
         row.note(format!(
             "{}: p99 {} ms; the clients took {} cores",

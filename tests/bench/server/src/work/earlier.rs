@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
-use oarlock_bench_harness::report::{Bound, Row, Unit, digits};
+use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::{Setting, Work};
 
@@ -12,9 +12,6 @@ use crate::client::{Call, Client, block_on, fill};
 use crate::contender::{self, Contender, Member, OURS};
 use crate::measure::{cells, p99, ratio};
 use crate::writers::{Writers, Wrote};
-
-/// The least speed at 64 and 1,000 clients, as a multiple of the earlier server's.
-const LEAST_SPEED: f64 = 0.95;
 
 pub(super) const EARLIER: Work = Work {
     name: "earlier",
@@ -93,10 +90,7 @@ fn measure(case: &Case, members: &[Member], setting: &Setting<'_>) -> Result<Row
     let mut row = Row::new(EARLIER.name, case.name, Unit::PerSecond);
     let rounds = rounds(members, &samples);
     cells(&mut row, &rounds);
-    if let Some(speed) = ratio(&rounds, (contender::EARLIER, OURS)) {
-        let target = (case.clients >= 64).then_some(Bound::AtLeast(LEAST_SPEED));
-        row.figure("speed vs earlier", speed, target);
-    }
+    ratio(&mut row, "speed vs earlier", &rounds, (contender::EARLIER, OURS));
     let milliseconds = |samples: &[f64]| digits(summary(samples).p50 / 1e6);
     for (Member { name, .. }, clients) in members.iter().zip(&clients) {
         let tail = milliseconds(&clients.tails);

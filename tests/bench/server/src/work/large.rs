@@ -8,8 +8,8 @@ use oarlock_bench_harness::work::Work;
 
 use super::{members, rounds};
 use crate::client::{Data, block_on, fill};
-use crate::contender::{Contender, ETCD, Member};
-use crate::measure::{cells, check};
+use crate::contender::{Contender, ETCD, Member, OURS};
+use crate::measure::{cells, ratio};
 use crate::writers::Writers;
 
 /// Puts that follow the transactions: enough for a snapshot after which no log in memory has the transactions.
@@ -33,37 +33,26 @@ pub(super) const LARGE: Work = Work {
             })?;
         }
         std::thread::sleep(SETTLE);
-        report.rows.push(memory("memory", &members, Some(0.7))?);
-        report.rows.extend(starts(&mut members, setting.args.repeats(), Some(0.5))?);
-        report.rows.push(memory("memory after a start", &members, None)?);
+        report.rows.push(memory("memory", &members)?);
+        report.rows.extend(starts(&mut members, setting.args.repeats())?);
+        report.rows.push(memory("memory after a start", &members)?);
         Ok(())
     },
 };
 
-/// Measures the members' memory. `oarlock` may take at most `most` times as much as etcd.
-fn memory(
-    case: &str,
-    members: &[Member],
-    most: Option<f64>,
-) -> Result<Row> {
+/// Measures the members' memory.
+fn memory(case: &str, members: &[Member]) -> Result<Row> {
     let resident: Vec<_> =
         members.iter().map(|member| Ok(vec![member.resident()?])).collect::<Result<_>>()?;
     let mut row = Row::new(LARGE.name, case, Unit::Mebibytes);
     let rounds = rounds(members, &resident);
     cells(&mut row, &rounds);
-    if let Some(most) = most {
-        check(&mut row, "memory vs etcd", &rounds, ETCD, most);
-    }
+    ratio(&mut row, "memory vs etcd", &rounds, (OURS, ETCD));
     Ok(row)
 }
 
-/// How long the members take to start again, and their processor time until they are idle. `oarlock` may take at most
-/// `most` times as long as etcd.
-fn starts(
-    members: &mut [Member],
-    repeats: usize,
-    most: Option<f64>,
-) -> Result<[Row; 2]> {
+/// How long the members take to start again, and their processor time until they are idle.
+fn starts(members: &mut [Member], repeats: usize) -> Result<[Row; 2]> {
     let [mut starts, mut used] = [(); 2].map(|()| vec![Vec::new(); members.len()]);
     for _ in 0..repeats {
         for (at, member) in members.iter_mut().enumerate() {
@@ -77,8 +66,6 @@ fn starts(
     let mut row = Row::new(LARGE.name, "start", Unit::Milliseconds);
     let rounds = rounds(members, &starts);
     cells(&mut row, &rounds);
-    if let Some(most) = most {
-        check(&mut row, "time vs etcd", &rounds, ETCD, most);
-    }
+    ratio(&mut row, "time vs etcd", &rounds, (OURS, ETCD));
     Ok([row, processor])
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::Work;
 use oarlock_server::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, lease_client::LeaseClient,
@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use super::{members, rounds};
 use crate::client::{Client, block_on};
 use crate::contender::{Contender, ETCD, Member, OURS};
-use crate::measure::{cells, check};
+use crate::measure::{cells, ratio};
 
 /// Clients that grant leases: each one waits for its answer before it asks for the next.
 const CLIENTS: usize = 1000;
@@ -32,7 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(240);
 pub(super) const LEASES: Work = Work {
     name: "leases",
     title: "100,000 leases of 45 s",
-    notes: "Each is granted, renewed once and left to expire. *The latest end* is the longest delay of an expiry.",
+    notes: "Each is granted, renewed once and left to expire. *The latest end* is the longest delay of an expiry, \
+            as seen by a client that lists the leases with pauses of 100 ms.",
     run: |setting, report| {
         let members = members(&Contender::both(setting.args)?, setting.dir)?;
         let count = setting.args.scaled(100_000);
@@ -52,15 +53,7 @@ pub(super) const LEASES: Work = Work {
             let rounds = rounds(&members, &samples);
             let mut row = Row::new(LEASES.name, case, Unit::Milliseconds);
             cells(&mut row, &rounds);
-            match case {
-                "all together" => check(&mut row, "time vs etcd", &rounds, ETCD, 0.5),
-                "the latest end" => {
-                    for (_, samples) in rounds.iter().filter(|(name, _)| *name == OURS) {
-                        row.check("seconds", samples[0] / 1e9, Bound::AtMost(1.0));
-                    }
-                }
-                _ => {}
-            }
+            ratio(&mut row, "time vs etcd", &rounds, (OURS, ETCD));
             report.rows.push(row);
         }
         Ok(())

@@ -6,8 +6,8 @@ use oarlock_bench_harness::work::Work;
 
 use super::{SMALL, by_turns, members, rounds};
 use crate::client::{Client, block_on, fill};
-use crate::contender::{Contender, ETCD};
-use crate::measure::{cells, check};
+use crate::contender::{Contender, ETCD, OURS};
+use crate::measure::{cells, ratio};
 use crate::writers::Steady;
 
 const PAGE: i64 = 500;
@@ -40,7 +40,7 @@ pub(super) const LISTS: Work = Work {
         let mut row = Row::new(LISTS.name, "the whole list", Unit::Milliseconds);
         let rounds = rounds(&members, &samples);
         cells(&mut row, &rounds);
-        check(&mut row, "time vs etcd", &rounds, ETCD, 0.5);
+        ratio(&mut row, "time vs etcd", &rounds, (OURS, ETCD));
         report.rows.push(row);
         Ok(())
     },

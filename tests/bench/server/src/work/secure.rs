@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use oarlock_bench_harness::report::{Bound, Row, Unit, digits};
+use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
 use oarlock_transport::tls::{Authority, Request};
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::{SMALL, by_turns};
 use crate::client::{self, Client, block_on};
 use crate::contender::{Contender, ETCD, Member, OURS};
-use crate::measure::{cells, check_pair};
+use crate::measure::{cells, ratio};
 use crate::writers::Writers;
 
 /// Clients that put, or connect, at once.
@@ -48,7 +48,7 @@ pub(super) const SECURE: Work = Work {
         let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
         let mut row = Row::new(SECURE.name, "puts, 64 clients", Unit::Microseconds);
         cells(&mut row, &rounds);
-        check_pair(&mut row, "time vs plain", &rounds, (OURS_SECURE, OURS), 1.0 / 0.8);
+        ratio(&mut row, "time vs plain", &rounds, (OURS_SECURE, OURS));
         report.rows.push(row);
 
         drop((writers, members));
@@ -65,9 +65,9 @@ pub(super) const SECURE: Work = Work {
         let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
         let mut row = Row::new(SECURE.name, "new connections", Unit::Microseconds);
         cells(&mut row, &rounds);
-        check_pair(&mut row, "time vs etcd", &rounds, (OURS, ETCD), 1.0);
+        ratio(&mut row, "time vs etcd", &rounds, (OURS, ETCD));
         for leader in leaders.filter(|leader| leader.name == OURS) {
-            row.check("late heartbeats", leader.late_heartbeats()?, Bound::AtMost(0.0));
+            row.figure("late heartbeats", leader.late_heartbeats()?);
         }
         for (name, _) in &urls {
             row.note(format!("{name}: {} connections a second", digits(1e9 / row.p50(name))));

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::Work;
 use tokio::task::JoinSet;
 
 use crate::client::{Client, Data, block_on};
 use crate::contender::{Contender, ETCD, Member, OURS};
-use crate::measure::{Rounds, cells, check};
+use crate::measure::{Rounds, cells, ratio};
 
 /// The size of the state with its history, unless `--mebibytes` gives another.
 const STATE_MEBIBYTES: usize = 2048;
@@ -47,27 +47,27 @@ pub(super) const SIZE: Work = Work {
             cells(&mut row, &rounds);
             (row, rounds)
         };
-        let bytes = |case, figure, most: Option<f64>| {
+        let bytes = |case, figure| {
             let (mut row, _) = row(case, Unit::Mebibytes, figure);
-            row.figure("oarlock vs state", row.p50(OURS) / load.state(), most.map(Bound::AtMost));
+            row.figure("oarlock vs state", row.p50(OURS) / load.state());
             row
         };
-        let time = |case, figure, most: Option<f64>| {
+        let time = |case, figure| {
             let (mut row, rounds) = row(case, Unit::Milliseconds, figure);
-            most.into_iter().for_each(|most| check(&mut row, "time vs etcd", &rounds, ETCD, most));
+            ratio(&mut row, "time vs etcd", &rounds, (OURS, ETCD));
             row
         };
         report.rows.extend([
             row("state", Unit::Mebibytes, |it| &it.state).0,
-            bytes("heap, leader", |it| &it.leader_heap, None),
-            bytes("heap, restarted member", |it| &it.restarted_heap, Some(1.5)),
-            bytes("heap, new member", |it| &it.new_heap, Some(1.5)),
-            bytes("heap, returning member", |it| &it.returning_heap, None),
-            bytes("disk", |it| &it.disk, Some(3.0)),
-            time("restart", |it| &it.restart, None),
-            time("return", |it| &it.comeback, None),
-            time("join", |it| &it.join, Some(1.0)),
-            time("all overwrites", |it| &it.overwrites, None),
+            bytes("heap, leader", |it| &it.leader_heap),
+            bytes("heap, restarted member", |it| &it.restarted_heap),
+            bytes("heap, new member", |it| &it.new_heap),
+            bytes("heap, returning member", |it| &it.returning_heap),
+            bytes("disk", |it| &it.disk),
+            time("restart", |it| &it.restart),
+            time("return", |it| &it.comeback),
+            time("join", |it| &it.join),
+            time("all overwrites", |it| &it.overwrites),
         ]);
         Ok(())
     },

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use oarlock_bench_harness::report::{Bound, Row, Unit};
+use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_bench_harness::{Error, Result};
 use oarlock_server::pb::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
@@ -18,16 +18,13 @@ use super::{TINY, by_turns};
 use crate::client::{Call, Client, block_on, fill};
 use crate::contender::{Contender, Member, failed};
 use crate::load::Load;
-use crate::measure::{Rounds, cells, check_pair, p99, ratio};
+use crate::measure::{Rounds, cells, p99, ratio};
 
 /// Clients that put or read, and clients that log in.
 const CLIENTS: usize = 64;
 const FLOODERS: usize = 100;
 /// The ranges of each user, if there are many users.
 const RANGES: u64 = 100;
-/// The least speed, and the longest 99th percentile beside logins, as multiples of those without users.
-const LEAST_SPEED: f64 = 0.9;
-const MOST_TAIL: f64 = 2.0;
 
 /// How long a server is called before the next one's turn.
 const TURN: Duration = Duration::from_millis(200);
@@ -141,9 +138,7 @@ fn speeds(case: String, rounds: &Rounds<'_>) -> Row {
     let mut row = Row::new(USERS.name, case, Unit::PerSecond);
     cells(&mut row, rounds);
     for kind in [SIMPLE, JWT] {
-        if let Some(speed) = ratio(rounds, (NONE, kind)) {
-            row.check(format!("speed, {kind} vs none"), speed, Bound::AtLeast(LEAST_SPEED));
-        }
+        ratio(&mut row, &format!("speed, {kind} vs none"), rounds, (NONE, kind));
     }
     row
 }
@@ -178,9 +173,9 @@ fn beside_logins(setting: &Setting<'_>, plain: &Server, flooded: &Server) -> Res
     let case = format!("p99 of puts while {FLOODERS} clients log in");
     let mut row = Row::new(USERS.name, case, Unit::Milliseconds);
     cells(&mut row, &rounds);
-    check_pair(&mut row, "p99 vs none", &rounds, (SIMPLE, NONE), MOST_TAIL);
+    ratio(&mut row, "p99 vs none", &rounds, (SIMPLE, NONE));
     let rate = logins.load(Relaxed) as f64 * 1e9 / flooded_nanos.into_inner() as f64;
-    row.figure("logins/s", rate, None);
+    row.figure("logins/s", rate);
     Ok(row)
 }
 

@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 
 use super::{SMALL, by_turns, members, rounds};
 use crate::client::{Call, Client, Data, block_on};
-use crate::contender::{Contender, ETCD, Member};
+use crate::contender::{Contender, ETCD, Member, OURS};
 use crate::load::{Generator, Load};
-use crate::measure::{self, cells, check, p99};
+use crate::measure::{self, cells, p99, ratio};
 use crate::watcher::Watcher;
 use crate::writers::{Writers, Wrote};
 
@@ -55,12 +55,12 @@ pub(super) const WATCH: Work = Work {
         let events = rounds(&members, &samples);
         let mut row = Row::new(WATCH.name, "time for an event", Unit::Microseconds);
         cells(&mut row, &events);
-        check(&mut row, "time vs etcd", &events, ETCD, 0.5);
+        ratio(&mut row, "time vs etcd", &events, (OURS, ETCD));
         report.rows.push(row);
         let mut row = Row::new(WATCH.name, "delay of an event, p99", Unit::Milliseconds);
         let delays = rounds(&members, watched.iter().map(|(_, _, tails)| tails));
         cells(&mut row, &delays);
-        check(&mut row, "delay vs etcd", &delays, ETCD, 1.0);
+        ratio(&mut row, "delay vs etcd", &delays, (OURS, ETCD));
         report.rows.push(row);
         Ok(())
     },
@@ -110,7 +110,7 @@ pub(super) const WATCHERS: Work = Work {
             let names = contenders.iter().map(|contender| contender.name);
             let rounds = names.zip(samples.iter().map(Vec::as_slice)).collect();
             cells(&mut row, &rounds);
-            check(&mut row, "memory vs etcd", &rounds, ETCD, 0.5);
+            ratio(&mut row, "memory vs etcd", &rounds, (OURS, ETCD));
             report.rows.push(row);
         }
         Ok(())

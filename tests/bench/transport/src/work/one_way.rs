@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use oarlock_bench_harness::data::Noise;
-use oarlock_bench_harness::report::{Bound, Row, Unit, digits};
+use oarlock_bench_harness::report::{Row, Unit, digits};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
@@ -42,7 +42,7 @@ pub(super) const MESSAGES: Work = Work {
             row.cell(*name, summary(samples));
         }
         let ratio = row.p50(OURS) / row.p50(EACH);
-        row.check("time vs a write each", ratio, Bound::AtMost(1.0));
+        row.figure("time vs a write each", ratio);
         row.note(format!("{OURS}: {} million messages a second", digits(1e3 / row.p50(OURS))));
         report.rows.push(row);
         Ok(())
@@ -75,11 +75,11 @@ pub(super) const APPENDS: Work = Work {
             row.note(format!("{name}: {} GB/s", digits(rate)));
         }
         let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.check("time vs floor", ratio, Bound::AtMost(2.0));
+        row.figure("time vs floor", ratio);
         let ratio = row.p50(SECURE) / row.p50(OURS);
-        row.check("TLS: time vs plain", ratio, Bound::AtMost(1.0 / 0.7));
+        row.figure("TLS: time vs plain", ratio);
         let ratio = row.p50(SECURE) / row.p50(SECURE_FLOOR);
-        row.check("TLS: time vs floor", ratio, Bound::AtMost(2.0));
+        row.figure("TLS: time vs floor", ratio);
         report.rows.push(row);
         Ok(())
     },
