@@ -36,7 +36,8 @@ usage: cargo xtask bench {bench} [options]
   --seconds N    time for every set of turns (6)
   --mebibytes N  the state of the workload `size` in `bench server` (2048)
   --dir DIR      where the data goes, on a real disk (target/bench)
-  --out DIR      where the page goes; by default docs/bench, and only after a full run
+  --out DIR      where the page goes; by default docs/bench, and only after a full run.
+                 A page that is there keeps the tables that this run does not measure
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH
                  a program that takes part in `bench server`: oarlock, earlier (another oarlock) or etcd
@@ -115,6 +116,16 @@ impl Args {
     /// `full`, or a tenth or so of it in a quick run.
     pub fn scaled(&self, full: usize) -> usize {
         if self.quick { full / 8 } else { full }
+    }
+
+    /// The options that change what is measured, as they end a list on the page.
+    pub(crate) fn options(&self) -> String {
+        let options = [
+            self.quick.then(|| "--quick".to_owned()),
+            self.seconds.map(|seconds| format!("--seconds {seconds}")),
+            self.mebibytes.map(|mebibytes| format!("--mebibytes {mebibytes}")),
+        ];
+        options.iter().flatten().map(|option| format!(", `{option}`")).collect()
     }
 
     /// Where the report goes: only a full run changes the one in the repository.

@@ -17,11 +17,12 @@ pub mod report;
 mod results;
 pub mod work;
 
-use std::fs;
+use std::{fs, io};
 
 use args::Args;
 use data::Scratch;
 use machine::Priority;
+use page::Page;
 use report::Report;
 use work::{Setting, Work};
 
@@ -67,7 +68,14 @@ impl Bench {
         };
         if let Some(out) = args.out() {
             fs::create_dir_all(&out)?;
-            fs::write(out.join(format!("{}.md", self.name)), report.page(self)?)?;
+            let path = out.join(format!("{}.md", self.name));
+            let earlier = match fs::read_to_string(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+                read => read?,
+            };
+            let mut page = Page::parse(&earlier)?;
+            page.update(self, &report)?;
+            fs::write(path, page.render(self)?)?;
             println!("written to {}", out.canonicalize()?.display());
         }
         Ok(())
@@ -80,8 +88,9 @@ impl Bench {
             true => Priority::raise(),
             false => Priority::Ordinary("shared with the servers"),
         };
-        let peer = (self.peer_version)(args).map(|peer| format!("; beside {peer}"));
-        let label = machine::describe(&args.dir, &priority) + &peer.unwrap_or_default();
+        let peer = (self.peer_version)(args).map(|peer| format!(", beside {peer}"));
+        let label =
+            machine::describe(&args.dir, &priority, &args.options()) + &peer.unwrap_or_default();
         println!("{label}");
 
         let mut report = Report { label, rows: Vec::new() };

@@ -78,8 +78,8 @@ pub fn refuse_memory(dir: &Path) -> Result<()> {
     }
 }
 
-/// The date, the load and this machine, with the data in `dir`.
-pub fn describe(dir: &Path, priority: &Priority) -> String {
+/// The date, the processor, the load and the `options` of a run; after a semicolon, the system, with the data in `dir`.
+pub fn describe(dir: &Path, priority: &Priority, options: &str) -> String {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name"));
     let cpu = cpu.map_or("unknown processor", |model| model.trim_start_matches([' ', '\t', ':']));
@@ -91,7 +91,7 @@ pub fn describe(dir: &Path, priority: &Priority) -> String {
     let (date, rustc) = (said("date", &["-u", "+%F"]), said("rustc", &["--version"]));
     let rustc = rustc.split(" (").next().unwrap_or_default();
     format!(
-        "{date}, load {load} at the start; {cores} x {cpu}, Linux {kernel}, {disk}, {rustc}, {priority}"
+        "{date}, {cores} x {cpu}, load {load}{options}; Linux {kernel}, {disk}, {rustc}, {priority}"
     )
 }
 

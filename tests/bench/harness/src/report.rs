@@ -4,7 +4,7 @@ use crate::turns::Summary;
 
 /// Everything measured so far.
 pub struct Report {
-    /// The date, the load and the machine.
+    /// The run in short, and after a semicolon its system. See [`crate::machine::describe`].
     pub(crate) label: String,
     pub rows: Vec<Row>,
 }
