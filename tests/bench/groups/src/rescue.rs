@@ -25,7 +25,8 @@ pub(crate) const RESCUE: Work = Work {
     name: "host-rescue",
     title: "two of three hosts are lost for good",
     notes: "Each group has had one write. *Plan* and *rescue* are the two calls, each without the two election \
-            timeouts in which it waits for the named hosts. The rescue lasts until each group has taken a write.",
+            timeouts in which it waits for the named hosts. The rescue lasts until each group has taken a write. \
+            Each figure is the median of three rounds.",
     run: |setting, report| {
         let mut fewest = None;
         for groups in [1000, 10_000].map(|groups| setting.args.scaled(groups) as u64) {
