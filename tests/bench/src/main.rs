@@ -8,6 +8,7 @@ mod work;
 
 use std::process::ExitCode;
 
+use oarlock_bench_harness::chart::Chart;
 use oarlock_bench_harness::{Bench, Error, Result, args, limit, machine, report, turns};
 
 const WAL: Bench = Bench {
@@ -15,6 +16,20 @@ const WAL: Bench = Bench {
     title: "oarlock-wal beside its peers and the physical limit",
     about: "A case such as *128 B x16* is a batch of 16 entries of 128 B.",
     works: work::ALL,
+    chart: Some(Chart {
+        work: "append-small",
+        title: "A synced append to the log, by entry size and entries in the batch",
+        axis: "microseconds for a batch, median (shorter is better)",
+        ours: &[("oarlock-wal", "oarlock-wal")],
+        others: &[
+            ("floor", "write + fdatasync"),
+            ("raft-engine", "raft-engine"),
+            ("raft-engine tuned", "raft-engine tuned"),
+            ("okaywal", "okaywal"),
+            ("fjall", "fjall"),
+            ("redb", "redb"),
+        ],
+    }),
     real_time: true,
     peer_version: |_| None,
     child: work::heap::child,

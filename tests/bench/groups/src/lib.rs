@@ -45,6 +45,7 @@ const GROUPS: Bench = Bench {
         split::SPLIT,
         rescue::RESCUE,
     ],
+    chart: None,
     real_time: false,
     peer_version: |_| None,
     child: |args| match args.child.as_deref().and_then(|task| task.split_once(' ')) {

@@ -36,7 +36,7 @@ usage: cargo xtask bench {bench} [options]
   --seconds N    time for every set of turns (6)
   --mebibytes N  the state of the workload `size` in `bench server` (2048)
   --dir DIR      where the data goes, on a real disk (target/bench)
-  --out DIR      where the page goes; by default docs/bench, and only after a full run.
+  --out DIR      where the page and its chart go; by default docs/bench, and only after a full run.
                  A page that is there keeps the tables that this run does not measure
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH

@@ -1,4 +1,4 @@
-//! The harness of all benches: it lets contenders take turns, and writes a page of tables.
+//! The harness of all benches: it lets contenders take turns, and writes a page of tables with a chart.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
 //! mean anything.
@@ -9,6 +9,7 @@ pub mod limit;
 pub mod turns;
 
 pub mod args;
+pub mod chart;
 pub mod costs;
 pub mod data;
 pub mod machine;
@@ -20,6 +21,7 @@ pub mod work;
 use std::{fs, io};
 
 use args::Args;
+use chart::Chart;
 use data::Scratch;
 use machine::Priority;
 use page::Page;
@@ -40,6 +42,8 @@ pub struct Bench {
     /// The page's introduction to the figures, after machine and date.
     pub about: &'static str,
     pub works: &'static [Work],
+    /// The chart at the top of its page.
+    pub chart: Option<Chart>,
     /// Whether it runs at real-time priority, if that is allowed: see [`Priority`].
     pub real_time: bool,
     /// The name and version of a competing program that the lock file does not pin, for the page's label.
@@ -75,7 +79,10 @@ impl Bench {
             };
             let mut page = Page::parse(&earlier)?;
             page.update(self, &report)?;
-            fs::write(path, page.render(self)?)?;
+            fs::write(&path, page.render(self)?)?;
+            if let Some(chart) = page.chart(self)? {
+                fs::write(path.with_extension("svg"), chart)?;
+            }
             println!("written to {}", out.canonicalize()?.display());
         }
         Ok(())

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+use crate::chart::Chart;
 use crate::report::{Report, Row, digits};
 use crate::{Bench, Result};
 
@@ -83,6 +84,13 @@ impl Page {
     pub(crate) fn render(&self, bench: &Bench) -> Result<String> {
         let Bench { name, title, about, .. } = bench;
         let mut page = format!("# {title}\n\n");
+        if let Some((chart, _)) = self.charted(bench) {
+            writeln!(
+                page,
+                "![Bar chart of the table `{}`: {}]({name}.svg)\n",
+                chart.work, chart.title
+            )?;
+        }
         writeln!(page, "{about} `cargo xtask bench {name}` writes this page.")?;
         writeln!(
             page,
@@ -98,6 +106,18 @@ impl Page {
             }
         }
         Ok(page)
+    }
+
+    /// The bench's chart as SVG, if the page has the table for it.
+    pub(crate) fn chart(&self, bench: &Bench) -> Result<Option<String>> {
+        self.charted(bench)
+            .map(|(chart, section)| chart.draw(&section.text, section.short_run()))
+            .transpose()
+    }
+
+    fn charted(&self, bench: &Bench) -> Option<(Chart, &Section)> {
+        let chart = bench.chart?;
+        Some((chart, self.sections.iter().find(|section| section.work == chart.work)?))
     }
 }
 
@@ -168,6 +188,13 @@ mod tests {
         title: "Boats",
         about: "About.",
         works: &[work("row", "Rowing"), work("sail", "Sailing"), work("tow", "Towing")],
+        chart: Some(Chart {
+            work: "sail",
+            title: "Sails",
+            axis: "B",
+            ours: &[("ours", "ours")],
+            others: &[],
+        }),
         real_time: false,
         peer_version: |_| None,
         child: |_| Ok(()),
@@ -295,6 +322,14 @@ Run: Tuesday, `--quick`.
         let whole = page(&mixed, &report());
         assert_eq!(whole, page("", &report()));
         assert_eq!(whole.matches(RUN).count(), 1, "{whole}");
+    }
+
+    #[test]
+    fn chart_shows_the_table_of_the_page_also_if_an_earlier_run_measured_it() {
+        let mixed = page(&page("", &report()), &partial(&["row"]));
+        let chart = Page::parse(&mixed).and_then(|page| page.chart(&BENCH)).expect("a page");
+        assert!(chart.is_some_and(|svg| svg.contains(">500000<") && svg.contains(">Monday<")));
+        assert!(mixed.contains("(boats.svg)") && !page("", &partial(&["row"])).contains(".svg"));
     }
 
     #[test]

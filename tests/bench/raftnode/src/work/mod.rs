@@ -13,6 +13,7 @@ mod typed;
 use std::path::Path;
 use std::process::Command;
 
+use oarlock_bench_harness::chart::Chart;
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Bench, Result};
 
@@ -22,6 +23,20 @@ pub const BENCH: Bench = Bench {
     title: "oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the physical limit",
     about: "Times are per proposal, of 128 B unless stated. All members and callers share one process and one disk.",
     works: ALL,
+    chart: Some(Chart {
+        work: "openraft-synced",
+        title: "Synced writes of 128 B to three members, by concurrent callers",
+        axis: "writes per second, median (longer is better)",
+        ours: &[
+            ("oarlock-raftnode", "oarlock-raftnode"),
+            ("with options", "oarlock-raftnode with options"),
+        ],
+        others: &[
+            ("openraft, 1", "openraft, 1 thread"),
+            ("openraft, 2", "openraft, 2 threads"),
+            ("openraft, 16", "openraft, 16 threads"),
+        ],
+    }),
     real_time: true,
     peer_version: |_| None,
     child: |_| Err("the bench has no processes of its own".into()),

@@ -12,11 +12,12 @@ mod watches;
 
 use std::path::Path;
 
+use oarlock_bench_harness::chart::Chart;
 use oarlock_bench_harness::turns::{Budget, take_turns};
 use oarlock_bench_harness::{Bench, Error, Result};
 
 use crate::client::Data;
-use crate::contender::{Contender, Member, etcd_version};
+use crate::contender::{Contender, ETCD, Member, OURS, etcd_version};
 use crate::measure::Rounds;
 
 pub(crate) const BENCH: Bench = Bench {
@@ -41,6 +42,13 @@ pub(crate) const BENCH: Bench = Bench {
         secure::SECURE,
         users::USERS,
     ],
+    chart: Some(Chart {
+        work: "tonic",
+        title: "Puts and linearizable reads of 128 B from gRPC clients",
+        axis: "calls per second, median (longer is better)",
+        ours: &[(OURS, OURS)],
+        others: &[(ETCD, ETCD)],
+    }),
     real_time: false,
     peer_version: etcd_version,
     child: |_| Err("the bench has no processes of its own".into()),

@@ -11,6 +11,7 @@ pub(crate) const BENCH: Bench = Bench {
     about: "Both ends share one process and the loopback, so the figures show processor time, not a network. The floor \
             is plain TCP with a thread at each end.",
     works: &[one_way::MESSAGES, one_way::APPENDS, heartbeat::HEARTBEAT],
+    chart: None,
     real_time: true,
     peer_version: |_| None,
     child: |_| Err("there are no children".into()),
