@@ -32,24 +32,25 @@ impl SnapshotView for Content {
     }
 }
 
-/// What a [backup of a stopped member](crate::Setup::backup) holds, and what it may lack. `Display` says so in words.
+/// What a [backup of a stopped member](crate::Setup::backup) contains, and what it may lack. `Display` explains both.
 ///
 /// Of several members' backups, the one with the highest `last_term`, and then the highest `last_index`, is the newest.
-/// It has every acknowledged command only if those members are a majority.
+/// That backup is sure to contain every acknowledged command only if those members form a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use = "the report says what the backup may lack"]
 pub struct BackupReport {
     /// The term of the last entry in the member's log.
     pub last_term: u64,
-    /// The index of that entry. The backup has all entries up to it.
+    /// The index of that entry. The backup contains all entries up to this index.
     pub last_index: u64,
     /// The indexes of the entries in the backup that are not known to be committed. Acknowledged commands may be among
     /// them, and so may commands whose outcome was unknown.
     pub unconfirmed: Range<u64>,
-    /// The length of a torn write at the end of the log, in bytes. It is left out, as at a start.
+    /// The length of a torn write at the end of the log, in bytes. The backup leaves that write out, as a restart
+    /// would.
     pub torn_bytes: u64,
-    /// The URLs of the other members that this one knew. Each may hold more.
+    /// The URLs of the other members that this one knew. Each of them may have entries that the backup lacks.
     pub others: Vec<String>,
 }
 

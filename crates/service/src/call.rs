@@ -12,8 +12,9 @@ use crate::Error;
 
 /// A call in progress. Block on it with [`wait`](Self::wait), or `.await` it on any executor.
 ///
-/// The call runs whether or not it is waited for, so many can be in progress at once. Dropping it discards the result,
-/// and cancels nothing, except that a mere wait, such as [`wait_for`](crate::Node::wait_for), ends.
+/// The call runs whether or not it is waited for, so many can be in progress at once. Dropping a `Call` discards the
+/// result, but does not cancel the operation. Only a call that does nothing but wait, such as
+/// [`wait_for`](crate::Node::wait_for), ends when it is dropped.
 #[must_use = "the call continues, but its result is lost"]
 pub struct Call<T>(Arc<Slot<T>>);
 
@@ -59,7 +60,7 @@ impl<T> Call<T> {
     /// Blocks until there is a result.
     ///
     /// # Errors
-    /// Those that the method which made the call names.
+    /// The errors are listed at the method that returned this call.
     pub fn wait(self) -> Result<T, Error> {
         let mut state = self.0.state.lock();
         loop {

@@ -23,8 +23,8 @@ impl Ending {
     /// Blocks until the member has ended, and its directory is closed.
     ///
     /// # Errors
-    /// The reason for a failure, such as a full disk or an entry that this program cannot read. A removal is one too,
-    /// unless this process has called `stop` or `leave`.
+    /// The reason for a failure, such as a full disk or an entry that this program cannot read. A removal from the
+    /// cluster also counts as a failure, unless this process has called `stop` or `leave`.
     pub fn wait(self) -> Result<(), Error> {
         result(self.end.wait(), &self.is_wanted)
     }

@@ -20,15 +20,16 @@ pub enum Error {
     #[cfg(feature = "tls")]
     #[error(transparent)]
     Tls(#[from] oarlock_raftnode::transport::tls::TlsError),
-    /// A URL is malformed, or does not fit the member: all are `https` with TLS, and all `http` without.
+    /// A URL is malformed, or has the wrong scheme. All URLs must be `https` if the member uses TLS, and `http`
+    /// otherwise.
     #[error("the URL {url:?} must be {form}")]
     Url {
         /// The URL as it was given.
         url: String,
-        /// The form that it needs.
+        /// The form that the URL must have.
         form: &'static str,
     },
-    /// The data directory, the backup or the cluster has a newer [version](crate::Service::VERSION).
+    /// The data directory, the backup or the cluster has a newer [version](crate::Service::VERSION) than this program.
     #[error(
         "the service is at version {needed}, and this member has only version {own}: start a newer program"
     )]
@@ -38,14 +39,14 @@ pub enum Error {
         /// The version of this program, or its [`max_version`](crate::Setup::max_version).
         own: u32,
     },
-    /// The command was not proposed, because it does not come back unchanged from its encoding, or is nested too
-    /// deeply. Correct its type, or refuse the input.
-    #[error("the command was not proposed, because no member could read it as it is: {reason}")]
+    /// The command was not proposed, because encoding and decoding would change it, or because it is nested too deeply.
+    /// Correct its type, or refuse the input.
+    #[error("the command was not proposed, because no member could decode it unchanged: {reason}")]
     Encoding {
-        /// What serde objects to, or the version that the command needs.
+        /// The error from serde, or the version that the command needs.
         reason: String,
     },
-    /// Some members did not have the command's version in time. It was not proposed.
+    /// The command was not proposed, because some members did not reach its version before the timeout.
     #[error(
         "the command needs version {needed} on all members, and was not proposed: {}; upgrade, start or remove them",
         held_back_by.join(", ")
@@ -53,16 +54,19 @@ pub enum Error {
     Version {
         /// The version of the command.
         needed: u32,
-        /// For each member that lacks it, its URL and the reason.
+        /// The URL of each member that lacks the version, with the reason.
         held_back_by: Vec<String>,
     },
-    /// The command has had no effect, and never will. Without a leader, check that a majority of the members runs.
+    /// The command has had no effect, and never will. If there is no leader, check that a majority of the members is
+    /// running.
     #[error("the command has had no effect: {0}")]
     Refused(ProposeError),
-    /// The command may have taken effect, or may still do so, at most once. Read the state before you repeat it.
-    #[error("outcome unknown: {0}; read the state before you repeat the command")]
+    /// The command may have taken effect, or may still do so, at most once. Read the state before you retry the
+    /// command.
+    #[error("outcome unknown: {0}; read the state before you retry the command")]
     OutcomeUnknown(Unknown),
-    /// An earlier attempt has taken effect, and its answer is lost: it has more than 16 KiB, or does not survive serde.
+    /// An earlier attempt of the command has taken effect, but its answer is lost. The answer was longer than 16 KiB,
+    /// or does not survive a round trip through serde.
     #[error(
         "the command has taken effect, but its answer was too long to keep, or does not decode"
     )]
@@ -72,13 +76,14 @@ pub enum Error {
         "no majority of the members has confirmed the read, or this member has yet to catch up: {0}"
     )]
     Read(ReadError),
-    /// The members were not changed, or that is unknown. The call can be repeated.
+    /// The membership change failed, or its outcome is unknown. The call is safe to retry.
     #[error("cannot change the members: {0}")]
     Members(ChangeMembersError),
-    /// A founder has run, and was gone before the cluster reached the level at which it takes new members.
+    /// One of the initial members has run before, but disconnected before the cluster reached the level (feature
+    /// version) at which it accepts new members.
     #[error("a founder is not connected: {}; start or remove it", urls.join(", "))]
     FounderMissing {
-        /// The URLs of those founders.
+        /// The URLs of the missing initial members.
         urls: Vec<String>,
     },
     /// No member has this URL.
@@ -87,7 +92,7 @@ pub enum Error {
         /// The URL as it was given.
         url: String,
     },
-    /// The removal would leave no majority that runs.
+    /// After the removal, the running members would not form a majority.
     #[error(
         "the removal would stop the cluster: {0}; first start or remove the members that are down"
     )]
@@ -115,11 +120,11 @@ pub enum Error {
     /// The service's own code has panicked, in `apply` or in an implementation of serde or `Default`.
     #[error("the service has panicked")]
     Panicked,
-    /// The member was not started, because this version of the program cannot read, or would drop, what an earlier one
-    /// has stored. The earlier one still starts.
+    /// The member was not started, because this version of the program cannot read data that an earlier version has
+    /// stored, or would drop some of it. The earlier version can still be started.
     #[error("the upgrade is refused: {reason}")]
     Upgrade {
-        /// The field or the entry, and the remedies.
+        /// The affected field or entry, and the possible remedies.
         reason: String,
     },
     /// The [`Leadership`](crate::Leadership) has ended. A command with this error has no effect.
@@ -132,7 +137,7 @@ pub enum Error {
 
 const fn advice(end: &NodeEnd) -> &'static str {
     match end {
-        NodeEnd::Removed => "; it can only join anew, with an empty directory",
+        NodeEnd::Removed => "; it can only join again as a new member, with an empty directory",
         _ => "",
     }
 }
@@ -142,10 +147,10 @@ const fn advice(end: &NodeEnd) -> &'static str {
 #[non_exhaustive]
 pub enum Unknown {
     /// The [timeout](crate::Node::with_timeout) passed after the command had been proposed.
-    #[error("no answer came in time, as without a majority of the voters")]
+    #[error("no answer came in time, for example because no majority of the voters is running")]
     Deadline,
-    /// The cluster has dropped this member's session, with its answers, for 256 newer ones. Later commands use a new
-    /// one.
+    /// The cluster has evicted this member's session and its stored answers, because there are 256 newer sessions.
+    /// Later commands use a new session.
     #[error("the cluster has forgotten this member's session")]
     SessionForgotten,
     /// The member ended after the command had been proposed.
@@ -154,7 +159,8 @@ pub enum Unknown {
 }
 
 impl Error {
-    /// Whether it is certain that a command with this error has no effect, now or later, so that it can be repeated.
+    /// Whether a command that failed with this error is certain to have no effect, now or later, and so is safe to
+    /// retry.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
         match self {

@@ -14,10 +14,11 @@ use crate::{Call, Error, Node, Service, Unknown};
 
 /// This member's leadership in one term, from [`Node::leadership`].
 ///
-/// It dereferences to a [`Node`] that is fenced by the term, as are that node's clones. Its
+/// It dereferences to a [`Node`] that uses the term as a fencing token, and so do that node's clones. Its
 /// [`propose`](Node::propose) has an effect only if this member appends the command as the leader of the term, and its
-/// [`wait_for`](Node::wait_for) ends with the term. Both then fail with [`Error::LeadershipLost`]. So a leader that was
-/// paused or cut off cannot act on a decision that a later leader has overtaken.
+/// [`wait_for`](Node::wait_for) ends when the term does. Once the leadership is lost, both fail with
+/// [`Error::LeadershipLost`]. So a leader that was paused or cut off cannot act on a decision that a later leader has
+/// overtaken.
 ///
 /// ```
 /// # use oarlock_service::{Error, Node, Service};
@@ -38,15 +39,16 @@ use crate::{Call, Error, Node, Service, Unknown};
 /// }
 /// ```
 pub struct Leadership<S: Service> {
-    /// The term, which is higher for each later leader. Send it along with orders to other systems, and let them refuse
-    /// a lower one than they have seen.
+    /// The term, which is higher for each later leader. Send it as a fencing token with requests to other systems, and
+    /// let those systems refuse a term that is lower than one they have seen.
     pub term: u64,
     node: Node<S>,
 }
 
 impl<S: Service> Leadership<S> {
     /// Resolves when this member notices that it no longer leads in this term, or has ended. It has no timeout. Another
-    /// member may lead before that, so only the fence makes work exclusive.
+    /// member may become the leader before this one notices, so rely on fencing by the term, and not on this call, to
+    /// make work exclusive.
     pub fn until_lost(&self) -> Call<()> {
         let term = self.node.fence;
         self.node

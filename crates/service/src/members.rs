@@ -15,11 +15,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(2);
 
 impl<S: Service> Node<S> {
-    /// Lets a new member [join](crate::Setup::join) at `url`. Does nothing if the URL is a member's already.
-    /// While no leader can be reached, this member's own log decides whether it is.
+    /// Lets a new member [join](crate::Setup::join) at `url`. Does nothing if the URL is a member's already. While no
+    /// leader can be reached, this member checks that against its own log.
     ///
-    /// The new member is a learner, which does not count for the majority, until it has caught up. Up to eight can be
-    /// learners at a time. One that never starts holds back new versions: [remove](Self::remove) it.
+    /// The new member is a learner until it has caught up, and a learner does not count for the majority. There can be
+    /// up to eight learners at a time. An invited member that never starts keeps the cluster from reaching a new
+    /// version, so [remove](Self::remove) it.
     pub fn invite(&self, url: impl Into<String>) -> Call<()> {
         let url = url.into();
         self.spawn(move |node| {
@@ -44,8 +45,8 @@ impl<S: Service> Node<S> {
         })
     }
 
-    /// Removes the member at `url`, running or not, or withdraws its invitation. To come back, it needs an empty
-    /// directory, and joins as a new member.
+    /// Removes the member at `url`, whether or not it is running, or withdraws its invitation. To come back, a removed
+    /// member needs an empty directory, and joins as a new member.
     ///
     /// # Errors
     /// [`Error::Majority`], if most of the remaining voters are not connected to this member.
@@ -58,7 +59,7 @@ impl<S: Service> Node<S> {
         })
     }
 
-    /// [Removes](Self::remove) this member, which then ends. A leader hands over first.
+    /// [Removes](Self::remove) this member, which then ends. A leader transfers its leadership first.
     ///
     /// # Errors
     /// As for `remove`.

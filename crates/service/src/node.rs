@@ -24,10 +24,10 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The [`NodeHandle`] of a service's member.
 pub type Handle<S> = NodeHandle<Outcome<Option<<S as Service>::Output>>>;
 
-/// A running member of the service `S`. Any member takes commands and reads.
+/// A running member of the service `S`. Any member accepts commands and reads.
 ///
-/// Clones refer to the same member. Dropping the last one stops it, which blocks for a moment; [`stop`](Self::stop)
-/// does not, and hands leadership over first.
+/// Clones refer to the same member. Dropping the last clone stops the member, and blocks for a moment.
+/// [`stop`](Self::stop) does not block, and transfers the leadership first.
 pub struct Node<S: Service> {
     pub(crate) member: Arc<Member<S>>,
     pub(crate) timeout: Duration,
@@ -49,9 +49,9 @@ impl<S: Service> Drop for Member<S> {
 }
 
 impl<S: Service> Node<S> {
-    /// A member whose data is in `dir`, which is created if necessary. The other members reach it at `url`, such as
-    /// `http://10.0.0.1:7001`. Start it with [`start`](Setup::start), or with
-    /// [`found`](Setup::found) or [`join`](Setup::join).
+    /// Sets up a member whose data is in `dir`, which is created if necessary. The other members reach it at `url`,
+    /// such as `http://10.0.0.1:7001`. Start it with [`start`](Setup::start), with [`found`](Setup::found) to bootstrap
+    /// a cluster, or with [`join`](Setup::join).
     pub fn at(dir: impl Into<PathBuf>, url: impl Into<String>) -> Setup<S> {
         Setup::new(dir.into(), url.into())
     }
@@ -72,16 +72,17 @@ impl<S: Service> Node<S> {
         Ok(Self { member, timeout: DEFAULT_TIMEOUT, fence: None })
     }
 
-    /// Proposes a command, and gives its answer once a majority has it on disk and this member has applied it.
+    /// Proposes a command, and returns its answer once a majority has it on disk and this member has applied it.
     ///
-    /// A command takes effect at most once, and exactly once if it is answered. It is repeated across changes of the
-    /// leader, and waits until all members have its [version](Service::version), both until the
-    /// [timeout](Self::with_timeout). Commands that are in progress together take effect in any order.
+    /// A command takes effect at most once, and exactly once if it is answered. The member retries it when the leader
+    /// changes, and holds it back until all members have its [version](Service::version). The
+    /// [timeout](Self::with_timeout) limits both the retries and that wait. Commands that are in progress together take
+    /// effect in any order.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`] the command may have taken effect; after an error that
-    /// [is definite](Error::is_definite) it has not. Commands are refused at once while 64 MiB of them are in progress,
-    /// counting 256 bytes more for each.
+    /// After [`Error::OutcomeUnknown`] the command may have taken effect; after an error that [is
+    /// definite](Error::is_definite) it has not. New commands are refused at once while 64 MiB of commands are in
+    /// progress. Each command counts as its size plus 256 bytes.
     pub fn propose(&self, command: S::Command) -> Call<S::Output> {
         match (codec::encode_command::<S>(&command), self.fence) {
             (Ok((data, version)), None) => {
@@ -92,17 +93,17 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Reads the state with every command that was answered before this call, on any member: the read is linearizable.
+    /// Reads the state linearizably: `look` sees the effect of every command that any member answered before this call.
     ///
-    /// This member applies no command while `look` runs. So keep it short, and make no other call of the member in it:
-    /// another read there can deadlock.
+    /// This member applies no command while `look` runs. So keep `look` short, and do not call the member from it. A
+    /// nested read can deadlock.
     pub fn read<T, F: FnOnce(&S) -> T>(&self, look: F) -> Read<S, F> {
         let confirmation = self.handle().read_index_by(self.deadline());
         Read { node: self.clone(), confirmation, look: Some(look) }
     }
 
-    /// Reads this member's state at once, also without a majority. It may be outdated by any amount. Just after
-    /// a start it is that of the last snapshot, or the initial state.
+    /// Reads this member's state at once, even without a majority. The state may be outdated by any amount. Just after
+    /// a start, it is the state of the last snapshot, or the initial state.
     ///
     /// # Errors
     /// [`Error::Panicked`], if `apply` has left the state half changed.
@@ -110,12 +111,13 @@ impl<S: Service> Node<S> {
         Ok(look(&*self.shared().state.read().map_err(|_| Error::Panicked)?))
     }
 
-    /// Resolves with the first `Some` that `condition` returns for this member's state. It is called at once, and again
-    /// after the state has changed, on a thread that all waits of this member share. So keep it short, and make no call
-    /// of the member in it.
+    /// Resolves with the first `Some` that `condition` returns for this member's state. `condition` is called at once,
+    /// and again after the state has changed, on a thread that all waits of this member share. So keep it short, and do
+    /// not call the member from it.
     ///
-    /// Several commands may be applied between two calls, so wait for a condition that stays true. The state is as
-    /// current as that of [`read_stale`](Self::read_stale): let a command, such as one that takes a lock, decide.
+    /// Several commands may be applied between two calls, so wait for a condition that stays true. The state may be as
+    /// outdated as that of [`read_stale`](Self::read_stale), so make the actual decision in a command, such as one that
+    /// takes a lock.
     ///
     /// ```
     /// # use oarlock_service::{Error, Node, Service};
@@ -148,14 +150,14 @@ impl<S: Service> Node<S> {
         })
     }
 
-    /// The same member, with another timeout for the calls that are made through the result. Defaults to 15 s.
+    /// Returns a handle to the same member, whose calls use `timeout`. The default timeout is 15 s.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT), ..*self }
     }
 
-    /// Writes the state to a file, with every command that was answered before this call. The file is replaced as a
-    /// whole, and synced. [`Setup::restore`] begins a new cluster with it.
+    /// Writes the state to a file, including every command that was answered before this call. The file is replaced as
+    /// a whole, and synced. [`Setup::restore`] bootstraps a new cluster from it.
     pub fn backup(&self, path: impl Into<PathBuf>) -> Call<()> {
         let path = path.into();
         self.spawn(move |node| {
@@ -173,7 +175,8 @@ impl<S: Service> Node<S> {
         self.handle().subscribe()
     }
 
-    /// Stops this member, after a leader has handed over. It stays a member, and can be started again.
+    /// Stops this member. A leader transfers its leadership first. The member stays in the cluster, and can be started
+    /// again.
     pub fn stop(&self) -> Ending {
         self.expect_end();
         let end = self.handle().request_shutdown(2 * self.handle().config().election_timeout());
@@ -185,14 +188,14 @@ impl<S: Service> Node<S> {
         Ending { end: self.handle().until_end(), is_wanted: Arc::clone(&self.member.is_end_wanted) }
     }
 
-    /// The node below, for the members, the leader, the status and maintenance. Propose through it only what
-    /// [`encode`](Self::encode) returns: other data ends every member.
+    /// The underlying `raftnode` handle, for the member list, the leader, the status and maintenance. Propose through
+    /// it only what [`encode`](Self::encode) returns, because any other data ends every member.
     #[must_use]
     pub fn handle(&self) -> &Handle<S> {
         &self.member.proposer.handle
     }
 
-    /// A command as data for the [handle](Self::handle), for example for
+    /// Encodes a command for the [handle](Self::handle), for example for
     /// [`propose_in_term`](NodeHandle::propose_in_term).
     ///
     /// # Errors

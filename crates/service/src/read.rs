@@ -9,10 +9,10 @@ use oarlock_raftnode::{Pending, ReadError};
 use crate::{Error, Node, Service};
 
 /// A read in progress, from [`Node::read`]. Block on it with [`wait`](Self::wait), or `.await` it on any executor. The
-/// closure runs on the thread that does so.
+/// closure runs on the thread that waits or polls.
 ///
-/// While the disk of a sole member hangs, only `wait` ends at the timeout. A task needs its executor's timeout for
-/// that.
+/// If the disk hangs in a cluster of one member, only `wait` returns at the timeout. To await the read in that
+/// situation, use your executor's timeout.
 #[must_use = "the closure runs only when the read is waited for or awaited"]
 pub struct Read<S: Service, F> {
     pub(crate) node: Node<S>,

@@ -7,26 +7,29 @@ use serde::de::DeserializeOwned;
 ///
 /// Every member begins with [`Default::default`], and applies the same commands in the same order. So `apply` must be
 /// deterministic: no clock, no random number, no I/O, and nothing that depends on the order of a `HashMap`. Let the
-/// proposer put the time or a random number into the command. `simulate` (feature `testing`) checks that.
+/// proposer put the time or a random number into the command. `simulate` (feature `testing`) checks that `apply` is
+/// deterministic.
 ///
 /// # Encoding
 ///
 /// Commands, answers and snapshots are [MessagePack](https://msgpack.org), with the names of fields and variants. Keys
-/// of maps may be of any type. A `Vec<u8>` is a list of numbers: `bytes::Bytes` and `serde_bytes` are smaller and
-/// faster.
+/// of maps may be of any type. A `Vec<u8>` is encoded as a list of numbers. `bytes::Bytes` and `serde_bytes` are
+/// smaller and faster.
 ///
-/// Some values do not survive serde: `Some(None)` and `Some(())` come back as `None`, and an untagged enum as the first
-/// variant that accepts it. A command with such a value is refused, with the path of the field. A state with one is
-/// reported when a snapshot finds it, by [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that
-/// serde sees are found this way; `simulate` compares with `==`.
+/// Some values do not survive a round trip through serde: `Some(None)` and `Some(())` come back as `None`, and an
+/// untagged enum as the first variant that accepts it. A command with such a value is refused, with the path of the
+/// field. If the state contains such a value, the next snapshot reports it with the event
+/// [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that serde sees are found this way; `simulate`
+/// compares with `==`.
 ///
-/// A command may nest 96 structs, collections and enums, and a state 127. A deeper state gets no snapshot, and is
-/// reported in the same way.
+/// A command may nest structs, collections and enums 96 levels deep, and a state 127 levels. No snapshot is taken of a
+/// deeper state, which is reported by the same event.
 ///
 /// # Versions
 ///
 /// Members are upgraded one by one, and old commands stay in the log. So a command, once proposed, has to keep its
-/// effect for ever, and the initial state stays the same. Raise [`VERSION`](Self::VERSION) for each of these changes:
+/// effect for ever, and the initial state must stay the same. Raise [`VERSION`](Self::VERSION) for each of these
+/// changes:
 ///
 /// - **A new command.** Add a variant.
 /// - **A new field in a command.** Give it `#[serde(default)]`. Old members do not see it, so
@@ -37,11 +40,11 @@ use serde::de::DeserializeOwned;
 /// - **A renamed field or variant.** Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old
 ///   name but writes the new one, which old members do not know.
 /// - **A removed field.** List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
-/// - **Another form of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
+/// - **A new structure of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
 ///
-/// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member that meets an unknown
-/// field of its own version ends, since `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the
-/// other mistakes.
+/// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member ends if it meets an
+/// unknown field in data of its own version, because that shows that `VERSION` was not raised. `simulate_upgrade`
+/// (feature `testing`) finds the other mistakes.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -85,50 +88,51 @@ use serde::de::DeserializeOwned;
 /// # Members that differ
 ///
 /// Members compare a hash of their states every minute, and report a difference in the log, by
-/// [`StatesDiffer`](crate::NodeEvent::StatesDiffer), and in
-/// [`comparison`](oarlock_raftnode::NodeHandle::comparison). The hash covers what serde sees. It ignores the order
-/// within maps, and within sequences other than `Vec`, `VecDeque`, `LinkedList`, slices and tuples. A member takes
-/// part only while its `VERSION` is the cluster's.
+/// [`StatesDiffer`](crate::NodeEvent::StatesDiffer), and in [`comparison`](oarlock_raftnode::NodeHandle::comparison).
+/// The hash covers what serde sees. It ignores the order within maps, and within sequences other than `Vec`,
+/// `VecDeque`, `LinkedList`, slices and tuples. A member takes part only while its `VERSION` equals the cluster's
+/// version.
 ///
 /// # Large states
 ///
-/// A snapshot holds up commands for one walk over the state and one `clone`; another thread encodes the copy, checks
-/// that it decodes, and writes it. Meanwhile the memory holds two states, and the data directory a temporary file. A
-/// comparison of a state that has changed holds up commands for one walk. If that is too slow, keep large values in an
-/// `Arc`, or use collections that share their structure, and set [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state
-/// that does not fit in memory belongs into a database: see
+/// A snapshot blocks commands while the state is traversed once and cloned. Another thread then encodes the copy,
+/// checks that it decodes, and writes it. Meanwhile two states are in memory, and a temporary file is in the data
+/// directory. A comparison blocks commands for one traversal, if the state has changed. If that is too slow, keep large
+/// values in an `Arc`, or use collections that share their structure, and set
+/// [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state that does not fit in memory belongs in a database: see
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// What callers propose. Encoded, a command may have up to 8 MiB.
+    /// The commands that callers propose. An encoded command may be up to 8 MiB long.
     type Command: Serialize + DeserializeOwned;
 
-    /// The answer to a command. Members keep it for a repeated attempt, if it has at most 16 KiB; a longer one can get
-    /// [lost](crate::Error::Answer) in a change of the leader. So fetch large results with
-    /// [`Node::read`](crate::Node::read).
+    /// The answer to a command. Members store an answer of up to 16 KiB, so that they can return it when the command is
+    /// retried. A longer answer can get [lost](crate::Error::Answer) when the leader changes. So fetch large results
+    /// with [`Node::read`](crate::Node::read).
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The version of this program's commands and state. Once all members have it, an older one no longer starts.
+    /// The version of this program's commands and state. Once all members have it, a program of an older version no
+    /// longer starts.
     const VERSION: u32 = 0;
 
-    /// The name by which members recognise a joiner that runs another service. Defaults to the name of the type. Set it
-    /// to the former name if you rename the type without raising [`VERSION`](Self::VERSION).
+    /// The name of the service, by which members detect that a joining member runs another service. Defaults to the
+    /// name of the type. Set it to the former name if you rename the type without raising [`VERSION`](Self::VERSION).
     const NAME: &'static str = "";
 
     /// The names of fields whose stored values this version drops on purpose, in the state or in commands. A name
-    /// counts in every struct. Old members
-    /// read what new ones write during the upgrade, so the field must be optional in the previous version.
+    /// applies to every struct that has such a field. Old members read what new ones write during the upgrade, so the
+    /// field must be optional in the previous version.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
-    /// Changes of the state's form, each with the version that brings it, in ascending order.
+    /// Changes to the structure of the state, each with the version that introduces it, in ascending order.
     ///
     /// A migration runs once, at the same entry on all members, soon after all have its version. Commands of that
-    /// version wait for it. Until then the new program serves the old form, so its type keeps the old fields. The next
-    /// version can delete those that are `None` or empty by then, and others with
-    /// [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
+    /// version wait for the migration. Until it has run, the new program serves the old structure, so the state's type
+    /// must keep the old fields. The next version can delete the old fields that are `None` or empty by then, and
+    /// others with [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
     ///
-    /// Like `apply`, a migration must be deterministic. A new cluster runs it too. Each member takes a snapshot after
-    /// it, so a later version can leave it out, once every member has run it. A member that lacks a migration in its
-    /// log ends at that entry.
+    /// Like `apply`, a migration must be deterministic. A new cluster runs the migrations too. Each member takes a
+    /// snapshot after a migration, so a later version can leave the migration out once every member has run it. If the
+    /// log contains a migration that a member's program lacks, the member ends at that entry.
     ///
     /// ```
     /// # use oarlock_service::{Entry, Service};
@@ -161,11 +165,11 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     const MIGRATIONS: &'static [(u32, fn(&mut Self))] = &[];
 
     /// Whether `clone` shares the state's structure, as `Arc` and the collections of `imbl` or `rpds` do, and so cannot
-    /// overflow the stack. Snapshots and comparisons then hold up commands only for that `clone`.
+    /// overflow the stack. Snapshots and comparisons then block commands only for that `clone`.
     const CLONE_IS_SHALLOW: bool = false;
 
-    /// Applies a command. Answer an invalid one with an `Output` that says so: a panic ends every member, also after a
-    /// restart, until the program is corrected.
+    /// Applies a command. Answer an invalid command with an `Output` that says so. A panic ends every member, and does
+    /// so again after each restart, until the program is corrected.
     fn apply(&mut self, command: Self::Command) -> Self::Output;
 
     /// Applies a command, given its place in the log. Members always call this method, and its default calls
@@ -179,8 +183,8 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// must be what `apply` would have built.
     fn after_load(&mut self) {}
 
-    /// The oldest version that applies `command` as this one does. It is proposed only when all members have that
-    /// version.
+    /// The oldest version that applies `command` in the same way as this version. The command is proposed only when all
+    /// members have that version.
     fn version(command: &Self::Command) -> u32 {
         let _ = command;
         Self::VERSION
@@ -191,8 +195,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
-    /// The entry's index. It grows with each command, with gaps. A cluster that is restored from a backup counts anew.
+    /// The entry's index. It grows with each command, with gaps. A cluster that is restored from a backup starts a new
+    /// sequence of indexes.
     pub index: u64,
-    /// The [version](Service::VERSION) in force: all members had it, and its migration had run.
+    /// The [version](Service::VERSION) in force at this entry: all members had that version, and its migration had run.
     pub version: u32,
 }

@@ -20,11 +20,11 @@ const MAX_LEARNERS: u64 = 8;
 /// How often the members compare their states (V10).
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A member that does not run yet, from [`Node::at`].
+/// The settings of a member that has not been started yet, from [`Node::at`].
 ///
-/// [`start`](Self::start) is the same call on every machine; [`found`](Self::found) and [`join`](Self::join) say how
-/// the member begins. If its directory holds a member, all three restart that one, so a program makes the same call at
-/// every start.
+/// [`start`](Self::start) is the same call on every machine, and decides by itself whether to bootstrap a cluster or to
+/// join one. With [`found`](Self::found), which bootstraps, and [`join`](Self::join), you decide. If the directory
+/// already holds a member, all three restart that member, so a program can make the same call at every start.
 #[must_use = "start the member with `start`, `found`, `join`, `restore` or `rescue`"]
 pub struct Setup<S> {
     node: NodeSetup,
@@ -54,20 +54,22 @@ impl<S: Service> Setup<S> {
         }
     }
 
-    /// Restarts the member in the directory. If there is none, it joins the cluster that any of the `peers` runs, or
-    /// founds one if every peer answers as a founder with the same list. That list is the same on every machine, in any
-    /// order, and includes this member's URL. So start the founders together, and not one after the other.
+    /// Restarts the member in the directory. If the directory holds none, the member joins the cluster that any of the
+    /// `peers` belongs to. If every peer answers that it is about to bootstrap with the same list, they bootstrap a new
+    /// cluster. The list must be the same on every machine, in any order, and include this member's URL. Start the
+    /// initial members together, and not one after the other.
     ///
     /// While the member runs, the URLs of its list count as [invited](Node::invite). To grow the cluster, restart its
     /// members with a longer list, and start the new ones, in any order. A member that was [removed](Node::remove) is
     /// refused with its old directory, and joins as a new one with an empty directory.
     ///
-    /// Founders listen for 2.5 s, in case a member outside the list expects them. A joiner waits as for
-    /// [`join`](Self::join).
+    /// The initial members listen for 2.5 s before they bootstrap, in case a member outside the list expects them. A
+    /// joining member waits as described for [`join`](Self::join).
     ///
     /// # Errors
-    /// After 30 s without a cluster, the error names the peers that do not answer, and the call can be repeated. A
-    /// member that has lost its directory is refused, unless it is to be [replaced](Self::replace_if_lost).
+    /// If there is no cluster after 30 s, the call fails with an error that names the peers that do not answer. You can
+    /// then retry it. A member that has lost its directory is refused, unless it is to be
+    /// [replaced](Self::replace_if_lost).
     pub fn start(self, peers: &[impl AsRef<str>]) -> Call<Node<S>> {
         let mode = self.mode;
         self.launch(peers, move |node, peers, machine| Ok(node.start(peers, mode, machine)?))
@@ -75,73 +77,82 @@ impl<S: Service> Setup<S> {
 
     /// Lets [`start`](Self::start) replace a member that has lost its directory. Set it on all members. A peer with an
     /// empty directory then joins under a new id, and the member that had its URL is removed. That happens only if the
-    /// predecessor is silent and a majority runs without it, and for one member at a time. Other calls ignore this.
+    /// predecessor does not answer and a majority runs without it, and only for one member at a time. The other ways to
+    /// start ignore this setting.
     ///
     /// With [TLS](Self::tls), the new member needs a trusted certificate for the host of its URL. Without TLS, the URL
-    /// has to be in the list of the member that it asks. That proves no identity: any process that takes over the
+    /// has to be in the list of the member that it asks. A URL proves no identity: any process that takes over the
     /// address becomes a member, and reads the state.
     pub const fn replace_if_lost(mut self) -> Self {
         self.mode = StartMode::Replace;
         self
     }
 
-    /// Continues alone after the majority was lost for good, and runs the member. It keeps its whole log, also commands
-    /// whose outcome was unknown; commands that only the other members had are gone. The URLs of the former members
-    /// count as invited, so they come back by [`start`](Self::start) with empty directories.
+    /// Starts this member as the only member of its cluster, after the majority was lost for good, like etcd's
+    /// `--force-new-cluster`. The member keeps its whole log, including commands whose outcome was unknown. Commands
+    /// that only the other members had are lost. The URLs of the former members count as invited, so those members can
+    /// come back by calling [`start`](Self::start) with empty directories.
     ///
-    /// Leave the other survivors running, because the call asks them for 2.5 s. A sole voter just restarts.
+    /// Leave the other survivors running, because the call queries them for 2.5 s. A member that is already the only
+    /// voter just restarts.
     ///
-    /// If the member's last start was this call too, also one that was refused, it may have been left in the program,
-    /// so it does not rescue: it restarts the member once a majority answers, and fails after 30 s otherwise. One start
-    /// of another kind allows the next rescue, and so does deleting the file that the error names.
+    /// A call of `rescue` may have been left in the program by mistake. So if the member's previous start was also a
+    /// call of `rescue`, even a refused one, this call does not rescue. It restarts the member once a majority answers,
+    /// and otherwise fails after 30 s. To allow the next rescue, start the member once in another way, or delete the
+    /// file that the error names.
     ///
     /// # Errors
     /// Nothing is rescued if a majority answers, if another survivor has a newer log or has been rescued, if a process
-    /// at a member's URL cannot be asked, or if the directory has no data.
+    /// at a member's URL cannot be queried, or if the directory has no data.
     pub fn rescue(self) -> Call<Node<S>> {
         self.launch(&[] as &[&str], |node, peers, machine| {
             Ok(node.start(peers, StartMode::Rescue, machine)?)
         })
     }
 
-    /// Writes a backup from the directory of this member, which is stopped. It needs no majority, and changes nothing
-    /// in the directory. The file is like that of [`Node::backup`], for [`restore`](Self::restore).
+    /// Writes a backup from the directory of this member, which must be stopped. The call needs no majority, and
+    /// changes nothing in the directory. The file is like one from [`Node::backup`], and can be passed to
+    /// [`restore`](Self::restore).
     ///
-    /// The stored commit index may lag, so the backup has the whole log, also commands whose outcome was unknown.
-    /// Another member may hold more: show the report, and compare it with those of the other survivors.
+    /// The stored commit index may lag, so the backup contains the whole log, including commands whose outcome was
+    /// unknown. Another member may have a longer log, so show the report, and compare it with those of the other
+    /// survivors.
     ///
     /// # Errors
-    /// [`Error::Backup`], also if the member runs or has no data, or if `path` lies in its directory.
+    /// [`Error::Backup`], which is also returned if the member is running or has no data, or if `path` lies in its
+    /// directory.
     pub fn backup(self, path: impl Into<PathBuf>) -> Call<BackupReport> {
         let (dir, path) = (self.dir, path.into());
         Call::spawn(move || backup::of_directory::<S>(&dir, &path))
     }
 
-    /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
-    /// which includes their own URL. A majority of the founders is enough for commands of every
-    /// [version](Service::VERSION), except that [migrations](Service::MIGRATIONS), and the commands that wait for them,
-    /// need every founder to have started.
+    /// Bootstraps a new cluster whose initial members, the *founders*, are at these URLs. If the directory already
+    /// holds a member, restarts that member instead. All founders need the same list, in any order, which includes
+    /// their own URL. A majority of the founders is enough for commands of every [version](Service::VERSION). Only
+    /// [migrations](Service::MIGRATIONS), and the commands that wait for them, need every founder to have started.
     ///
     /// A founder that has lost its directory is refused if another member knows it. To notice that, a sole founder
-    /// listens for 2.5 s before its first start. That fails while the others are down or cut off, so once the cluster
-    /// has grown, start its founder with [`join`](Self::join) too.
+    /// listens for 2.5 s before its first start. This check cannot work while the other members are down or cut off. So
+    /// once the cluster has grown, start its founder with [`join`](Self::join) too.
     pub fn found(self, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         self.launch(founders, |node, founders, machine| Ok(node.found(founders, machine)?))
     }
 
-    /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts.
+    /// Joins the cluster of the running members at these URLs. One URL is enough. If the directory already holds a
+    /// member, restarts that member instead.
     ///
-    /// The member's URL has to be [invited](Node::invite), unless the cluster has [TLS](Self::tls) or
-    /// [open joins](Self::open_joins). The call keeps asking for 10 s. If it fails, nothing was founded.
+    /// The member's URL has to be [invited](Node::invite), unless the cluster has [TLS](Self::tls) or [open
+    /// joins](Self::open_joins). The call retries for 10 s. If it fails, it has not bootstrapped a cluster.
     ///
-    /// A new member is a learner, which does not count for the majority, until it has caught up. The call waits up to
-    /// 10 s for that; after a longer transfer, [`until_voter`](oarlock_raftnode::NodeHandle::until_voter) tells.
+    /// A new member is a learner until it has caught up, and a learner does not count for the majority. The call waits
+    /// up to 10 s for the member to catch up. If the transfer takes longer, wait with
+    /// [`until_voter`](oarlock_raftnode::NodeHandle::until_voter).
     pub fn join(self, members: &[impl AsRef<str>]) -> Call<Node<S>> {
         self.launch(members, |node, members, machine| Ok(node.join(members, machine)?))
     }
 
-    /// Founds a new cluster from a [backup](Node::backup), in an empty directory. All founders need the same file and
-    /// the same list. Stop the old cluster first. Restart the member with [`start`](Self::start),
+    /// Bootstraps a new cluster from a [backup](Node::backup), in an empty directory. All initial members need the same
+    /// file and the same list. Stop the old cluster first. Restart the member with [`start`](Self::start),
     /// [`found`](Self::found) or [`join`](Self::join).
     pub fn restore(self, path: impl Into<PathBuf>, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         let path = path.into();
@@ -185,8 +196,8 @@ impl<S: Service> Setup<S> {
         self.raftnode(|node| node.listen(address))
     }
 
-    /// Holds the cluster at this [version](Service::VERSION), so that its program can still be started. Commands of
-    /// later versions wait until no member has this limit.
+    /// Holds the cluster at this [version](Service::VERSION), so that you can still roll back to the program of that
+    /// version. Commands of later versions wait until no member has this limit.
     pub fn max_version(self, version: u32) -> Self {
         self.config(|config| config.max_levels(Levels { machine: version, ..Levels::ALL }))
     }

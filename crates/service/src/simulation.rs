@@ -33,12 +33,12 @@ const RESTORED_EVERY: usize = 8;
 /// How many characters of a value, and how many commands, a report shows.
 const SHOWN: (usize, usize) = (600, 20);
 
-/// What a simulation has found. `Debug` shows the report too, so a test can `unwrap` the result.
+/// A failure that a simulation has found. `Debug` shows the report too, so a test can `unwrap` the result.
 #[derive(Clone, thiserror::Error)]
 #[error("seed {seed}: {report}")]
 #[non_exhaustive]
 pub struct SimulationError {
-    /// The seed that failed. Pass `seed..seed + 1` to repeat it.
+    /// The seed that failed. Pass `seed..seed + 1` to reproduce the failure.
     pub seed: u64,
     /// What is wrong, with the commands and states that show it.
     pub report: String,
@@ -51,13 +51,14 @@ impl Debug for SimulationError {
 }
 
 /// Runs the service once for each seed in a simulated cluster, with power cuts, partitions, snapshots and changes of
-/// the members. Clients propose what `command` makes, some hundreds of times in a run. `invariant` sees every state.
+/// the members. In each run, clients propose some hundreds of commands, which `command` generates. `invariant` is
+/// called with every state.
 ///
 /// Members that have applied the same commands must have equal states and answers, by `==`. That finds an `apply` that
-/// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a
-/// state, a command or an answer that serde changes or that is nested too deeply, a state that behaves otherwise after
-/// a snapshot, and equal states that members would report as different. For the clock, the first seed's commands are
-/// applied again a second later. The runs begin with the initial state after its migrations.
+/// depends on the order of a hash map, a random number, or a clock that counts seconds or less. It also finds a state,
+/// a command or an answer that serde changes or that is nested too deeply, a state that behaves differently after a
+/// snapshot, and equal states that members would report as different. To detect the use of a clock, the first seed's
+/// commands are applied again a second later. The runs begin with the initial state after its migrations.
 ///
 /// ```
 /// # use oarlock_service::{Rng, Service, simulate};
@@ -75,7 +76,8 @@ impl Debug for SimulationError {
 /// ```
 ///
 /// # Errors
-/// The first finding. A broken invariant or a panic comes with the fewest commands found that cause it.
+/// The first failure that was found. For a broken invariant or a panic, the report has the shortest sequence of
+/// commands that was found to cause it.
 pub fn simulate<S>(
     seeds: Range<u64>,
     command: impl Fn(&mut Rng) -> S::Command + 'static,

@@ -17,9 +17,10 @@ use crate::{Service, codec};
 /// The most commands before the upgrade, during it, and after it.
 const COMMANDS: usize = 24;
 
-/// Runs an upgrade from the service `Old` to `New`, once for each seed. Clients first propose what `old_command` makes,
-/// then also those results of `new_command` whose [version](Service::version) old members have, and after the
-/// migrations all of them. `invariant` sees the state after the migrations, and after each later command.
+/// Runs an upgrade from the service `Old` to `New`, once for each seed. Clients first propose the commands that
+/// `old_command` generates. Then they also propose those commands from `new_command` whose [version](Service::version)
+/// the old members have, and after the migrations all commands from `new_command`. `invariant` is called with the state
+/// after the migrations, and after each later command.
 ///
 /// Members change their program at every possible entry, and read each other's snapshots in both directions. They must
 /// end with equal states. That finds a changed rule, a new field in an old command, a field that is dropped or renamed,
@@ -46,7 +47,7 @@ const COMMANDS: usize = 24;
 /// ```
 ///
 /// # Errors
-/// The first finding.
+/// The first failure that was found.
 pub fn simulate_upgrade<Old, New>(
     seeds: Range<u64>,
     old_command: impl Fn(&mut Rng) -> Old::Command,
