@@ -22,11 +22,12 @@ use crate::run::{Budgets, Mode, Scheduler, batch_wakes};
 use crate::threads::Threads;
 use crate::{Error, Host, Machines, ManualHost};
 
-/// The settings with which a host runs its groups by default. Begin with these, and not with [`Config::new`].
+/// The settings with which a host runs its groups by default. To change a setting, start from these, and not from
+/// [`Config::new`].
 ///
-/// They allow all [levels](Config::max_levels), which an added member needs if it restarts early. Messages and batches
-/// to apply have at most 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays others only
-/// briefly. [Commit notices are deferred](Config::defer_commit_notices).
+/// They allow all [levels](Config::max_levels), which an added member needs if it restarts early. Messages, and batches
+/// of entries to apply, are limited to 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays
+/// others only briefly. [Commit notices are deferred](Config::defer_commit_notices).
 pub const fn group_config() -> Config {
     Config::new()
         .max_levels(Levels::ALL)
@@ -58,8 +59,8 @@ pub struct HostBuilder {
 }
 
 impl HostBuilder {
-    /// The host `id`, from 1, whose data is in `log` and `snapshots` below `dir`, which is created if necessary. An id
-    /// belongs to one directory for ever: a host that has lost it needs a new id.
+    /// Sets up the host `id`. Ids start at 1. The host's data is in `log` and `snapshots` below `dir`, which is created
+    /// if necessary. An id belongs to one directory for ever: a host that has lost it needs a new id.
     pub fn new(id: u32, dir: impl Into<PathBuf>) -> Self {
         Self {
             id,
@@ -80,8 +81,8 @@ impl HostBuilder {
     }
 
     /// Adds hosts with their URLs, such as `http://10.0.0.1:7001`. This host must be among them. The list is not
-    /// stored, and may differ at the next start. A later URL for the same host replaces an earlier one. Those of
-    /// [`Host::add_host`] are stored, and come in addition.
+    /// stored, and may differ at the next start. A later URL for the same host replaces an earlier one. Hosts that were
+    /// added with [`Host::add_host`] are stored, and are known in addition to this list.
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (u32, impl Into<String>)>) -> Self {
         self.hosts.extend(hosts.into_iter().map(|(id, url)| (id, url.into())));
         self
@@ -93,8 +94,8 @@ impl HostBuilder {
         self
     }
 
-    /// A text that all hosts share, so that those of other installations are refused. It is no secret, and cannot be
-    /// changed later. Defaults to `oarlock`.
+    /// A cluster token that all hosts share, so that the hosts of other installations are refused. The token is not a
+    /// secret, and cannot be changed later. Defaults to `oarlock`.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = token.into();
         self
@@ -102,9 +103,10 @@ impl HostBuilder {
 
     /// The settings of every group's node. Defaults to [`group_config`].
     ///
-    /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. It
-    /// times all campaigns itself, so [`Config::initial_tick_advance`] has no effect. Unless you set it,
-    /// [`Config::wait_for_founders`] is off, so that a majority of the founders reaches its levels.
+    /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. The
+    /// host schedules all campaigns itself, so [`Config::initial_tick_advance`] has no effect. Unless you set it,
+    /// [`Config::wait_for_founders`] is off, so that a majority of a group's initial members can raise its levels
+    /// without the others.
     pub const fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -122,14 +124,14 @@ impl HostBuilder {
         self
     }
 
-    /// The file system of the snapshots, for tests. That of the log is among [its settings](Self::log).
+    /// The file system of the snapshots, for tests. The log's file system is one of [the log's settings](Self::log).
     pub fn snapshot_vfs(mut self, vfs: Arc<dyn Vfs>) -> Self {
         self.snapshot_vfs = vfs;
         self
     }
 
-    /// The number of threads that run the nodes, and of those that run the state machines. Defaults to one for each
-    /// core, and is at least 1.
+    /// The number of threads that run the nodes. The same number of threads run the state machines. Defaults to one for
+    /// each core, and is at least 1.
     pub fn workers(mut self, workers: usize) -> Self {
         self.workers = workers.max(1);
         self
@@ -137,50 +139,54 @@ impl HostBuilder {
 
     /// The memory for the caches and the backlogs of all groups. Defaults to 256 MiB and 512 MiB.
     ///
-    /// A group may hold as much as is still free, so the largest is limited first, and one group alone gets half. Its
-    /// cache shrinks then, or its proposals are refused as `Busy`. Each group may exceed that by one proposal or batch,
-    /// and may hold a backlog of 64 KiB, or 1/64 of the budget if that is less, even if nothing is free.
+    /// A group may hold as much memory as is still free in the budget. So the largest group is limited first, and a
+    /// single group gets at most half of the budget. When a group reaches its limit, its cache shrinks, or its
+    /// proposals are refused with `Busy`. Each group may exceed the limit by one proposal or batch. Even if nothing is
+    /// free, a group may hold a backlog of 64 KiB, or of 1/64 of the budget if that is less.
     pub const fn memory(mut self, budgets: Memory) -> Self {
         self.memory = budgets;
         self
     }
 
-    /// The bytes of entries in the log beyond which the groups with the most take a snapshot and compact, whatever
-    /// their settings say. Writes are not refused for it. Defaults to 4 GiB; the files take up to four times as much.
+    /// A soft limit on the total size of the log's entries, in bytes. Beyond it, the groups with the largest logs take
+    /// a snapshot and compact, whatever their own settings say. The limit never causes a write to be refused. Defaults
+    /// to 4 GiB; the files take up to four times as much.
     pub const fn log_bytes(mut self, bytes: u64) -> Self {
         self.log_bytes = bytes;
         self
     }
 
-    /// Starts also a directory that was refused as [rolled back](Error::RolledBack), [wiped](Error::Wiped) or
-    /// [lost](Error::DeclaredLost), for one start by hand.
+    /// Starts the host even if its directory was refused as [rolled back](Error::RolledBack), [wiped](Error::Wiped) or
+    /// [lost](Error::DeclaredLost). Use this setting for a single, manual start.
     ///
-    /// If it is an old copy, acknowledged writes may be lost. Use it when the *right* directory is refused, because
-    /// some host has met a copy of it. That host goes on refusing this one, so leave it out of [`hosts`](Self::hosts).
+    /// If the directory is an old copy, acknowledged writes may be lost. Use the setting when the *right* directory is
+    /// refused, because some host has been connected to a copy of it. That host goes on refusing this one, so leave it
+    /// out of [`hosts`](Self::hosts).
     pub const fn trust_directory(mut self) -> Self {
         self.trusts_directory = true;
         self
     }
 
-    /// Says that the directory is a cold copy, and that all hosts restart from such copies. Every host needs the
-    /// setting, also those whose directories are empty or were not lost.
+    /// Declares that the directory is an offline copy, and that all hosts restart from such copies. Every host needs
+    /// the setting, including those whose directories are empty or were not lost.
     ///
-    /// The `name`, such as the date, tells this restore from the directory's last one: a new name begins a restore, and
-    /// later starts with that name are ordinary ones, so the setting may stay. The rescue does not compare the names.
-    /// Give all hosts the same even so: an empty host that starts after the rescue learns only from a host with its
-    /// name that the restore is over.
+    /// The `name`, such as the date, distinguishes this restore from the directory's previous one. A new name begins a
+    /// restore, and later starts with the same name are ordinary starts, so the setting may stay in the program. Give
+    /// all hosts the same name. The rescue does not compare the names, but an empty host that starts after the rescue
+    /// learns that the restore is over only from a host with the same name.
     ///
-    /// Copies differ in age, and have forgotten votes. So every member is [held](Error::Held), and no group can be
-    /// founded, until [`Host::rescue`] has continued each group from its most advanced copy. Hosts that did not get the
-    /// setting refuse this one for good, as if it were [wiped](Error::Wiped): it is no way to bring back a single host.
-    /// If a host was started without it, stop all hosts, put the copies back, and start all with a new name.
+    /// The copies differ in age, and lack the votes that were cast after they were made. So every member is
+    /// [held](Error::Held), and no group can be bootstrapped, until [`Host::rescue`] has continued each group from its
+    /// most advanced copy. Hosts that did not get the setting refuse this one for good, as if it were
+    /// [wiped](Error::Wiped), so the setting cannot bring back a single host. If a host was started without the
+    /// setting, stop all hosts, put the copies back, and start all with a new name.
     pub fn restore_directory(mut self, name: impl Into<String>) -> Self {
         self.restore = Some(name.into());
         self
     }
 
-    /// Opens the directory, starts the groups that it holds, one after the other, and connects. It blocks for that.
-    /// A group that cannot start is [down](crate::HostStatus::down), and does not fail the call.
+    /// Opens the directory, starts the groups that it holds, one after the other, and connects to the other hosts. The
+    /// call blocks meanwhile. A group that cannot start is [down](crate::HostStatus::down), and does not fail the call.
     ///
     /// # Errors
     /// [`Error`]. No thread is left running.

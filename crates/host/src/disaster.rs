@@ -11,20 +11,20 @@ use crate::rescue::Purpose;
 use crate::{Error, Host, Machines, RescuePlan};
 
 impl<M: Machines> Host<M> {
-    /// Founds a group whose state machines begin with a [backup](NodeHandle::backup), and returns this host's node. The
-    /// member is durable then, and later starts need no backup. It blocks.
+    /// Bootstraps a group whose state machines start from a [backup](NodeHandle::backup), and returns this host's node.
+    /// The call blocks. When it returns, the member is durable, and later starts need no backup.
     ///
-    /// Call it on every founder, with the same hosts, [machine level](oarlock_raftnode::Backup::machine_level) and
-    /// content. Founders that differ in any of these refuse each other, and so do the members of the group from which
-    /// the backup was taken. The call may succeed on such a founder all the same. The group is then
-    /// [short of copies](crate::HostStatus::short_of_copies): [remove](Self::remove) it on every founder, and restore
-    /// it under another id.
+    /// Call it on each of the `founders`, with the same hosts, [machine level](oarlock_raftnode::Backup::machine_level)
+    /// and content. Founders that differ in any of these refuse each other, and so do the members of the group from
+    /// which the backup was taken. The call may still succeed on such a founder. The group is then [short of
+    /// copies](crate::HostStatus::short_of_copies): [remove](Self::remove) it on every founder, and restore it under
+    /// another id.
     ///
-    /// `backup` is written out up to three times, and has to give the same bytes each time. The call may be repeated,
-    /// also after a crash; [`create`](Self::create) refuses a restored group.
+    /// `backup` is written out up to three times, and must produce the same bytes each time. The call is safe to retry,
+    /// even after a crash. [`create`](Self::create) refuses a restored group.
     ///
-    /// The id need not be that of the original group, and must be a new one on a host that has had that group.
-    /// [`Machines::accept`] is not asked.
+    /// The id may differ from that of the original group. If a host has had the original group, the id must be a new
+    /// one. [`Machines::accept`] is not called.
     ///
     /// ```
     /// use oarlock_host::raftnode::SnapshotView;
@@ -49,8 +49,9 @@ impl<M: Machines> Host<M> {
     /// ```
     ///
     /// # Errors
-    /// As for [`create`](Self::create); [`Error::OtherFounders`] also means another backup. [`Error::Boot`]: the backup
-    /// cannot be read or stored. A content that the state machine cannot restore leaves the group down: remove it.
+    /// As for [`create`](Self::create); [`Error::OtherFounders`] also means that the group was restored from another
+    /// backup. [`Error::Boot`]: the backup cannot be read or stored. If the state machine cannot restore the content,
+    /// the group is down, and you have to remove it.
     pub fn restore(
         &self,
         group: u64,
@@ -71,12 +72,13 @@ impl<M: Machines> Host<M> {
     }
 
     /// Finds out what a [rescue](Self::rescue) would do if the hosts `lost` never came back, and changes nothing. The
-    /// plan's `Display` is for the operator.
+    /// plan's `Display` is meant to be shown to the operator.
     ///
-    /// It asks all listed hosts. A host that is named for the first time must still be listed, and the call first waits
-    /// two election timeouts for it to answer. A silent host that is not named fails the call after about seven
-    /// seconds. Name none after a [restart from copies](crate::HostBuilder::restore_directory) of all directories, or
-    /// to free a group whose other voter was removed.
+    /// The call queries all listed hosts. A host that is named as lost for the first time must still be listed, and the
+    /// call first waits two election timeouts for it to answer. If a host does not answer and is not named as lost, the
+    /// call fails after about seven seconds. Leave `lost` empty after a [restart from
+    /// copies](crate::HostBuilder::restore_directory) of all directories, or to recover a group whose other voter was
+    /// removed.
     ///
     /// # Errors
     /// [`Error::HostAnswers`], [`Error::NotListed`], [`Error::NamesItself`], [`Error::HostSilent`],
@@ -89,24 +91,24 @@ impl<M: Machines> Host<M> {
         self.inner().begin_rescue(Purpose::Plan, lost.into_iter().collect(), timeout)
     }
 
-    /// Brings back every group that has no majority without the lost hosts of a [plan](Self::plan_rescue). Call it on
-    /// one host. It checks everything again, and resolves with what it has done, once the groups serve and their other
-    /// survivors vote again.
+    /// Recovers every group that has no majority without the lost hosts of a [plan](Self::plan_rescue). Call it on one
+    /// host. The call checks everything again. It resolves with a report of what it has done, once the groups serve and
+    /// their other survivors vote again.
     ///
-    /// All survivors of such a group are stopped. The one with the highest last term, and then index, goes on alone
-    /// with its whole log, under a new history. The others rejoin as new members; [add](Self::add_member) more
-    /// yourself, one at a time. **Writes that this survivor lacks are lost, although they were acknowledged**, and
-    /// writes that got no answer may appear. Groups that have a majority are not touched: [move](Self::move_member)
-    /// their lost members.
+    /// All survivors of such a group are stopped. The survivor with the highest last term, and then the highest last
+    /// index, continues alone with its whole log, under a new history id. The others rejoin as new members.
+    /// [Add](Self::add_member) any further members yourself, one at a time. **Writes that this survivor lacks are lost,
+    /// although they were acknowledged**, and writes that got no answer may appear. Groups that have a majority are not
+    /// touched: [move](Self::move_member) their lost members.
     ///
-    /// Once a group is rescued, all hosts refuse the lost ones for ever, and those [end](Error::DeclaredLost) when they
-    /// learn of it.
+    /// Once a group is rescued, all hosts refuse the lost hosts for ever. A lost host [ends](Error::DeclaredLost) when
+    /// it learns of the rescue.
     ///
-    /// After a crash or an error, members may stay [held](Error::Held). Nothing goes on by itself: repeat
-    /// `plan_rescue` and `rescue`, on any host, with the hosts that are lost by then.
+    /// After a crash or an error, members may stay [held](Error::Held). A rescue does not resume by itself. Call
+    /// `plan_rescue` and `rescue` again, on any host, with the hosts that are lost by then.
     ///
     /// # Errors
-    /// As for [`plan_rescue`](Self::plan_rescue). [`Error::NotRescued`] comes when all other groups serve.
+    /// As for [`plan_rescue`](Self::plan_rescue). [`Error::NotRescued`] is returned once all other groups serve.
     pub fn rescue(&self, plan: &RescuePlan, timeout: Duration) -> Pending<RescuePlan, Error> {
         self.inner().begin_rescue(Purpose::Rescue, plan.lost.iter().copied().collect(), timeout)
     }

@@ -17,10 +17,10 @@ pub enum Error {
     /// Hosts and groups are numbered from 1.
     #[error("0 is not the id of a host or a group: count from 1")]
     ZeroId,
-    /// The directory is the empty path, as from a variable that is not set.
-    #[error("the host's directory is not named")]
+    /// The directory is the empty path, for example because an environment variable is not set.
+    #[error("the path of the host's directory is empty: pass one to `HostBuilder::new`")]
     NoDirectory,
-    /// The host has no URL here.
+    /// This host knows no URL for the host that the call names.
     #[error(
         "host {host} is not known here: list it in `HostBuilder::hosts`, or call `Host::add_host`"
     )]
@@ -36,7 +36,7 @@ pub enum Error {
     SameUrl {
         /// Their ids.
         hosts: [u32; 2],
-        /// The URL of both.
+        /// The URL that both hosts have.
         url: String,
     },
     /// The settings of the groups do not fit together, or do not fit the log or the transport.
@@ -45,7 +45,7 @@ pub enum Error {
     /// The host cannot listen at its URL.
     #[error(transparent)]
     Listen(#[from] TcpError),
-    /// The log cannot be opened or written. A failed sync ends the host: mend the cause, and start it again.
+    /// The log cannot be opened or written. A failed sync ends the host: fix the cause, and restart the host.
     #[error(transparent)]
     Log(#[from] oarlock_grouplog::Error),
     /// The host's own record cannot be written to the log.
@@ -63,11 +63,13 @@ pub enum Error {
         found: u32,
     },
     /// The directory was first used with another token. Nothing was changed.
-    #[error("the directory was first used with another token")]
+    #[error(
+        "the directory was first used with another token: check `HostBuilder::token` and the directory"
+    )]
     OtherToken,
-    /// Another host knows this one by another directory. Votes and acknowledgements were lost with that one. A
-    /// directory whose host has ended for this is refused from then on, like one that was
-    /// [rolled back](Self::RolledBack).
+    /// Another host knows this host by a different data directory, so the votes and acknowledgements in that directory
+    /// are lost. Once a host has ended with this error, its directory is refused, like one that was [rolled
+    /// back](Self::RolledBack).
     #[error(
         "host {by} knows this host by another directory: put the right one back, or start with a new host id and an \
          empty directory, and replace this host's members"
@@ -76,17 +78,18 @@ pub enum Error {
         /// The host that noticed.
         by: u32,
     },
-    /// Another host has met a start of this one that the directory does not know. The directory is refused from then
-    /// on, but for [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
+    /// Another host has seen a start of this host that the directory has no record of, so the directory is an old copy.
+    /// The directory is refused from then on, unless you set
+    /// [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
     #[error(
-        "host {by} has met a later start of this host, so the directory is an old copy: put the newest one back, or \
+        "host {by} has seen a later start of this host, so the directory is an old copy: put the newest one back, or \
          start with a new host id and an empty directory, and replace this host's members"
     )]
     RolledBack {
         /// The host that noticed.
         by: u32,
     },
-    /// The founders do not include this host.
+    /// This host is not among the founders, the hosts of the group's initial members.
     #[error(
         "this host is not among the founders of group {group}: add it to the group with `Host::add_member`"
     )]
@@ -94,10 +97,10 @@ pub enum Error {
         /// The group.
         group: u64,
     },
-    /// The group exists with another list of founders, or from another backup.
+    /// The group exists, but was bootstrapped with another list of founders, or from another backup.
     #[error(
-        "group {group} was founded by other hosts, or from another backup: give the same each time, or look it up \
-         with `Host::group`; to restore a backup beside it, use a new id"
+        "group {group} was bootstrapped with other founders, or from another backup: pass the same ones each time, or \
+         look the group up with `Host::group`; to restore a backup beside it, use a new id"
     )]
     OtherFounders {
         /// The group.
@@ -129,7 +132,7 @@ pub enum Error {
         /// The host.
         host: u32,
     },
-    /// The group has no voter on the host from which one is to move.
+    /// The group has no voter on the host that the move is to start from.
     #[error("group {group} has no voter on host {host}")]
     NoVoter {
         /// The group.
@@ -137,7 +140,7 @@ pub enum Error {
         /// The host.
         host: u32,
     },
-    /// A group takes one new member at a time.
+    /// The group already has a learner or a move in progress, and accepts only one new member at a time.
     #[error(
         "group {group} has another move under way, or a learner: wait for it, or remove the learner"
     )]
@@ -146,17 +149,17 @@ pub enum Error {
         group: u64,
     },
     /// The group has refused the new member of a move.
-    #[error("group {group} takes no new member now")]
+    #[error("group {group} cannot accept a new member now")]
     Change {
         /// The group.
         group: u64,
-        /// Why not.
+        /// The reason for the refusal.
         source: ChangeMembersError,
     },
     /// A move was not complete in time.
     #[error(
-        "the move in group {group} is not complete, and may go on: check that a majority and the new host run, and \
-         that its `Machines::accept` takes the group; then repeat the call"
+        "the move in group {group} is not complete, and may still continue: check that a majority and the new host \
+         are running, and that the new host's `Machines::accept` accepts the group; then retry the call"
     )]
     MoveTimedOut {
         /// The group.
@@ -168,19 +171,19 @@ pub enum Error {
         /// The group.
         group: u64,
     },
-    /// No other voter has taken over these groups in time.
+    /// No other voter took over the leadership of these groups before the timeout.
     #[error("this host still leads {} groups: check that their other hosts run", groups.len())]
     StillLeads {
         /// Their ids.
         groups: Vec<u64>,
     },
-    /// The id of a fork's child belongs to another group on this host, or did. The parent is paused.
+    /// The id of a fork's child belongs, or once belonged, to another group on this host. The parent is paused.
     #[error(
         "group {group} exists or has existed here, and is not the child of this split: call `Host::rename_child` for \
          the parent, whose id is in the host's log and in `HostStatus::down`, and take ids from `Host::new_group_id`"
     )]
     ChildExists {
-        /// The id of both.
+        /// The id that the child and the other group share.
         group: u64,
     },
     /// A descriptor exceeds [`Group::MAX_DESCRIPTOR`](crate::Group::MAX_DESCRIPTOR).
@@ -238,24 +241,24 @@ pub enum Error {
     /// The host was shut down, or has [failed](crate::Host::wait_failure).
     #[error("the host has stopped")]
     Stopped,
-    /// The system refused a thread.
+    /// The operating system could not start a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
-    /// What the host has noted about its groups cannot be read. Nothing was changed.
+    /// The host's journal, in which it records decisions about its groups, cannot be read. Nothing was changed.
     #[error(
-        "cannot read the host's journal: mend the disk, or replace this host by one with a new id"
+        "cannot read the host's journal: repair the disk, or replace this host by one with a new id"
     )]
     Journal(#[source] LogError),
-    /// The group's member here has not met a split whose child's id is taken.
+    /// The group's member on this host is not paused at a split whose child's id is taken.
     #[error("group {group} is not paused at a split on this host")]
     NotPaused {
         /// The group.
         group: u64,
     },
-    /// Some hosts have not confirmed a deletion in time. It goes on.
+    /// Some hosts have not confirmed a deletion in time. The deletion continues.
     #[error(
         "the hosts {hosts:?} have not confirmed the removal of group {group}: check that they run this version or a \
-         later one, and repeat the call on one of them"
+         later one, and retry the call on one of them"
     )]
     Unconfirmed {
         /// The group.
@@ -263,7 +266,7 @@ pub enum Error {
         /// Their ids.
         hosts: Vec<u32>,
     },
-    /// A drain has left members on the host. Mend the causes, and repeat the call.
+    /// A drain has left members on the host. Fix the causes, and retry the call.
     #[error(
         "host {host} still has members of {} groups{}",
         stayed.len(),
@@ -272,20 +275,20 @@ pub enum Error {
     NotDrained {
         /// The host that is drained.
         host: u32,
-        /// Each group with its reason, ascending.
+        /// Each remaining group with the reason why it has stayed, in ascending order of ids.
         stayed: Vec<(u64, crate::Stayed)>,
     },
-    /// The leaders are not even. Those that have moved stay where they are now.
+    /// The leaders are not evenly distributed. Leadership transfers that have succeeded are not undone.
     #[error(
-        "the leaders are not even, and {} groups have not changed theirs or have none: check that their members run, \
-         and that no host is of an older version; then repeat the call",
+        "the leaders are not balanced, because {} groups have not changed their leader or have none: check that their \
+         members are running, and that no host runs an older version; then retry the call",
         groups.len()
     )]
     NotBalanced {
-        /// The groups whose leader was to move and has not, and those without one, ascending.
+        /// The groups whose leadership transfer did not happen, and the groups without a leader, in ascending order.
         groups: Vec<u64>,
     },
-    /// A host that is named as lost runs.
+    /// A host that is named as lost is still running.
     #[error(
         "host {host} is named as lost, and answers: stop it for good, or do not name it; if another host has its \
          URL now, give it an unused one with `Host::add_host`"
@@ -294,7 +297,8 @@ pub enum Error {
         /// The host.
         host: u32,
     },
-    /// A host that is not named as lost takes no part in a rescue. It may have the most advanced member of a group.
+    /// A host that is not named as lost does not take part in the rescue. That host may have the most advanced member
+    /// of a group.
     #[error(
         "host {host} does not answer the rescue: start it, upgrade it, name it as lost, or start it with \
          `HostBuilder::restore_directory` if the others run on copies"
@@ -303,37 +307,41 @@ pub enum Error {
         /// The host.
         host: u32,
     },
-    /// A rescue or its plan was cut short. Members that it has stopped stay [held](Self::Held).
+    /// A rescue or its plan was interrupted. Members that the rescue has stopped stay [held](Self::Held).
     #[error(
-        "the rescue was interrupted by another call, or by a host that has restarted or cannot write: repeat it"
+        "the rescue was interrupted by another call, or by a host that has restarted or cannot write: retry it"
     )]
     RescueInterrupted,
     /// A rescue or its plan was not complete in time.
     #[error(
         "the rescue is not complete, and waits for {} groups: check that their state machines run, and that \
-         `Machines::accept` takes them; then repeat it",
+         `Machines::accept` accepts them; then retry the rescue",
         groups.len()
     )]
     RescueTimedOut {
         /// Their ids.
         groups: Vec<u64>,
     },
-    /// A rescue has brought back all groups but these.
+    /// A rescue has recovered all groups except these.
     #[error("{} groups were not rescued{}", groups.len(), first_obstacle(groups))]
     NotRescued {
         /// Their ids, each with the reason and the remedy.
         groups: Vec<(u64, Obstacle)>,
     },
-    /// The member is stopped until a rescue has decided about its group. It is the cause of an [`Error::Down`].
+    /// The member is stopped until a rescue has decided about its group. This error is the source of an
+    /// [`Error::Down`].
     #[error("group {group} is held for a rescue, and cannot be restarted: call `Host::rescue`")]
     Held {
         /// The group.
         group: u64,
     },
-    /// Some host restarts from a [copy](crate::HostBuilder::restore_directory), which may have the group.
-    #[error("no group is founded while the hosts restart from copies: call `Host::rescue` first")]
+    /// No group can be bootstrapped now, because some host is restarting from a
+    /// [copy](crate::HostBuilder::restore_directory), which may already contain the group.
+    #[error(
+        "no group can be bootstrapped while the hosts restart from copies: call `Host::rescue` first"
+    )]
     Restoring,
-    /// A rescue has named this host as lost. Its directory is refused from then on, but for
+    /// A rescue has named this host as lost. Its directory is refused from then on, unless you set
     /// [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
     #[error(
         "host {by} knows that a rescue has declared this host lost: start with a new host id and an empty directory"
@@ -357,7 +365,7 @@ pub enum Error {
         /// This host.
         host: u32,
     },
-    /// A call names a host that a rescue has declared lost. No host hears that id again.
+    /// A call names a host that a rescue has declared lost. No host accepts that id again.
     #[error("a rescue has declared host {host} lost: use another host, or one with a new id")]
     LostHost {
         /// The lost host.
@@ -368,7 +376,7 @@ pub enum Error {
 const fn remedy(cause: &Error) -> &'static str {
     match cause {
         Error::Held { .. } => " until `Host::rescue` is called",
-        _ => ": mend the cause, and call `Host::restart`",
+        _ => ": fix the cause, and call `Host::restart`",
     }
 }
 

@@ -12,7 +12,8 @@ use crate::peers::Descriptor;
 
 /// A group's member on this host.
 ///
-/// A state machine keeps the one that [`Machines::open`](crate::Machines::open) gets, if it wants to split.
+/// A state machine that wants to split its group keeps the `Group` that is passed to
+/// [`Machines::open`](crate::Machines::open).
 #[derive(Clone)]
 pub struct Group {
     /// The id of the group.
@@ -54,18 +55,19 @@ impl Group {
         Self { host: Some((host, descriptor)), ..place.into() }
     }
 
-    /// Whether [`Host::create`](crate::Host::create) has made this member, so that it begins with the group's first
-    /// state. Any other member covers nothing until it has restored a snapshot, or has own data from a fork.
+    /// Whether [`Host::create`](crate::Host::create) has created this member, so that it begins with the group's
+    /// initial state. Any other member covers nothing until it has restored a snapshot, or has received its own data
+    /// from a fork.
     #[must_use]
     pub const fn is_founder(&self) -> bool {
         generation_of(self.member) == 0
     }
 
-    /// Says what the state covers now, such as the bounds of its keys. Invitations and snapshots carry that to
-    /// [`Machines::accept`](crate::Machines::accept) on other hosts.
+    /// Sets the group's *descriptor*, which says what the state covers now, such as the bounds of its keys. Invitations
+    /// and snapshots carry the descriptor to [`Machines::accept`](crate::Machines::accept) on other hosts.
     ///
-    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). Until then it is
-    /// empty. What a state covers must change only by a fork, and never grow.
+    /// Call it in `open`, in [`restore`](StateMachine::restore), and after each [`fork`](Self::fork). The descriptor is
+    /// empty until the first call. What a state covers must change only by a fork, and never grow.
     ///
     /// # Errors
     /// [`Error::LongDescriptor`].
@@ -78,30 +80,34 @@ impl Group {
         Ok(())
     }
 
-    /// Founds the group `child` from a part of this group's state. Call it in [`StateMachine::apply`], for that
-    /// `entry`, and give up the part afterwards. Each member does so on its own host, so nothing is sent. The child has
-    /// a member wherever this group has one at that entry, so it continues a move that is under way. Take its id from
+    /// Splits this group: bootstraps the group `child` from a part of this group's state. Call it in
+    /// [`StateMachine::apply`], for that `entry`, and remove that part from this group's state afterwards. Each member
+    /// creates the child on its own host, so nothing is sent. The child has a member wherever this group has one at
+    /// that entry, so the child continues a move that is under way. Take the child's id from
     /// [`Host::new_group_id`](crate::Host::new_group_id), and put it into the command.
     ///
-    /// `make` returns a state machine with the child's state, under the id of the group that it gets: that differs from
-    /// `child` after a [rename](crate::Host::rename_child). The host takes its snapshot, or flushes it if it
-    /// [keeps its own data](StateMachine::keeps_own_data), drops it, and [opens](crate::Machines::open) the child as
-    /// after a restart. The child is durable when this returns `true`.
+    /// `make` returns a state machine with the child's state. It must use the id of the group that is passed to it,
+    /// which differs from `child` after a [rename](crate::Host::rename_child). The host takes a snapshot of that state
+    /// machine, or flushes it if it [keeps its own data](StateMachine::keeps_own_data). The host then drops it, and
+    /// [opens](crate::Machines::open) the child as after a restart. The child is durable when this returns `true`.
     ///
-    /// `false` means that `make` was not called: the entry is applied again after a restart, or the child's member has
-    /// come by an invitation or was removed. Give up the part all the same, and keep only what another group here has.
+    /// `false` means that `make` was not called. Either the entry is being applied again after a restart, or the
+    /// child's member on this host was already started by an invitation, or was removed. Remove the part from this
+    /// group's state in that case too, and keep only the data that belongs to another group on this host.
     ///
-    /// Hold no lock and no transaction of your store during the call: it may wait for [`Machines`](crate::Machines) on
-    /// another thread, and opens the child on this one. So commit the open batch first.
+    /// Hold no lock and no transaction of your store during the call, because the call may wait for
+    /// [`Machines`](crate::Machines) on another thread, and opens the child on this one. So commit the open batch
+    /// first.
     ///
-    /// With own data, `make` stores the child with the applied index [`FORK_INDEX`](Self::FORK_INDEX). If groups share
-    /// their keys in one database, the same commit gives the parent its new bounds, and `entry.index` as its applied
-    /// index. The host completes a fork that a crash interrupts after that commit. Every other commit that changes
-    /// bounds, after `false` or in a restore, needs a sync.
+    /// If the state machine keeps its own data, `make` must store the child with the applied index
+    /// [`FORK_INDEX`](Self::FORK_INDEX). If groups share their keys in one database, the same commit must give the
+    /// parent its new bounds, and `entry.index` as its applied index. The host completes a fork that a crash interrupts
+    /// after that commit. Every other commit that changes bounds, after `false` or in a restore, needs a sync.
     ///
     /// # Errors
-    /// Return them from `apply`: this member cannot go on without the child. After [`Error::ChildExists`], it keeps its
-    /// data, and waits for [`Host::rename_child`](crate::Host::rename_child). After [`Error::ZeroId`] it never goes on.
+    /// Return any error from `apply`, because this member cannot continue without the child. After
+    /// [`Error::ChildExists`], the member keeps its data, and waits for
+    /// [`Host::rename_child`](crate::Host::rename_child). After [`Error::ZeroId`] the member can never continue.
     pub fn fork<S: StateMachine>(
         &self,
         entry: &Committed<'_>,

@@ -20,7 +20,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// of its groups do not keep it running.
 ///
 /// The methods that create, restart, rename or [`remove`](Self::remove) a group, or add or remove a host, wait for the
-/// disk. They, [`shutdown`](Self::shutdown) and [`wait_failure`](Self::wait_failure) have no place on an executor.
+/// disk. Do not call these methods, [`shutdown`](Self::shutdown) or [`wait_failure`](Self::wait_failure) on an async
+/// executor, because they block.
 pub struct Host<M: Machines>(Arc<Running<M>>);
 
 struct Running<M: Machines> {
@@ -70,22 +71,25 @@ impl<M: Machines> Host<M> {
         &self.0.groups.machines
     }
 
-    /// Founds a group with one member on each of the `founders`, and returns this host's node. The member is durable
-    /// then, and starts with the host from now on.
+    /// Bootstraps a group with one member on each of the `founders`, and returns this host's node. When the call
+    /// returns, the member is durable, and restarts whenever the host does.
     ///
-    /// Call it on every founder, with the same hosts in any order; the group serves once a majority has. If the group
-    /// exists here, this returns its node, unless it was [restored](Self::restore). So a program can make the same
-    /// calls at every start. Calls on several threads share their syncs.
+    /// Call it on every founder, with the same hosts in any order. The group serves once a majority of the founders has
+    /// made the call. If the group exists here, this returns its node, unless it was [restored](Self::restore). So a
+    /// program can make the same calls at every start. Calls on several threads share their syncs.
     ///
-    /// A directory without members may replace one that was lost. So its first call waits until each listed host has
-    /// answered or could not be reached, for up to seven seconds from when it was listed. At most every ten seconds, a
-    /// call also asks each other founder which groups it runs, and waits up to a second for that.
+    /// A directory without members may replace one that was lost. So the first call on such a host waits until each
+    /// listed host has answered or could not be reached, for up to seven seconds from when it was listed. At most every
+    /// ten seconds, a call also asks each other founder which groups it runs, and waits up to a second for that.
     ///
     /// # Errors
     /// [`Error::ZeroId`], [`Error::NotAFounder`], [`Error::UnknownHost`] and [`Error::OtherFounders`] change nothing.
-    /// [`Error::Removed`]: a founder never returns, also if it has moved away. [`Error::Down`]: the group exists, and
-    /// did not start. [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
-    /// [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.
+    /// The other errors are:
+    ///
+    /// - [`Error::Removed`]: this host's member was removed or has moved away, and a founder's member never returns.
+    /// - [`Error::Down`]: the group exists, but did not start.
+    /// - [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
+    /// - [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.
     pub fn create(
         &self,
         group: u64,
@@ -96,9 +100,10 @@ impl<M: Machines> Host<M> {
         created.map_err(|error| self.name_objection(error))
     }
 
-    /// As [`create`](Self::create), by one call on one of the `founders`. The others are invited by any member, also
-    /// if they are away now, and the group serves once a majority has started. Their [`Machines::open`] must know the
-    /// group's first state. A host of an earlier version takes no such invitation until it is upgraded.
+    /// Like [`create`](Self::create), but needs only one call, on one of the `founders`. Any member invites the other
+    /// founders, including those that are down now, and the group serves once a majority has started. Their
+    /// [`Machines::open`] must know the group's initial state. A host of an earlier version accepts no such invitation
+    /// until it is upgraded.
     ///
     /// # Errors
     /// As for [`create`](Self::create).
@@ -124,9 +129,10 @@ impl<M: Machines> Host<M> {
         }
     }
 
-    /// An id for a new group or a [child](crate::Group::fork). It has the highest bit set, and 63 random ones, so it
-    /// needs no other host, and a restored directory does not repeat it. Among a million such ids, two are equal with
-    /// a chance of one in 18 million, and that [loses nothing](Self::rename_child).
+    /// An id for a new group or a [child](crate::Group::fork). The highest bit is set, and the other 63 bits are
+    /// random. So no other host has to be asked, and a host on a restored directory does not generate the same id
+    /// again. Among a million such ids, two are equal with a chance of one in 18 million, and such a collision [loses
+    /// no data](Self::rename_child).
     #[must_use]
     pub fn new_group_id(&self) -> u64 {
         self.0.groups.new_group_id()
@@ -134,13 +140,14 @@ impl<M: Machines> Host<M> {
 
     /// Resumes a member that has ended with [`Error::ChildExists`], and returns the id that its child gets instead.
     ///
-    /// Call it on each host where the `parent` is paused; all derive the same id. If the first id was taken on most of
-    /// the parent's voters, the child has the returned id. If it was free on most, the child keeps it:
-    /// [move](Self::move_member) its member away from this host. Only one of the two ids ever gets a leader, and the
-    /// hosts remove their members of the other. A split that was proposed on this host ends with an unknown outcome.
+    /// Call it on each host where the `parent` is paused; all hosts derive the same id. If the original id was taken on
+    /// most of the parent's voters, the child has the returned id. If the original id was free on most of them, the
+    /// child keeps it, and you have to [move](Self::move_member) the child's member away from this host. Only one of
+    /// the two ids ever gets a leader, and the hosts remove their members of the other. A split that was proposed on
+    /// this host ends with an unknown outcome.
     ///
     /// # Errors
-    /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call may be repeated.
+    /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call is safe to retry.
     pub fn rename_child(&self, parent: u64) -> Result<u64, Error> {
         self.0.groups.rename_child(parent)
     }
@@ -153,14 +160,14 @@ impl<M: Machines> Host<M> {
         self.0.groups.node(group)
     }
 
-    /// The ids of the groups with a member here, ascending, also of those that are down.
+    /// The ids of the groups with a member on this host, in ascending order, including the groups that are down.
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
         self.0.groups.ids()
     }
 
-    /// Starts a group again whose node has ended, or did not start, with a new state machine. That includes a member
-    /// that has failed after its [removal](Self::remove), which then completes its splits and leaves.
+    /// Restarts a group whose node has ended or did not start, with a new state machine. This also works for a member
+    /// that has failed after its [removal](Self::remove). That member then completes its splits, and leaves.
     ///
     /// # Errors
     /// [`Error::Running`]; as for [`group`](Self::group).
@@ -169,32 +176,36 @@ impl<M: Machines> Host<M> {
     }
 
     /// Removes this host's member of a group for good. The decision is durable when this returns, and the group is no
-    /// longer found here. In the background, also across restarts, the node stops, and its log, snapshots and
-    /// [data](Machines::destroy) are destroyed.
+    /// longer found here. In the background, the node then stops, and its log, snapshots and [data](Machines::destroy)
+    /// are destroyed. This work continues after a restart.
     ///
-    /// The node first applies what its log has, and stays while a split's child is not on a majority yet. That usually
-    /// takes up to two seconds. If its last entries are not committed, it waits until its group has a majority again,
-    /// or until most voters are gone or on hosts that were [removed](Self::remove_host). Until the node stops, handles
-    /// that you have kept still work, and **their proposals can be acknowledged**: drop them before this call.
+    /// The node first applies the entries in its log, and keeps running until the child of any split exists on a
+    /// majority. That usually takes up to two seconds. If its last entries are not committed, it waits until its group
+    /// has a majority again, or until most voters are gone or on hosts that were [removed](Self::remove_host). Until
+    /// the node stops, handles that you have kept still work, and **their proposals can be acknowledged**: drop them
+    /// before this call.
     ///
-    /// A member that fails meanwhile with entries to apply keeps its data. [`restart`](Self::restart) it, or call this
-    /// again to give up its data. A member that is paused waits for [`rename_child`](Self::rename_child).
+    /// If the member fails meanwhile and still has entries to apply, it keeps its data. [`restart`](Self::restart) it,
+    /// or call this again to discard its data. A member that is paused waits for [`rename_child`](Self::rename_child).
     ///
     /// The other members count this one as failed. To delete a group, use
     /// [`remove_everywhere`](Self::remove_everywhere). To shrink one, use [`NodeHandle::change_members`]: a member that
     /// its group removes is removed here too.
     ///
     /// # Errors
-    /// [`Error::NotFound`], also once a removal is complete; [`Error::Record`], after which it may be decided.
+    /// [`Error::NotFound`], also once a removal is complete. After [`Error::Record`], the removal may or may not have
+    /// been recorded.
     pub fn remove(&self, group: u64) -> Result<(), Error> {
         self.0.groups.remove(group)
     }
 
-    /// Deletes a group that has a member here: all its hosts [`remove`](Self::remove) theirs, and its children stay.
+    /// Deletes a group that has a member on this host. Each of the group's hosts [`remove`](Self::remove)s its member.
+    /// Groups that were split off from it are not deleted.
     ///
     /// The call resolves when this host, and each host of a member that is [linked](HostStatus::linked), has recorded
-    /// that durably. It needs no majority, unless the member here knows no history id yet. A host that is away is told
-    /// when it returns. Another group with the same id, such as one that was rescued or restored, is not affected.
+    /// the deletion durably. The call needs no majority, unless the member here knows no history id yet. A host that is
+    /// down is told when it returns. Another group with the same id, such as one that was rescued or restored, is not
+    /// affected.
     ///
     /// # Errors
     /// [`Error::Unconfirmed`] after `timeout`; as for [`group`](Self::group).
@@ -202,9 +213,10 @@ impl<M: Machines> Host<M> {
         self.0.groups.remove_everywhere(group, timeout)
     }
 
-    /// Adds a member on `host` to a group that has one here, as [`NodeHandle::add_voter`] does. That host starts it by
-    /// itself, if it [accepts](Machines::accept) it, and the member votes once it has caught up. The resulting cluster
-    /// has its id, for [`NodeHandle::until_voter`]; see [`host_of`](crate::host_of).
+    /// Adds a member on `host` to a group that already has a local member, as [`NodeHandle::add_voter`] does. The new
+    /// host starts the member by itself, provided that it [accepts](Machines::accept) the group. The member becomes a
+    /// voter once it has caught up. The returned cluster contains the new member's id, which you need for
+    /// [`NodeHandle::until_voter`]; see [`host_of`](crate::host_of).
     ///
     /// Add one member at a time, and wait with `until_voter` before the next. Until then the new member is a learner,
     /// and the group refuses a second one.
@@ -221,19 +233,19 @@ impl<M: Machines> Host<M> {
 
     /// Moves a group's voter from the host `from` to the host `to`. Call it on any host that has a member of the group.
     ///
-    /// A learner is added on `to`, which starts it if it [accepts](Machines::accept) it. When it has caught up, it
-    /// becomes a voter, and removes the old member; the call then resolves. The old host destroys the data once it
-    /// hears of that. `from` may be down, or lost for good.
+    /// A learner is added on `to`, and that host starts the learner if it [accepts](Machines::accept) the group. When
+    /// the learner has caught up, it becomes a voter, and removes the old member. The call then resolves. The old host
+    /// destroys its data once it learns of the removal. `from` may be down, or lost for good.
     ///
     /// Once the learner is added, the group completes the move by itself, whichever member leads and whichever host
-    /// crashes, this one included. To wait for it again, repeat the call on a host that keeps its member. To cancel it,
-    /// find the learner in [`NodeHandle::cluster`], and remove it with [`NodeHandle::change_members`]. A child that is
-    /// [forked](crate::Group::fork) meanwhile has a move of its own.
+    /// crashes, this one included. To wait for the move again, retry the call on a host that keeps its member. To
+    /// cancel the move, find the learner in [`NodeHandle::cluster`], and remove it with [`NodeHandle::change_members`].
+    /// A child that is [forked](crate::Group::fork) meanwhile has a move of its own.
     ///
     /// # Errors
     /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`], [`Error::NoVoter`], [`Error::MoveUnderWay`]
     /// and [`Error::Change`] change nothing. After [`Error::MoveTimedOut`], [`Error::Stopped`] and [`Error::Removed`],
-    /// the move may go on. [`Error::MoveCancelled`]; as for [`group`](Self::group).
+    /// the move may still continue. [`Error::MoveCancelled`]; as for [`group`](Self::group).
     pub fn move_member(
         &self,
         group: u64,
@@ -244,10 +256,12 @@ impl<M: Machines> Host<M> {
         self.0.groups.move_member(group, [from, to], timeout)
     }
 
-    /// Hands the leadership of all groups to other hosts, evenly, so that a [shutdown](Self::shutdown) causes no
-    /// elections. Groups without another voter stay. Until the call resolves, the members here campaign last.
+    /// Transfers the leadership of all groups to other hosts, evenly, so that a [shutdown](Self::shutdown) causes no
+    /// elections. A group without another voter keeps its leader. Until the call resolves, the members on this host are
+    /// the last to campaign.
     ///
-    /// Do it on one host at a time, and shut that down at once: another host's call may hand groups to this one.
+    /// Call it on one host at a time, and shut that host down at once. Otherwise a call on another host may transfer
+    /// groups back to this one.
     ///
     /// # Errors
     /// [`Error::StillLeads`] after `timeout`; [`Error::Stopped`].
@@ -255,10 +269,10 @@ impl<M: Machines> Host<M> {
         self.0.groups.hand_over(timeout)
     }
 
-    /// Adds another host, or replaces its URL. Hosts hear only hosts that they know.
+    /// Adds another host, or replaces its URL. A host accepts messages only from hosts that it knows.
     ///
-    /// This host remembers it across restarts, until the host is removed, or its entry in
-    /// [the list](crate::HostBuilder::hosts) changes.
+    /// This host remembers the URL across restarts, until the other host is removed, or its entry in [the
+    /// list](crate::HostBuilder::hosts) changes.
     ///
     /// # Errors
     /// [`Error::Url`], also for 0 and for this host's own id; [`Error::LostHost`]. After [`Error::Record`], the host is
@@ -271,9 +285,9 @@ impl<M: Machines> Host<M> {
         self.0.groups.remember_host(host, Some(url))
     }
 
-    /// Stops dialling and hearing another host. Its members count as failed. One that is
-    /// [listed](crate::HostBuilder::hosts) returns with the next start. Keep a lost host until a
-    /// [rescue](Self::rescue) has named it, if a group needs one.
+    /// Stops dialling another host, and no longer accepts its messages. Its members count as failed. A host that is
+    /// [listed](crate::HostBuilder::hosts) is known again after the next start. If a group needs a
+    /// [rescue](Self::rescue), do not remove a lost host until the rescue has named it.
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
         self.0.groups.engine.guard.forget(host);
@@ -298,14 +312,14 @@ impl<M: Machines> Host<M> {
 
     /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its
     /// directory was [wiped](Error::Wiped) or [rolled back](Error::RolledBack). A failed host stops all its groups.
-    /// After a shutdown it returns at once. A group that fails alone is in [`HostStatus::down`].
+    /// After a shutdown, the call returns at once. The failure of a single group is reported in [`HostStatus::down`].
     #[must_use]
     pub fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
         self.0.groups.engine.guard.wait_failure(timeout)
     }
 
-    /// Stops all groups, the connections and the threads, and closes the log. A state machine or a disk
-    /// that hangs is left behind after [`Config::stop_timeout`](crate::Config::stop_timeout) and a few seconds.
+    /// Stops all groups, the connections and the threads, and closes the log. A state machine or a disk that hangs is
+    /// abandoned after [`Config::stop_timeout`](crate::Config::stop_timeout) and a few seconds.
     pub fn shutdown(&self) {
         self.0.shutdown();
     }

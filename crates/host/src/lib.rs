@@ -8,7 +8,7 @@ use oarlock_grouplog::logstore::log_scope::macros::*;
 
 /// The log of all groups, for its options and statistics.
 pub use oarlock_grouplog as grouplog;
-/// Bytes of caches and backlogs, for [`HostBuilder::memory`].
+/// The sizes of caches and backlogs, for [`HostBuilder::memory`].
 pub use oarlock_raftnode::hosted::Memory;
 /// A group's node, its state machine and its settings.
 pub use oarlock_raftnode::{self as raftnode, Config, NodeHandle, StateMachine};

@@ -12,8 +12,9 @@ use crate::{Host, Machines};
 /// A host whose work the caller schedules, for deterministic simulations: see
 /// [`HostBuilder::start_manual`](crate::HostBuilder::start_manual).
 ///
-/// Each method is one turn of one of a host's threads, and returns whether there was work. Any order is correct.
-/// Methods of a [`NodeHandle`](crate::NodeHandle) that block have no place on the same thread.
+/// Each method does one bounded piece of the work of one of a host's threads, and returns whether there was work. The
+/// methods may be called in any order. Do not call blocking methods of a [`NodeHandle`](crate::NodeHandle) on the same
+/// thread.
 pub struct ManualHost<M: Machines> {
     host: Host<M>,
     groups: Arc<Groups<M>>,
@@ -31,7 +32,7 @@ impl<M: Machines> ManualHost<M> {
         Self { host: Host::new(Arc::clone(&groups), None), groups, round: Round::default() }
     }
 
-    /// The usual interface. Its shutdown does not wait for the nodes.
+    /// The host's usual interface. Its shutdown does not wait for the nodes.
     #[must_use]
     pub const fn host(&self) -> &Host<M> {
         &self.host
@@ -43,26 +44,27 @@ impl<M: Machines> ManualHost<M> {
         Arc::clone(&self.groups.engine.router) as _
     }
 
-    /// The log, for its sweeps and its maintenance.
+    /// The log, so that you can run its garbage collection (sweeps) and its maintenance.
     #[must_use]
     pub fn log(&self) -> &oarlock_grouplog::GroupLog {
         &self.groups.engine.log
     }
 
     /// Whether the directory has no member yet, and the transport has still to admit, refuse or report as unreachable
-    /// one of the listed hosts. With threads, [`Host::create`] waits for that. Here it heeds only the answers so far,
-    /// so call it afterwards if your simulation wipes directories.
+    /// one of the listed hosts. With threads, [`Host::create`] waits until the probing is over. On a manual host,
+    /// `create` considers only the answers that have arrived so far. So if your simulation wipes directories, call
+    /// `create` only once this returns `false`.
     #[must_use]
     pub fn is_probing(&self) -> bool {
         self.groups.engine.guard.verdicts.lock().is_probing()
     }
 
-    /// Follows the clock. Call it about ten times in a heartbeat interval.
+    /// Does the work that is due at the present time. Call it about ten times in a heartbeat interval.
     pub fn tick(&self) {
         self.groups.tick();
     }
 
-    /// Runs some passes of nodes, and sends their messages.
+    /// Runs one iteration of the ready loop for some nodes, and sends their messages.
     pub fn pass(&self) -> bool {
         self.groups.engine.pass()
     }
@@ -77,7 +79,7 @@ impl<M: Machines> ManualHost<M> {
         self.groups.engine.sync(&mut self.round)
     }
 
-    /// Gives a turn to the first waiting state machine whose group `may_run`.
+    /// Lets the first waiting state machine for whose group `may_run` returns `true` do one bounded piece of work.
     pub fn apply(&self, may_run: impl Fn(u64) -> bool) -> bool {
         self.groups.engine.apply(may_run)
     }

@@ -23,9 +23,9 @@ pub(crate) struct GroupMember {
 
 /// The host of a member.
 ///
-/// A member's id is its host's id plus 2^32 times a *generation*. Those of [`Host::create`](crate::Host::create) are of
-/// generation 0, so their ids are those of their hosts. Each member that is added gets a higher generation than all
-/// before it.
+/// A member's id is its host's id plus 2^32 times a *generation*. The members that
+/// [`Host::create`](crate::Host::create) makes have generation 0, so their ids equal their hosts' ids. Each member that
+/// is added gets a higher generation than all before it.
 #[must_use]
 pub const fn host_of(member: u64) -> u32 {
     member as u32

@@ -2,15 +2,16 @@
 
 use std::fmt;
 
-/// What a [rescue](crate::Host::rescue) would do, or has done. Its text has a line for each group.
+/// What a [rescue](crate::Host::rescue) would do, or has done. `Display` prints a line for each group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RescuePlan {
-    /// The hosts that are lost for good, with those of earlier rescues.
+    /// The hosts that are lost for good, including those that earlier rescues have named.
     pub lost: Vec<u32>,
-    /// The groups that go on from one survivor, ascending. A plan lacks the children of splits that the rescue commits.
+    /// The groups that continue from one survivor, in ascending order. A plan does not list the children of splits that
+    /// only the rescue commits.
     pub groups: Vec<GroupRescue>,
-    /// The groups that cannot be rescued, ascending.
+    /// The groups that cannot be rescued, in ascending order.
     pub refused: Vec<(u64, Obstacle)>,
 }
 
@@ -24,7 +25,7 @@ pub struct GroupRescue {
     pub host: u32,
     /// The term of that survivor's last entry.
     pub last_term: u64,
-    /// The index of that entry. Later ones are lost.
+    /// The index of that entry. Later entries are lost.
     pub last_index: u64,
     /// The number of entries that are kept although they are not known to be committed.
     pub uncommitted: u64,
@@ -42,7 +43,7 @@ pub enum Obstacle {
         /// The host of the most advanced survivor.
         host: u32,
     },
-    /// The group would own keys that its child owns too.
+    /// The most advanced survivor lacks a split, so the rescued group would own keys that its child owns too.
     #[error(
         "its survivor on host {host} lacks the split of group {child}: remove it, and restore the group from a \
          backup without the child's part"
@@ -55,25 +56,29 @@ pub enum Obstacle {
     },
     /// A survivor's log, snapshot or own data cannot be used, and it may be the most advanced.
     #[error(
-        "its survivor on host {host} cannot be read, as that host has logged: mend it, or remove it"
+        "its survivor on host {host} cannot be read: see that host's log, and repair or remove the survivor"
     )]
     Unreadable {
         /// The survivor's host.
         host: u32,
     },
-    /// The survivors belong to two groups with one id.
-    #[error("its survivors on hosts {} and {} are of two histories: remove the wrong one", hosts[0], hosts[1])]
+    /// The survivors belong to two different groups that have the same id.
+    #[error(
+        "its survivors on hosts {} and {} belong to two different groups with the same id: remove the wrong one",
+        hosts[0], hosts[1]
+    )]
     TwoHistories {
-        /// The hosts of two that differ.
+        /// The hosts of two survivors that belong to different groups.
         hosts: [u32; 2],
     },
     /// The rescued member does not run, so the other survivors are kept.
-    #[error("its rescued member on host {host} is down: mend the cause, and restart it")]
+    #[error("its rescued member on host {host} is down: fix the cause, and restart it")]
     Down {
         /// The member's host.
         host: u32,
     },
-    /// A survivor has not applied its log, or has not stopped, in time. Only a plan says so; a rescue waits.
+    /// A survivor has not applied its log, or has not stopped, in time. Only a plan reports this obstacle. A rescue
+    /// waits instead.
     #[error(
         "its survivor on host {host} is busy: wait, or restart that host if its state machine hangs"
     )]
@@ -83,9 +88,9 @@ pub enum Obstacle {
     },
     /// The most advanced survivor was [removed](crate::Host::remove), and may have a split left to apply.
     #[error(
-        "its removed member on host {host} may have a split to apply: bring back a majority, or give that up there, \
-         by `Host::remove` if the member is down, and by `Host::remove_host` for the lost hosts if it runs; \
-         once it has left, list those again that no rescue has recorded as lost"
+        "its removed member on host {host} may have a split to apply: bring back a majority, or give the split up on \
+         that host, with `Host::remove` if the member is down, or with `Host::remove_host` for the lost hosts if it \
+         runs; once the member has left, list those hosts again unless a rescue has recorded them as lost"
     )]
     Leaving {
         /// The member's host.

@@ -9,44 +9,45 @@ use crate::Group;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HostStatus {
-    /// The groups with a member here.
+    /// The number of groups with a member on this host.
     pub groups: usize,
-    /// Those of them that this host leads.
+    /// The number of those groups that this host leads.
     pub leading: usize,
-    /// Those that run and know no leader.
+    /// The number of groups that run and know no leader.
     pub leaderless: usize,
-    /// Those that sleep: they get no ticks, and send no heartbeats.
+    /// The number of groups that are quiesced (asleep): they get no ticks, and send no heartbeats.
     pub asleep: usize,
-    /// The ids of those whose node has stopped or failed, or did not start.
+    /// The ids of the groups whose node has stopped or failed, or did not start.
     pub down: Vec<u64>,
-    /// The ids of those that are down here or [miss a voter](GroupStatus::missing), ascending, whether they sleep or
-    /// not. While this is empty on all hosts, every voter of every group serves.
+    /// The ids of the groups that are down here or [miss a voter](GroupStatus::missing), in ascending order, whether or
+    /// not they are quiesced. While this list is empty on all hosts, every voter of every group serves.
     pub short_of_copies: Vec<u64>,
-    /// The other hosts that have answered this one's beats within an election timeout.
+    /// The other hosts that have answered this host's heartbeats within an election timeout.
     pub linked: Vec<u32>,
-    /// Removed groups whose data is not destroyed yet.
+    /// The number of removed groups whose data is not destroyed yet.
     pub removals: usize,
     /// The memory that the [budgets](crate::HostBuilder::memory) count.
     pub memory: Memory,
-    /// The threads that a state machine or a job has held for so long that a spare one was started.
+    /// The number of threads that a state machine or a job has blocked for so long that a spare thread was started.
     pub stuck_threads: usize,
-    /// How often a new member was put off: for its parent, or by [`Machines::accept`](crate::Machines::accept).
+    /// How often a new member was deferred, either to wait for its parent or by
+    /// [`Machines::accept`](crate::Machines::accept).
     pub deferrals: u64,
-    /// Passes of all nodes.
+    /// Iterations of the ready loop, summed over all nodes.
     pub passes: u64,
-    /// Syncs of the log, each for a round of groups.
+    /// Syncs of the log. Each is a group commit for the batches of many groups.
     pub syncs: u64,
-    /// Messages to other hosts.
+    /// Messages sent to other hosts.
     pub rows_sent: u64,
-    /// The envelopes that carried them.
+    /// The bundles, or batches, in which those messages were sent.
     pub bundles_sent: u64,
-    /// The log of all groups. It counts one group more, which holds the host's own record.
+    /// The statistics of the shared log. They count one extra group, which holds the host's own record.
     pub log: oarlock_grouplog::Stats,
-    /// The connections, by host.
+    /// The statistics of the connections, by host.
     pub transport: transport::Stats,
 }
 
-/// The state of a group on this host. [`NodeHandle::status`](crate::NodeHandle::status) has more, and waits for the
+/// The state of a group on this host. [`NodeHandle::status`](crate::NodeHandle::status) reports more, but waits for the
 /// node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -55,18 +56,18 @@ pub struct GroupStatus {
     pub group: Group,
     /// Term, role, leader, commit index and applied index.
     pub vitals: Vitals,
-    /// Whether it gets no ticks, because it has no work.
+    /// Whether the member is quiesced: it has no work, and gets no ticks.
     pub is_asleep: bool,
-    /// The hosts of its voters that are out of service, ascending. Each member knows of hosts that do not answer, and
-    /// of voters that it has not met since their host started. The leader also knows of those that have ended, do not
-    /// follow it, or are [stuck](crate::NodeHandle::followers_stuck); a new one needs a heartbeat interval or two to
-    /// hear of its followers. A voter that the group has removed is not missing.
+    /// The hosts of the group's voters that are out of service, in ascending order. Each member knows of hosts that do
+    /// not answer, and of voters that it has not met since their host started. The leader also knows of voters that
+    /// have ended, do not follow it, or are [stuck](crate::NodeHandle::followers_stuck). A new leader needs a heartbeat
+    /// interval or two to hear from its followers. A voter that the group has removed is not missing.
     pub missing: Vec<u32>,
     /// The node's counters since its start.
     pub stats: Stats,
-    /// Its part of the host's [budgets](crate::HostBuilder::memory).
+    /// The group's part of the host's [budgets](crate::HostBuilder::memory).
     pub memory: Memory,
-    /// The bytes of its entries in the log.
+    /// The size of the group's entries in the log, in bytes.
     pub log_bytes: u64,
     /// How the node ended; `None` while it runs.
     pub end: Option<NodeEnd>,

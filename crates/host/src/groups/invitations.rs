@@ -80,7 +80,7 @@ impl<M: Machines> Groups<M> {
                 Ok(_) | Err(Error::Removed { .. }) => {}
                 Err(Error::Stopped) => return,
                 Err(error) => {
-                    log::warn!("host {own} cannot found group {first}: {error:?}");
+                    log::warn!("host {own} cannot bootstrap group {first}: {error:?}");
                     if !matches!(error, Error::UnknownHost { .. } | Error::OtherFounders { .. }) {
                         return;
                     }

@@ -16,11 +16,11 @@ use crate::meters::add_counts;
 use crate::{Error, Host, Machines, host_of};
 
 /// The metrics of a host, from [`Host::metrics`]. `to_string` gives their present values in Prometheus's text format,
-/// and a [`Registry`] takes them as a [`Collector`], also beside those of other hosts and of nodes.
+/// and a [`Registry`] takes them as a [`Collector`], even beside the metrics of other hosts and of nodes.
 ///
 /// [The list](https://github.com/oarlock-rs/oarlock/blob/main/docs/metrics.md#a-host) has no series for a single group;
 /// [`Host::status`] names the groups that need attention. Collecting visits every group, and wakes none. This value
-/// does not keep the host running, and has no series once that was shut down.
+/// does not keep the host running, and has no series once the host has been shut down.
 #[derive(Clone)]
 pub struct Metrics {
     read: Arc<dyn Fn() -> Option<Reading> + Send + Sync>,
@@ -29,7 +29,8 @@ pub struct Metrics {
 }
 
 impl<M: Machines> Host<M> {
-    /// This host's metrics for Prometheus. Counters begin at its start, and the histogram at the first call.
+    /// This host's metrics for Prometheus. Counters count from the host's start, and the histogram from the first call
+    /// of this method.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let groups = self.inner();
