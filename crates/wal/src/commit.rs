@@ -20,7 +20,7 @@ use sync_queue::{Role, SyncQueue, Waiter, Wake};
 /// The result of an append: the position up to which the log must be durable for the batch to be durable. Give it to
 /// [`Wal::wait`](crate::Wal::wait).
 ///
-/// Tickets order as the batches do, and a later one covers every earlier one.
+/// Tickets are ordered like their batches. Waiting for a ticket also covers every earlier ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[must_use = "the batch is durable only once `Wal::wait` has returned for this ticket"]
 pub struct Ticket(pub(crate) Lsn);

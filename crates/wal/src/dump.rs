@@ -20,12 +20,12 @@ mod record;
 pub(crate) use record::hex;
 pub use record::{Content, MarkSlot, Record};
 
-/// Iterates over the records of a log in the order in which they were written, overwritten ones included. One segment
-/// is in memory at a time, and stays there while one of its entries is held.
+/// Iterates over the records of a log in the order in which they were written, including those that were overwritten
+/// later. One segment is in memory at a time, and stays there while one of its entries is held.
 ///
-/// Where frames stop reading back, it yields one [`Error::Corrupt`] and continues with the next frame that reads back,
-/// in this segment or the next. A dump cannot tell damage from a tail that a crash tore;
-/// [`Options::open_read_only`](crate::Options::open_read_only) reads the whole log and can.
+/// At an invalid frame, the iterator yields one [`Error::Corrupt`] and continues with the next valid frame, in this
+/// segment or the next. A dump cannot tell damage from a torn tail, which a crash leaves.
+/// [`Options::open_read_only`](crate::Options::open_read_only) can, because it reads the whole log.
 #[derive(Debug)]
 pub struct Dump {
     vfs: Arc<dyn Vfs>,

@@ -27,9 +27,9 @@ pub enum Error {
     Gap {
         /// The first entry that does not fit.
         index: u64,
-        /// The lowest index it may have: nothing at or below a snapshot mark is ever overwritten.
+        /// The lowest index allowed. Nothing at or below a snapshot mark is ever overwritten.
         lowest: u64,
-        /// The highest: the one after its predecessor.
+        /// The highest index allowed: the one after the preceding entry.
         next: u64,
     },
 
@@ -40,7 +40,7 @@ pub enum Error {
     MarkOutOfRange {
         /// The mark's index.
         index: u64,
-        /// The lowest index allowed: that of the mark before.
+        /// The lowest index allowed: that of the previous mark.
         lowest: u64,
         /// The highest index allowed: the last entry, or no bound for an installed snapshot.
         highest: u64,
@@ -70,7 +70,7 @@ pub enum Error {
 
     /// The batch, or a part of it, is larger than a segment can hold. The caller's fault; nothing was written.
     /// Write less at once, or open the log with a larger segment size.
-    #[error("{bytes} bytes are more than the {limit} that fit")]
+    #[error("{bytes} bytes exceed the limit of {limit} bytes: write less at once")]
     TooLarge {
         /// The size that was asked for.
         bytes: u64,
@@ -97,9 +97,9 @@ pub enum Error {
         source: io::Error,
     },
 
-    /// The next segment could not be prepared for another reason than space, such as a lack of file descriptors. The
-    /// log is whole and readable; nothing of the batch was written. Try again: the next preparation ignores what the
-    /// failed one left.
+    /// The next segment could not be prepared for a reason other than disk space, such as a lack of file descriptors.
+    /// The log is whole and readable; nothing of the batch was written. Try again: the next preparation ignores what
+    /// the failed one left.
     #[error("cannot prepare {}", path.display())]
     NotPrepared {
         /// The segment that could not be created.
@@ -144,7 +144,7 @@ pub enum Error {
         dir: PathBuf,
     },
 
-    /// A newer version of this crate wrote this. Use that version; nothing was changed.
+    /// A newer version of this crate wrote the segment. Use that version; nothing was changed.
     #[error("{segment}, offset {offset}: unknown {what} {found}")]
     UnknownVersion {
         /// The segment that cannot be read.
@@ -157,8 +157,8 @@ pub enum Error {
         found: u32,
     },
 
-    /// Bytes that were durable do not read back, and no crash can cause that. Nothing was changed. Replace the member,
-    /// or restore the directory from a copy.
+    /// Bytes that were durable are now invalid, which a crash cannot cause. Nothing was changed. Replace the member, or
+    /// restore the directory from a copy.
     #[error(
         "{segment}, offset {offset}: {damage}{}{}",
         last_good.map(|id| format!("; last good entry before: {id}")).unwrap_or_default(),
@@ -171,16 +171,16 @@ pub enum Error {
         offset: u64,
         /// What is wrong there.
         damage: Damage,
-        /// The last entry before the damage that reads back.
+        /// The last valid entry before the damage.
         last_good: Option<EntryId>,
-        /// The first entry after the damage that reads back.
+        /// The first valid entry after the damage.
         first_after: Option<EntryId>,
         /// Everything before this position is known to have been durable; zero if the damage is certain without that
         /// proof.
         proven: Lsn,
     },
 
-    /// The operating system refused. Nothing acknowledged is lost.
+    /// A file operation failed. No acknowledged write is lost.
     #[error("cannot {op} {}", path.display())]
     Io {
         /// The operation that failed.
@@ -219,7 +219,7 @@ pub enum Damage {
         /// The id in the segment's header.
         found: u64,
     },
-    /// The file was cut or has grown.
+    /// The file was truncated or has grown.
     #[error("the file is {found} bytes long, not {expected}")]
     Length {
         /// The length that the header gives.
@@ -227,10 +227,10 @@ pub enum Damage {
         /// The length of the file.
         found: u64,
     },
-    /// A segment is missing between two others, or one that held entries which no snapshot covers.
+    /// A segment is missing between two others, or a missing segment held entries that no snapshot covers.
     #[error("the segment is missing")]
     Missing,
-    /// Neither of the two mark slots reads back. A crash can tear only one.
+    /// Neither of the two mark slots is valid. A crash can tear only one.
     #[error("both mark slots are damaged")]
     MarkSlots,
     /// A mark's checksum is not that of the frame which ends at its position.
@@ -254,13 +254,13 @@ pub enum Damage {
     Chain {
         /// The checksum of the frame before.
         expected: u32,
-        /// The one that this frame names.
+        /// The checksum that this frame names as its predecessor's.
         found: u32,
     },
     /// The length of a frame or an entry exceeds the rest of the segment, or contradicts the lengths of its parts.
     #[error("impossible length {found}")]
     Bounds {
-        /// The length it claims.
+        /// The length that the frame or the entry claims.
         found: u32,
     },
     /// A batch ends before its last frame.
@@ -292,7 +292,7 @@ impl Error {
     }
 }
 
-/// Which limit keeps a file from growing. Its text says what to do about it.
+/// Which limit keeps a file from growing. Its `Display` text says what to do about it.
 ///
 /// Get it from the `source` of [`Error::NoSpace`], or of the [`Io`](crate::snapshot::Error::Io) error of a snapshot
 /// file.

@@ -39,7 +39,7 @@ pub struct Examination {
     pub snapshot_missing: bool,
 }
 
-/// A log that reads back completely.
+/// A log that was read completely, without an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct LogReport {
@@ -60,7 +60,7 @@ pub struct LogReport {
     pub proven: Lsn,
     /// How the log ends.
     pub end: End,
-    /// Copies of segment headers that do not read back, by segment and offset, while another copy does.
+    /// Copies of segment headers that are invalid while another copy is valid, by segment and offset.
     pub damaged_headers: Vec<(SegmentId, u32)>,
     /// Files in the log's directory that are not part of it.
     pub unknown: Vec<String>,
@@ -78,7 +78,8 @@ pub enum End {
         /// Where that batch begins.
         at: Lsn,
     },
-    /// A crash left part of a batch that was never acknowledged. The next opening sets it aside.
+    /// A crash left part of a batch that was never acknowledged. The next time the log is opened, that part is moved to
+    /// a separate file.
     Torn {
         /// Where that batch begins.
         at: Lsn,
@@ -112,11 +113,11 @@ pub enum SnapshotState {
     },
     /// A damaged snapshot file.
     Damaged {
-        /// Why the file does not read back.
+        /// Why the file is invalid.
         #[serde(serialize_with = "displayed")]
         error: snapshot::Error,
     },
-    /// An unfinished file, one that was set aside earlier, or no snapshot file. The node ignores it.
+    /// An unfinished file, one that was set aside earlier, or a file that is not a snapshot. The node ignores it.
     Ignored,
 }
 
@@ -150,7 +151,7 @@ impl Options {
 }
 
 impl Examination {
-    /// Whether nothing is damaged or missing. A torn end is no damage.
+    /// Whether nothing is damaged or missing. A torn tail does not count as damage.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let damaged =

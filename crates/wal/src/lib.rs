@@ -1,8 +1,8 @@
 //! A segmented, checksummed write-ahead log for Raft.
 //!
 //! It stores entries, hard state and snapshot marks for one Raft group. It works with any Raft library, because it
-//! takes no Raft decision. Any number of threads append and read. [`Wal::append`] returns a [`Ticket`]; [`Wal::wait`]
-//! returns once the ticket's batch is durable, and callers that wait together share one fdatasync.
+//! makes no Raft decisions. Any number of threads can append and read. [`Wal::append`] returns a [`Ticket`];
+//! [`Wal::wait`] returns once the ticket's batch is durable, and callers that wait together share one fdatasync.
 //!
 //! ```
 //! # let tmp = tempfile::tempdir()?;
@@ -19,15 +19,17 @@
 //!
 //! # After a crash
 //!
-//! Every batch whose ticket was waited for is there; a batch in flight is there whole or not at all. A tail that a
-//! crash tore is copied to a file, cut off, and reported in [`Wal::recovery`]. Any other damage makes opening fail with
-//! its position ([`Error::Corrupt`]) and is never repaired silently: every frame records how far the log was known to
-//! be durable when the frame was written, which tells damage from a torn tail.
+//! Every batch whose ticket was waited for survives a crash. A batch that was in flight survives completely or not at
+//! all. A torn tail, the partial write that a crash leaves, is copied to a file, cut off, and reported in
+//! [`Wal::recovery`]. Any other damage makes opening fail with its position ([`Error::Corrupt`]) and is never repaired
+//! silently. To tell damage from a torn tail, every frame records how far the log was known to be durable when the
+//! frame was written.
 //!
 //! # Where to go from here
 //!
-//! [`Wal`] lists its calls in order. The files of [`snapshot`] can be used with this log, with another one, or alone.
-//! The only feature, `testing`, adds the module `testing` with a simulated disk for your own crash tests.
+//! [`Wal`] lists its methods in the order in which you call them. The files of [`snapshot`] can be used with this log,
+//! with another one, or alone. The only feature, `testing`, adds the module `testing` with a simulated disk for your
+//! own crash tests.
 //!
 //! # What this crate does not do
 //!

@@ -32,7 +32,8 @@ const BATCH_OVERHEAD: u64 = 512;
 /// A lock serializes appends. It is held while the batch is encoded and written, never during a sync. Reads take a lock
 /// only while they look entries up in the index.
 ///
-/// Dropping the last handle closes the log and logs a failure; [`close`](Self::close) returns it.
+/// Dropping the last handle closes the log, and only logs an error that occurs. Call [`close`](Self::close) to get that
+/// error.
 ///
 /// # Order of calls
 ///
@@ -43,7 +44,7 @@ const BATCH_OVERHEAD: u64 = 512;
 /// 4. To free space, make a snapshot durable, append its [`Batch::compact`] mark, and [`release`](Self::release).
 /// 5. [`close`](Self::close) the log.
 ///
-/// No call only truncates the log: a batch replaces the entries from its first index on.
+/// There is no separate call to truncate the log. A batch replaces the existing entries from its first index on.
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub(crate) inner: Arc<Inner>,
@@ -121,12 +122,12 @@ impl Wal {
     /// [`wait`](Self::wait) has returned for the ticket. This takes one positioned write; if the next segment is needed
     /// and not ready, it also waits for that.
     ///
-    /// An empty batch writes nothing; its ticket is that of everything before.
+    /// An empty batch writes nothing; its ticket covers everything that was appended before.
     ///
     /// # Errors
-    /// Nothing was written: [`Error::Gap`], [`Error::TermTooLarge`], [`Error::MarkOutOfRange`], [`Error::MarkTerm`],
-    /// [`Error::TooLarge`], [`Error::NoSpace`] and [`Error::NotPrepared`] (try again later), [`Error::Closed`],
-    /// [`Error::Poisoned`]. [`Error::Io`] poisons the log.
+    /// After these errors, nothing was written: [`Error::Gap`], [`Error::TermTooLarge`], [`Error::MarkOutOfRange`],
+    /// [`Error::MarkTerm`], [`Error::TooLarge`], [`Error::NoSpace`] and [`Error::NotPrepared`] (try again later),
+    /// [`Error::Closed`], [`Error::Poisoned`]. [`Error::Io`] poisons the log.
     pub fn append(&self, batch: &Batch<'_>) -> Result<Ticket, Error> {
         let inner = &*self.inner;
         let mut writer = inner.writer.lock();
@@ -149,9 +150,10 @@ impl Wal {
 
     /// Returns once the ticket's batch and everything before it survives power loss.
     ///
-    /// Callers that wait at the same time share one fdatasync. Batches appended meanwhile are covered by the next one.
-    /// That one is delayed until as many callers wait as for the last one, for at most the duration of a sync or half a
-    /// millisecond; the delay shrinks when they do not come. A lone caller is never delayed.
+    /// Callers that wait at the same time share one fdatasync (group commit). Batches that are appended meanwhile are
+    /// covered by the next sync. That sync is delayed until as many callers wait for it as waited for the previous one,
+    /// but at most for the duration of a sync or half a millisecond. The delay shrinks if the expected callers do not
+    /// come. A lone caller is never delayed.
     ///
     /// # Errors
     /// [`Error::Io`] for the caller whose sync failed, [`Error::Poisoned`] for every later call, because a failed sync
@@ -186,13 +188,13 @@ impl Wal {
         self.inner.state.read().mark.clone()
     }
 
-    /// The first entry that can be read; one more than the last if there is none.
+    /// The index of the first entry that can be read; one more than the last index if the log is empty.
     #[must_use]
     pub fn first_index(&self) -> u64 {
         self.inner.state.read().index.first()
     }
 
-    /// The last entry; after an installed snapshot, that snapshot's index.
+    /// The index of the last entry; after an installed snapshot, that snapshot's index.
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.inner.state.read().index.last()
@@ -206,8 +208,8 @@ impl Wal {
         self.inner.state.read().term(index)
     }
 
-    /// One entry, with its checksum verified. Its payload is a slice of the segment's map, and stays valid while it is
-    /// held, even if the segment is released.
+    /// One entry, with its checksum verified. Its payload is a slice of the segment's memory map, and stays valid while
+    /// it is held, even if the segment is released.
     ///
     /// # Errors
     /// [`Error::OutOfRange`], [`Error::Corrupt`], [`Error::Io`].
@@ -218,7 +220,7 @@ impl Wal {
     /// The entries of `range`, in order, up to `max_bytes` of payload: at least one, if the range is not empty.
     ///
     /// # Errors
-    /// [`Error::OutOfRange`] if any of the range is not there, [`Error::Corrupt`], [`Error::Io`].
+    /// [`Error::OutOfRange`] if the log lacks any entry of the range, [`Error::Corrupt`], [`Error::Io`].
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
         self.inner.state.read().check_range(&range)?;
         read::entries(range, max_bytes, |range, entry_offsets| {
@@ -247,7 +249,7 @@ impl Wal {
     /// ```
     ///
     /// # Errors
-    /// As [`entries`](Self::entries). The entries before the fault have been visited then.
+    /// As [`entries`](Self::entries). The entries before the faulty one have already been visited.
     pub fn visit<B>(
         &self,
         range: Range<u64>,
@@ -258,8 +260,8 @@ impl Wal {
     }
 
     /// Removes the oldest segments that hold only entries before `before`. It removes whole files, so some entries
-    /// before `before` may stay. First it makes durable what replaces them: the newest snapshot mark and the next
-    /// segment's checkpoint. A crash in between leaves segments that the next release removes.
+    /// before `before` may stay. Before that, it syncs the records that replace those segments: the newest snapshot
+    /// mark and the next segment's checkpoint. A crash in between leaves segments that the next release removes.
     ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
@@ -307,9 +309,9 @@ impl Wal {
         self.release(before)
     }
 
-    /// The lowest index with which [`release`](Self::release) removes at least `bytes` of files, or else all segments
-    /// but the last. It may be beyond the newest snapshot. An owner that copies old entries forward learns here which
-    /// ones are in the way.
+    /// The lowest index for which [`release`](Self::release) would remove at least `bytes` of files, or, if no index
+    /// does, all segments but the last. The index may be beyond the newest snapshot. An owner that copies old entries
+    /// forward can use it to find the entries that keep those files from being freed.
     #[must_use]
     pub fn release_point(&self, bytes: u64) -> u64 {
         self.inner.state.read().index.release_point(bytes)
@@ -339,7 +341,7 @@ impl Wal {
         self.inner.writer.lock().free_bytes() + self.inner.pool.totals().frame_bytes
     }
 
-    /// About [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed with
+    /// Approximately [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed with
     /// [`Error::NoSpace`]; otherwise `None`. It never waits for the disk or for an append.
     #[must_use]
     pub fn space_on_full_disk(&self) -> Option<u64> {

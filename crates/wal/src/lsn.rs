@@ -6,7 +6,8 @@ use serde::{Serialize, Serializer};
 
 /// A position in the log: the number of a segment in the upper half, a byte offset in the lower.
 ///
-/// Positions order as the bytes were written, across segments. Zero is before every position ever written.
+/// Positions compare in the order in which the bytes were written, across segments. Zero is before every position ever
+/// written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(u64);
 

@@ -25,9 +25,9 @@ impl Wal {
         self.inner.or_poison(self.inner.pool.fill())
     }
 
-    /// Writes a footer and a last mark to every sealed segment whose successor holds durable frames. Afterwards the
-    /// next opening need not read that segment, its entries take no heap, and the loss of any later segment is noticed.
-    /// Costs one sync for each segment; returns their number.
+    /// Writes a footer and a last mark to every sealed segment whose successor holds durable frames. Afterwards the log
+    /// can be opened without reading that segment, the segment's entries take no heap memory, and the loss of any later
+    /// segment is noticed. Costs one sync for each segment; returns their number.
     ///
     /// # Errors
     /// [`Error::Io`], which poisons the log.
@@ -36,10 +36,10 @@ impl Wal {
         self.inner.finish()
     }
 
-    /// Writes a mark that records how far the log is durable, if the last mark is older. Afterwards damage to anything
-    /// before it, the last batch included, is told from a torn tail. Call it when nothing has been appended for a
-    /// while, at most 100 ms after the last sync, and now and then on a log that is never idle. Returns whether it
-    /// wrote a mark, which costs one sync.
+    /// Writes a mark that records how far the log is durable, if the last mark is older. Recovery can then distinguish
+    /// damage to anything before the mark, including the last batch, from a torn tail. Call it when nothing has been
+    /// appended for a while, at most 100 ms after the last sync, and now and then on a log that is never idle. Returns
+    /// whether it wrote a mark, which costs one sync.
     ///
     /// # Errors
     /// [`Error::Io`], which poisons the log.
@@ -103,12 +103,12 @@ const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A thread that prepares segments and writes marks. It wakes when a segment is begun, checks for an idle log every 50
-/// ms, and marks one that is never idle every 500 ms. The log does not start it by itself, because its owner may want
-/// to make these calls on a thread of its own.
+/// ms, and marks one that is never idle every 500 ms. The log does not start this thread by itself, because its owner
+/// may want to make these calls on a thread of its own.
 ///
 /// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
-/// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. It retries a failed
-/// preparation.
+/// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. The thread retries
+/// when it fails to prepare a segment.
 #[derive(Debug)]
 pub struct Maintainer {
     stop: Arc<AtomicBool>,

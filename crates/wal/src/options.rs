@@ -64,8 +64,9 @@ impl Options {
         }
     }
 
-    /// Bytes after which the log rolls to a new segment. Defaults to 64 MiB, as in etcd; kept within 32 KiB and 1 GiB,
-    /// and to a multiple of 4 KiB. The first segments of a log are smaller: 4 MiB, and twice that each time.
+    /// Bytes after which the log rolls to a new segment. Defaults to 64 MiB, as in etcd. The value is clamped to
+    /// between 32 KiB and 1 GiB, and rounded down to a multiple of 4 KiB. The first segments of a log are smaller: the
+    /// first has 4 MiB, and each further one doubles in size.
     ///
     /// With small segments, compaction frees space sooner. The size may change each time the log is opened.
     ///
@@ -115,8 +116,8 @@ impl Options {
         self
     }
 
-    /// The identity of a log that is created, for simulations that must be repeatable. Random by default, so that a
-    /// segment of one log never passes for one of another.
+    /// Sets the id of a new log, for simulations that must be reproducible. Random by default, so that a segment of one
+    /// log never passes for one of another.
     #[must_use]
     pub fn log_id(mut self, id: u64) -> Self {
         self.log_id = Some(id);
@@ -140,7 +141,7 @@ impl Options {
     /// Whether there is a log in `dir`. If [`create`](Self::create) was interrupted, there is none.
     ///
     /// # Errors
-    /// [`Error::Io`] if the directory cannot be listed. A directory that does not exist is no error.
+    /// [`Error::Io`] if the directory cannot be listed. A directory that does not exist is not an error.
     pub fn exists(&self, dir: impl AsRef<Path>) -> Result<bool, Error> {
         let listing = Listing::read(&*self.vfs, dir.as_ref())?;
         Ok(listing.is_some_and(|listing| !listing.segments.is_empty()))
@@ -201,8 +202,8 @@ impl Options {
         }))
     }
 
-    /// Opens the log in `dir`, or creates one with `metadata` if there is none. A log that was lost looks like none, so
-    /// call [`open`](Self::open) if you know that one must exist.
+    /// Opens the log in `dir`, or creates one with `metadata` if there is none. A lost log cannot be told from one that
+    /// was never created, so call [`open`](Self::open) if you know that one must exist.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -304,7 +305,7 @@ impl Options {
     /// Reads the records of the log in `dir` one by one, for people to read. Neither locks nor writes.
     ///
     /// # Errors
-    /// As [`open_read_only`](Self::open_read_only), for headers and names only.
+    /// As for [`open_read_only`](Self::open_read_only), but only the segments' headers and names are checked.
     pub fn dump(&self, dir: impl AsRef<Path>) -> Result<Dump, Error> {
         Dump::open(self.vfs.clone(), dir.as_ref())
     }

@@ -110,7 +110,7 @@ impl ReadOnly {
         self.state.mark.clone()
     }
 
-    /// The first entry that can be read; one more than the last if there is none.
+    /// The index of the first entry that can be read; one more than the last index if the log is empty.
     #[must_use]
     pub fn first_index(&self) -> u64 {
         self.state.index.first()
@@ -152,7 +152,7 @@ impl ReadOnly {
         piece.ok_or_else(|| self.state.out_of_range(range.start))
     }
 
-    /// What an opening for writing would find and repair. `rewritten` is 0, and no torn tail has copies, because
+    /// What opening the log for writing would find and repair. `rewritten` is 0, and no torn tail has copies, because
     /// nothing was changed. While another process writes the log, a torn tail may be a batch in flight.
     #[must_use]
     pub fn recovery(&self) -> &Recovery {

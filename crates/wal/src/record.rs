@@ -12,9 +12,10 @@ pub struct Entry {
     pub index: u64,
     /// The term it was proposed in; below 2^56.
     pub term: u64,
-    /// A tag for the owner of the log to define. raft-rs has three: normal, and two kinds of configuration changes.
+    /// A tag whose meaning the owner of the log defines. raft-rs has three: normal, and two kinds of configuration
+    /// changes.
     pub kind: u8,
-    /// The payload. After a read, it is a slice of the segment's map and keeps the map alive.
+    /// The payload. After a read, it is a slice of the segment's memory map and keeps the map alive.
     pub data: Bytes,
 }
 
@@ -81,7 +82,7 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// What a Raft node must remember besides its entries. The latest one replaces those before.
+/// What a Raft node must remember besides its entries. The latest one replaces all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct HardState {
     /// The highest term seen.
@@ -108,7 +109,7 @@ impl fmt::Display for HardState {
     }
 }
 
-/// A mark that a durable snapshot exists of everything up to `index`.
+/// Records that a durable snapshot covers all entries up to `index`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SnapshotMark {
     /// The last entry that the snapshot covers.
@@ -134,7 +135,7 @@ impl SnapshotMark {
     }
 }
 
-/// An atomic unit: after a crash it is there whole, or not at all.
+/// An atomic write: after a crash, the log contains either all of the batch or none of it.
 ///
 /// The log stores the parts in the order of the fields, and reads them back in that order.
 ///
@@ -148,7 +149,7 @@ impl SnapshotMark {
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Batch<'a> {
-    /// The owner's metadata, opaque to the log. It replaces the one before.
+    /// The owner's metadata, opaque to the log. It replaces the previous metadata.
     pub metadata: Option<Bytes>,
     /// A snapshot that replaces the log. It removes every entry written before it, whatever its index, so that no stale
     /// tail can come back. The next entry is `index + 1`.

@@ -34,17 +34,17 @@ pub struct Recovery {
     pub rewritten: u64,
     /// Removed temporary files of segments that were being prepared.
     pub temporaries: Vec<OsString>,
-    /// Copies of the segment header that do not read back, by segment and offset, while another copy does. No crash
+    /// Copies of the segment header that are invalid while another copy is valid, by segment and offset. No crash
     /// damages the first copy: if it is listed here, check the disk.
     pub damaged_headers: Vec<(SegmentId, u32)>,
-    /// Segments with a footer that was complete and does not read back, or that contradicts the frames. Nothing is
-    /// lost: the segment was read instead, and the footer is written again. No crash causes this, so check the disk.
+    /// Segments with a footer that was complete and is now invalid, or that contradicts the frames. Nothing is lost:
+    /// the segment was read instead, and the footer is written again. No crash causes this, so check the disk.
     pub damaged_footers: Vec<SegmentId>,
     /// Files in the directory that do not belong to the log. They were not touched.
     pub unknown: Vec<OsString>,
 }
 
-/// The end of a log that a crash tore. It was cut off, and copied to files beside the log.
+/// The partial write that a crash left at the end of a log. It was cut off, and copied to files beside the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TornTail {

@@ -1,6 +1,6 @@
 //! Plans and carries out the repair of a damaged log.
 //!
-//! Opening a log never does this: recovery handles what a crash tore, and damage to durable bytes needs an operator.
+//! Opening a log never repairs it. Recovery handles a torn tail, but damage to durable bytes needs an operator.
 //! [`Options::plan_repair`](crate::Options::plan_repair) changes nothing. [`Plan::apply`] first copies every file that
 //! it will touch to a directory beside the log, and then carries out the plan.
 //!
@@ -61,16 +61,16 @@ pub struct Plan {
 pub enum Finding {
     /// The log is intact.
     Whole,
-    /// A crash tore the end, or the log is being written. The next opening handles it, and loses nothing.
+    /// A crash left a torn tail, or the log is being written. Opening the log handles that, and loses nothing.
     Torn {
-        /// The segment in which the torn end begins.
+        /// The segment in which the torn tail begins.
         segment: SegmentId,
         /// The offset in that file.
         offset: u64,
-        /// The length of the torn end in bytes.
+        /// The length of the torn tail in bytes.
         bytes: u64,
     },
-    /// Bytes that were durable do not read back.
+    /// Bytes that were durable are now invalid.
     Damaged {
         /// The damaged segment.
         segment: SegmentId,
@@ -79,7 +79,7 @@ pub enum Finding {
         /// What is wrong there.
         #[serde(serialize_with = "displayed")]
         damage: Damage,
-        /// The first entry behind the damage that reads back.
+        /// The first valid entry after the damage.
         first_after: Option<EntryId>,
     },
 }
@@ -94,7 +94,7 @@ pub enum Remedy {
     /// Remove segments at the front, up to the damaged one. The newest snapshot covers every entry in them, so nothing
     /// is lost if its file is intact: check that first.
     DropFront(DropFront),
-    /// Keep what reads back up to the damage, and remove everything behind it. No entry behind the damage can be kept,
+    /// Keep the valid part up to the damage, and remove everything after it. No entry after the damage can be kept,
     /// because a log has no holes.
     Cut(Cut),
     /// Nothing can be kept: neither the beginning nor the end of the log is a valid log.
@@ -115,7 +115,7 @@ pub struct DropFront {
     pub hard_state: HardState,
 }
 
-/// Where [`Remedy::Cut`] ends the log, and what is lost behind that position.
+/// Where [`Remedy::Cut`] ends the log, and what is lost after that position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Cut {
@@ -130,9 +130,9 @@ pub struct Cut {
     pub hard_state: HardState,
     /// The newest snapshot mark before the cut.
     pub snapshot: Option<EntryId>,
-    /// Segments that are written again, without the part behind the cut and with correct marks.
+    /// Segments that are written again, without the part after the cut and with correct marks.
     pub rewritten: Vec<SegmentId>,
-    /// Segments behind the cut; all are removed.
+    /// Segments after the cut; all are removed.
     pub removed: Vec<SegmentId>,
     /// What is known about the part that is lost.
     pub lost: Lost,
@@ -147,7 +147,7 @@ pub struct Cut {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Lost {
-    /// Records that read back.
+    /// The number of valid records in that part.
     pub records: u64,
     /// The size of those records in bytes.
     pub bytes: u64,
@@ -187,7 +187,7 @@ impl Options {
     /// Finds out what is wrong with the log in `dir`, and how it can be repaired. Neither locks nor writes.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is no error; the plan describes it.
+    /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is not an error; the plan describes it.
     pub fn plan_repair(&self, dir: impl AsRef<Path>) -> Result<Plan, Error> {
         Plan::new(self, dir.as_ref())
     }

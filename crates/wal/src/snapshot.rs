@@ -27,8 +27,8 @@
 //! The store does not know [`Wal`](crate::Wal). It works beside a log of your own, or without any log. Then three tasks
 //! are yours:
 //!
-//! * **Number the snapshots.** Index and term are only a name and an order: by index, then by term. Without Raft, use a
-//!   growing version as the index, and 0 as the term.
+//! * **Number the snapshots.** Index and term are only a name and a sort key: snapshots are ordered by index, then by
+//!   term. Without Raft, use a growing version as the index, and 0 as the term.
 //! * **Keep other processes out.** The store takes no lock, and opening it removes unfinished files. Hold a
 //!   [`Vfs::lock`](crate::Vfs::lock) on a file outside the store's directory.
 //! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) sets damaged files aside, and
@@ -58,12 +58,12 @@
 //! ```
 //!
 //! # Sending a snapshot to a peer
-//! Send the content, not the file: read it from a [`SnapshotReader`], write it into a [`SnapshotWriter`] there, and end
-//! with [`commit_expecting`](SnapshotWriter::commit_expecting) the length and checksum that the sender's reader gave.
-//! Equal content for the same index and term makes the same file, byte for byte.
+//! Send the content, not the file: read it from a [`SnapshotReader`], write it into a [`SnapshotWriter`] there, and
+//! finish with [`commit_expecting`](SnapshotWriter::commit_expecting), passing the length and checksum that the
+//! sender's reader reported. Equal content for the same index and term produces the same file, byte for byte.
 //!
 //! # What is promised
-//! * A checksum covers every byte, and is verified before the byte is given out.
+//! * A checksum covers every byte, and is verified before the byte is returned.
 //! * Reader and writer each hold at most one 64 KiB chunk in memory, whatever lengths the file contains.
 //! * While a [`SnapshotReader`] lives, its file is not purged.
 //! * Files that the store did not write are reported and never touched.

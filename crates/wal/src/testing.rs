@@ -1,7 +1,8 @@
 //! [`SimDisk`]: a simulated disk in memory with crashes, torn writes, lack of space and failures (feature `testing`).
 //!
-//! It keeps only the promises of [`vfs`](crate::vfs). It knows for each 512-byte sector, file length and name whether
-//! it was synced; after a power cut, unsynced data may be old, new or mangled. It does not know the log's format.
+//! The simulated disk keeps only the promises of [`vfs`](crate::vfs). It knows for each 512-byte sector, file length
+//! and name whether it was synced; after a power cut, unsynced data may be old, new or mangled. It does not know the
+//! log's format.
 //!
 //! ```
 //! use oarlock_wal::testing::{SimDisk, Unsynced};

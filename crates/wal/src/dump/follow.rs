@@ -16,8 +16,8 @@ use crate::{Damage, Error, Lsn, SegmentId};
 /// starts no thread. Get one from [`Options::follow`](crate::Options::follow), call [`poll`](Self::poll) until it
 /// returns [`News::Nothing`], and poll again later.
 ///
-/// It keeps up when the writer rolls, releases segments, or is killed and started again. The batches it shows were
-/// written; they may not be durable yet.
+/// The reader keeps up when the writer rolls to a new segment, releases segments, or is killed and started again. The
+/// batches that it returns have been written, but may not be durable yet.
 #[derive(Debug)]
 pub struct Follow {
     vfs: Arc<dyn Vfs>,
@@ -74,7 +74,7 @@ impl Follow {
     /// Returns the next batch or header, or [`News::Nothing`]. Never waits.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] where a frame does not read back and later ones do; [`Error::NotFound`] if the log is gone;
+    /// [`Error::Corrupt`] where a frame is invalid and later frames are valid; [`Error::NotFound`] if the log is gone;
     /// [`Error::UnknownVersion`], [`Error::Io`]. Polling after an error tries the same position again.
     pub fn poll(&mut self) -> Result<News, Error> {
         let surveyed = match self.current.take() {

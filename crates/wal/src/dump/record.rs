@@ -41,14 +41,14 @@ pub enum Content {
         log_id: u64,
         /// The length of the file in bytes.
         size: u64,
-        /// The mark slots that read back, older first.
+        /// The mark slots that are valid, older first.
         slots: Vec<MarkSlot>,
-        /// How many of the two mark slots do not read back. A crash can tear one of them.
+        /// How many of the two mark slots are invalid. A crash can tear one of them.
         damaged_slots: usize,
-        /// Offsets of header copies that do not read back, while another copy does.
+        /// Offsets of header copies that are invalid, while another copy is valid.
         damaged_headers: Vec<u32>,
     },
-    /// The first record of a segment: it repeats everything but the entries of the segments before it.
+    /// The first record of a segment. It restates everything that the earlier segments hold, except their entries.
     Checkpoint {
         /// The owner's metadata.
         #[serde(serialize_with = "hex")]
@@ -68,7 +68,7 @@ pub enum Content {
     },
     /// Consecutive entries.
     Entries {
-        /// All of them, payloads included.
+        /// The entries, with their payloads.
         #[serde(serialize_with = "without_payloads")]
         entries: Vec<Entry>,
     },
@@ -78,7 +78,8 @@ pub enum Content {
     Compact(SnapshotMark),
     /// The mark of a snapshot that replaced the log.
     Install(SnapshotMark),
-    /// The footer of a sealed segment: what its frames did to the index, so that opening need not read them.
+    /// The footer of a sealed segment. It records how the segment's frames changed the index, so that the log can be
+    /// opened without reading them.
     Footer {
         /// Entries in the segment when it was sealed.
         entries: u32,

@@ -65,7 +65,8 @@ pub struct Repaired {
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
-    /// The plan removes what may have been acknowledged, and [`ApplyOptions::accept_loss`] is off. Nothing was changed.
+    /// The plan removes data that may have been acknowledged, and [`ApplyOptions::accept_loss`] is off. Nothing was
+    /// changed.
     #[error("the part to be cut off was {}", match weight {
         Weight::Committed => "committed",
         _ => "durable or is unreadable, and may have been acknowledged",
@@ -81,7 +82,7 @@ pub enum RepairError {
     #[error("the log has changed since the plan was made")]
     Changed,
     /// The directory for the copy exists and is not empty. Nothing was changed.
-    #[error("there is something in {} already", dir.display())]
+    #[error("{} is not empty, so it cannot take the copy", dir.display())]
     CopyExists {
         /// The directory that was chosen for the copy.
         dir: PathBuf,

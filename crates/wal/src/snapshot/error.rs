@@ -21,8 +21,8 @@ pub enum Error {
         /// The snapshot to be created.
         id: SnapshotId,
     },
-    /// The file is damaged, by the disk or by another program: use an older snapshot that the log still continues, or
-    /// get one from a peer.
+    /// The file is damaged, by the disk or by another program: use an older snapshot after which the log still has all
+    /// entries, or get one from a peer.
     #[error("{}, offset {offset}: {damage}", path.display())]
     Corrupt {
         /// The damaged file.
@@ -56,7 +56,7 @@ pub enum Error {
         /// The checksum of the received content.
         crc: u32,
     },
-    /// The operating system refused. No snapshot that was committed is lost; one being written is discarded.
+    /// A file operation failed. No snapshot that was committed is lost; one being written is discarded.
     #[error("cannot {op} {}", path.display())]
     Io {
         /// The operation that failed.
@@ -90,7 +90,7 @@ pub enum Damage {
         /// What the header says.
         found: SnapshotId,
     },
-    /// The length of the file differs from the one in its footer, or no snapshot file can have it.
+    /// The length of the file differs from the one in its footer, or is impossible for a snapshot file.
     #[error("wrong length of {found} bytes")]
     Length {
         /// The length in bytes.
@@ -99,11 +99,11 @@ pub enum Damage {
     /// The checksum of a chunk does not match, or the chunk belongs elsewhere.
     #[error("bad chunk")]
     Chunk,
-    /// The last bytes are no footer, for instance because the end is missing.
+    /// The last bytes are not a footer, for instance because the end is missing.
     #[error("bad or missing footer")]
     Footer,
     /// Every chunk is valid, but together they are not the content that the footer describes.
-    #[error("the chunks are valid and are not the content")]
+    #[error("the chunks are valid, but do not match the footer")]
     Content,
 }
 

@@ -10,7 +10,7 @@ use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
 use crate::vfs::{Access, File, Vfs};
 
-/// Streams the content of a snapshot file. Each chunk is verified before its first byte is given out, and the last one
+/// Streams the content of a snapshot file. Each chunk is verified before its first byte is returned, and the last one
 /// only after the whole content was compared with the footer. Errors of `Read` have kind `InvalidData` and an [`Error`]
 /// inside.
 ///
@@ -37,7 +37,7 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     /// Opens a snapshot file by its path, for tools. Ignores the file's name, and does not keep the file from being
-    /// purged; the reader can continue after that.
+    /// purged; the reader can continue to read a file that was purged.
     ///
     /// # Errors
     /// [`Error::Corrupt`] if header, footer and length contradict each other; [`Error::UnknownVersion`]; [`Error::Io`].

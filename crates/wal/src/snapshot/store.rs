@@ -209,7 +209,7 @@ impl SnapshotStore {
     /// and term; without a log, let it return `true`. Newer snapshots that are damaged are renamed to end in `.broken`,
     /// and logged. Snapshots without a mark are skipped and stay.
     ///
-    /// The caller decides whether the log still continues an older one.
+    /// If the result is an older snapshot, the caller has to check that the log still has the entries after it.
     ///
     /// # Errors
     /// [`Error::UnknownVersion`] if a snapshot with a mark was written by a newer version, and [`Error::Io`] if one

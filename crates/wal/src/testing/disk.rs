@@ -96,7 +96,7 @@ impl SimDisk {
         self.machine().changes_left = Some(changes);
     }
 
-    /// The power fails after `bytes` more bytes are written, in the middle of a write if necessary.
+    /// The power fails after `bytes` more bytes are written, even in the middle of a write.
     pub fn cut_power_after_bytes(&self, bytes: usize) {
         self.machine().bytes_left = Some(bytes);
     }

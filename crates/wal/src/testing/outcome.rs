@@ -8,7 +8,7 @@ use super::state::{Dir, Dirty, Inode, SECTOR, State, put};
 /// What happens to the unsynced sectors, lengths and names when the power fails.
 ///
 /// They are numbered in a fixed order ([`SimDisk::unsynced`](super::SimDisk::unsynced)), so that an outcome printed by
-/// a failing test can be repeated.
+/// a failing test can be reproduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unsynced {

@@ -25,7 +25,7 @@ const MAX_WAITING: usize = 16;
 /// [`RealVfs`] with a thread, `oarlock-free`, that gives the space of large files back in steps of 2 MiB after
 /// [`Vfs::remove_lazily`].
 ///
-/// While a file system frees a whole file at once, syncs of other files may wait, above all on ext4 with `discard`. So
+/// While a file system frees a whole file at once, syncs of other files may wait, especially on ext4 with `discard`. So
 /// an append would be late whenever a snapshot or a segment is removed.
 ///
 /// A file is shortened only when its removal is durable, it has no other name, and no [`File`] or view of any process
