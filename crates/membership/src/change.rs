@@ -86,7 +86,7 @@ impl Change {
     }
 }
 
-/// A whole conf-change entry: its steps, how they are carried out, and the proposal to answer.
+/// A whole conf-change entry: its steps, how they are carried out, and the proposal that it answers.
 ///
 /// ```
 /// use oarlock_membership::{Change, ChangeEntry, EntryView, ProposalId};
@@ -106,8 +106,8 @@ pub struct ChangeEntry {
     pub changes: Vec<Change>,
     /// How they are carried out.
     pub transition: ConfChangeTransition,
-    /// The rescue that orders this change. An order is applied even where a request would be refused; see
-    /// [`Cluster::apply_entry`](crate::Cluster::apply_entry).
+    /// The number of the rescue (forced standalone restart) that made this change. Such a change is applied even where
+    /// a request would be refused; see [`Cluster::apply_entry`](crate::Cluster::apply_entry).
     pub rescue: Option<u64>,
     /// The proposal whose caller gets the answer.
     pub proposal: Option<ProposalId>,
@@ -150,10 +150,10 @@ impl ChangeEntry {
         self.changes.is_empty() && self.transition == ConfChangeTransition::Auto
     }
 
-    /// Reads an entry. `None` for an entry that is no conf change.
+    /// Reads an entry. `None` for an entry that is not a conf change.
     ///
-    /// Skips what a [`ChangeRequest`](crate::ChangeRequest) adds. To apply a log that may hold such requests, read its
-    /// entries with that type.
+    /// Skips the additional fields of a [`ChangeRequest`](crate::ChangeRequest). To apply a log that may hold such
+    /// requests, read its entries with that type.
     ///
     /// # Errors
     /// [`UnreadableChange`]. The same bytes give the same error on every member of the same version, so refusing the
@@ -261,7 +261,7 @@ pub enum ReadFault {
     /// The context is not the JSON of a [`ChangeContext`]. Another program proposed the change.
     #[error("context: {0}")]
     Context(#[from] serde_json::Error),
-    /// The context names another node than the change.
+    /// The context describes a different node from the one that is changed.
     #[error("changes node {node:x}, but its context is about {context:x}")]
     ForeignContext {
         /// The node that raft changes.
@@ -283,7 +283,7 @@ pub enum ReadFault {
     /// The intent of a [`ChangeRequest`](crate::ChangeRequest) does not fit the steps of the change.
     #[error("the request's intent does not fit its steps")]
     Intent,
-    /// raft does not allow the configuration to start from.
+    /// The configuration to which the change is applied breaks raft's rules.
     #[error("configuration: {0}")]
     Configuration(#[from] ConfigurationError),
 }

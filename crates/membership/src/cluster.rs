@@ -38,8 +38,8 @@ pub use request::ChangeRequest;
 
 /// The applied membership: the present members, and the removed ids that can never be used again.
 ///
-/// Only entries of the log change it, so it is the same on every member at the same index. Raft's [`Configuration`]
-/// stands beside it, with ids and roles, but without URLs and removed ids. The two agree after every entry:
+/// Only entries of the log change it, so it is the same on every member at the same index. Raft's [`Configuration`] is
+/// kept separately. It has ids and roles, but no URLs and no removed ids. The two agree after every entry:
 /// [`Cluster::agrees_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
@@ -71,8 +71,8 @@ pub enum ChangeError {
     /// The change names id 0, which no member can have.
     #[error("0 is nobody's id")]
     ZeroId,
-    /// The id was removed for good. To return, the node needs an empty data directory and a new id.
-    /// [`Member::joining`] derives a new id from a later time.
+    /// The id was removed for good. To rejoin, the node needs an empty data directory and a new id. [`Member::joining`]
+    /// derives a new id from a later time.
     #[error(
         "member {id:x} was removed from the cluster for good: to bring it back, add it under a new id \
          (Member::joining with a later time), with an empty data directory"
@@ -128,7 +128,7 @@ pub enum ChangeError {
         /// The member that is a learner already.
         id: u64,
     },
-    /// The member was promoted, demoted or removed since it asked for its promotion. Nothing needs to be done.
+    /// The member was promoted, demoted or removed since its promotion was requested. Nothing needs to be done.
     #[error("member {id:x} awaits no promotion")]
     PromotionNotAwaited {
         /// The member that the request would promote.
@@ -154,8 +154,8 @@ pub enum Applied {
     Added(Member),
     /// This learner became a voter.
     Promoted(Member),
-    /// This member was removed for good. Raft may need it until a joint configuration is left, so send to it as long as
-    /// [`Configuration::contains`] is true.
+    /// This member was removed for good. Raft may need it until a joint configuration is left, so keep sending to it as
+    /// long as [`Configuration::contains`] is true.
     Removed(Member),
     /// A rescue asked for a change that had been made already.
     Unchanged,
@@ -196,11 +196,11 @@ impl Cluster {
         }
     }
 
-    /// The cluster that a list of names and peer URLs founds, as `--initial-cluster` gives it. Ids are derived as in
-    /// etcd, and all members are voters.
+    /// The cluster that is bootstrapped from a list of names and peer URLs, such as that of `--initial-cluster`. Ids
+    /// are derived as in etcd, and all members are voters.
     ///
-    /// This is the finished cluster. The applied membership starts with [`Cluster::new`], and reaches the same state
-    /// when [`Cluster::founding_entries`] are applied.
+    /// The result already contains all members. The applied membership starts with [`Cluster::new`], and reaches the
+    /// same state when [`Cluster::founding_entries`] are applied.
     ///
     /// # Errors
     /// [`InitialError`]: an empty list; a name, URL or id that occurs twice; a member without a URL; a malformed URL.
@@ -220,10 +220,11 @@ impl Cluster {
     /// [carry no limit](crate::ChangeRequest::with_max_learners) themselves.
     ///
     /// The limit decides which changes are refused when they are applied, so it must be the same on every member. Set
-    /// it when the cluster is founded, and never change it.
+    /// it when the cluster is bootstrapped, and never change it.
     ///
-    /// `oarlock-raftnode` does not take it from the founding cluster. There, set it on `Recovered::cluster` before the
-    /// first start of every founder. It is kept with the log, and a start or a peer with another one is refused.
+    /// `oarlock-raftnode` does not take the limit from the cluster that you bootstrap with. Instead, set it on
+    /// `Recovered::cluster` before the first start of every initial member. The limit is stored with the log. A later
+    /// start with another limit is refused, and so is a peer with another limit.
     #[must_use]
     pub fn with_max_learners(self, max_learners: u64) -> Self {
         Self { max_learners, ..self }
@@ -292,22 +293,22 @@ impl Cluster {
         self.max_learners
     }
 
-    /// The newest rescue whose orders were applied; 0 if there was none.
+    /// The number of the newest rescue whose entries were applied; 0 if there was none.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Adds the [random ids of the members' data directories](Self::birth), which a member's report carries beside the
-    /// membership.
+    /// Adds the [random ids of the members' data directories](Self::birth), which a member's report carries in addition
+    /// to the membership.
     #[must_use]
     pub fn with_births(self, births: BTreeMap<u64, u64>) -> Self {
         Self { births, ..self }
     }
 
-    /// The random number that the member's data directory got when it was created, if the member has run and another
-    /// member reported it. If a member finds a number here that is not its own, or any number before its first start,
-    /// it has lost the votes and entries of the earlier directory.
+    /// The *birth id*: the random number that the member's data directory got when it was created, if the member has
+    /// run and another member reported it. If a member finds a number here that is not its own, or any number before
+    /// its first start, it has lost the votes and entries of the earlier directory.
     ///
     /// Always `None` in the applied membership, and in reports of the first release.
     #[must_use]
@@ -320,7 +321,7 @@ impl Cluster {
     /// when the change is applied, after changes that others proposed earlier.
     ///
     /// # Errors
-    /// The first objection, in etcd's order.
+    /// The first check that fails, in etcd's order.
     pub fn validate(&self, change: &Change) -> Result<(), ChangeError> {
         self.check_step(change)?;
         match change {
@@ -353,17 +354,17 @@ impl Cluster {
     }
 
     /// Applies a whole entry, or refuses it without any effect. Checks every step in order, and then raft's own rules
-    /// with `configuration`, the one before the entry.
+    /// with `configuration`, which is the configuration before the entry.
     ///
     /// If the entry is refused, do not give it to raft. If it is accepted, raft must apply it, and then has the
     /// returned configuration.
     ///
-    /// The entry of a [rescue](crate::StandalonePlan) is an order, and skips the checks of a request: it can bring a
-    /// removed id back, a change that is done already is no error, and a removal is recorded even if the member is
+    /// The entry of a [rescue](crate::StandalonePlan) skips the checks that apply to a request. It can bring a removed
+    /// id back, a change that has already been made is not an error, and a removal is recorded even if the member is
     /// unknown. Only raft's own rules and the check for the last voter apply.
     ///
     /// # Errors
-    /// The first objection to any step; [`ChangeError::LastVoter`] if the entry as a whole leaves no voter;
+    /// The first check that fails for any step; [`ChangeError::LastVoter`] if the entry as a whole leaves no voter;
     /// [`ChangeError::Configuration`] if raft would refuse it.
     pub fn apply_entry(
         &mut self,
@@ -408,8 +409,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Records new peer URLs of a member. Replacing the whole member instead would lose that it is a learner (etcd
-    /// #21694).
+    /// Records new peer URLs of a member. Replacing the whole member instead would lose its learner flag (etcd #21694).
     ///
     /// # Errors
     /// [`ChangeError::Removed`], [`ChangeError::Unknown`] and [`ChangeError::UrlInUse`]; nothing was changed.

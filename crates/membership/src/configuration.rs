@@ -11,8 +11,8 @@ use crate::record::{
 /// Raft's configuration as sets, with raft's own rules for changing it (Raft thesis, chapter 4; the `confchange`
 /// module of raft-rs and of etcd's raft).
 ///
-/// The configuration in raft-rs is the authoritative one. This type computes the same where raft-rs is not available:
-/// in tools, before the node starts, and to know the effect of an entry before it is proposed.
+/// The configuration in raft-rs is the authoritative one. This type computes the same configuration where raft-rs is
+/// not available: in tools, before the node starts, and to know the effect of an entry before it is proposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Configuration {
     voters: BTreeSet<u64>,
@@ -37,16 +37,16 @@ pub enum ConfigurationError {
         /// The node with both roles.
         id: u64,
     },
-    /// A node is to become a learner when the joint configuration is left, but is no outgoing voter.
+    /// A node is to become a learner when the joint configuration is left, but is not an outgoing voter.
     #[error("{id:x} waits to become a learner but is no outgoing voter")]
     StrayLearnerNext {
-        /// The node that is no outgoing voter.
+        /// The node that is not an outgoing voter.
         id: u64,
     },
     /// Auto-leave is set although the configuration is not joint.
     #[error("a configuration that is not joint cannot be left")]
     NotJoint,
-    /// The configuration is joint. It must be left before another change; propose the change again then.
+    /// The configuration is joint. It must be left before another change. Retry the change after that.
     #[error("a joint configuration must be left first")]
     AlreadyJoint,
     /// A joint change needs a configuration with voters.
@@ -64,7 +64,7 @@ impl Configuration {
     /// The configuration that a record describes. An empty record is the empty configuration, before the first member.
     ///
     /// # Errors
-    /// If the record breaks a rule of raft. raft-rs refuses to start with such a record, and for some panics.
+    /// If the record breaks a rule of raft. raft-rs refuses to start with such a record, and panics on some of them.
     pub fn from_conf_state(state: &ConfState) -> Result<Self, ConfigurationError> {
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let configuration = Self {

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum EntryKind {
-    /// Any entry that is no conf change. This crate ignores its data.
+    /// Any entry that is not a conf change. This crate ignores its data.
     Normal = 0,
     /// A [`record::ConfChange`](crate::record::ConfChange).
     ConfChange = 1,
@@ -19,9 +19,9 @@ pub enum EntryKind {
     ConfChangeV2 = 2,
 }
 
-/// A number that is no [`EntryKind`]: a newer version wrote the entry, or it is damaged.
+/// A number that is not an [`EntryKind`]: a newer version wrote the entry, or it is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is no kind of entry")]
+#[error("{0} is not a known kind of entry")]
 pub struct UnknownEntryKind(pub u8);
 
 impl TryFrom<u8> for EntryKind {

@@ -5,7 +5,7 @@ use sha1::{Digest, Sha1};
 
 /// Identifies a proposal, so that it takes effect at most once, and its proposer gets the answer from any member's log.
 ///
-/// It stands in front of an application entry's data, and in the [context](crate::ChangeContext) of a conf change.
+/// It is stored in front of an application entry's data, and in the [context](crate::ChangeContext) of a conf change.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -30,9 +30,9 @@ impl ProposalId {
 /// first eight bytes of SHA-1 over the sorted peer URLs, the cluster token and, for a member added to a running
 /// cluster, the time in decimal.
 ///
-/// When a cluster is founded, every member computes all ids from the same flags, so the time is left out. Later, the
-/// time makes sure that a member which returns with its old URLs does not get an id that was removed for good; the
-/// token is empty then.
+/// When a cluster is bootstrapped, every member computes all ids from the same flags, so the time is left out. For a
+/// member that is added later, the time makes sure that a member which returns with its old URLs does not get an id
+/// that was removed for good; the token is empty then.
 ///
 /// ```
 /// use oarlock_membership::member_id;
@@ -58,7 +58,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
 /// The id of a cluster, derived as in etcd (`genID` in `server/etcdserver/api/membership/cluster.go`): the first eight
 /// bytes of SHA-1 over the ids of the initial members, ascending, each as eight bytes big-endian.
 ///
-/// It is computed once, when the cluster is founded, and stays the same when members change.
+/// It is computed once, when the cluster is bootstrapped, and stays the same when members change.
 ///
 /// ```
 /// use oarlock_membership::cluster_id;

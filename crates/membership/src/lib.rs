@@ -1,4 +1,5 @@
-//! The members of a Raft cluster as a value, and the rules for adding, promoting, removing and rescuing them.
+//! The members of a Raft cluster as a value, and the rules for adding, promoting and removing them. The crate also
+//! plans a *rescue*, the forced restart of one member as a cluster of its own, like etcd's `--force-new-cluster`.
 //!
 //! All functions are pure: they use no files, sockets, threads or clocks (time is an argument), and no Raft library. So
 //! they work in an apply loop, where every member must get the same result, and in a recovery tool, which has no apply
@@ -30,8 +31,8 @@
 //!   value or a panic.
 //!
 //! # What it does not do
-//! It sends, stores and proposes nothing. It does not know which members are alive: [`Cluster::ready_to_remove`] and
-//! similar methods take a predicate. It does not resolve host names.
+//! This crate sends, stores and proposes nothing. It does not know which members are alive:
+//! [`Cluster::ready_to_remove`] and similar methods take a predicate. It does not resolve host names.
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 

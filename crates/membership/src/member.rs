@@ -62,7 +62,8 @@ impl Member {
         Self { id, peer_urls: sorted(peer_urls), ..Self::default() }
     }
 
-    /// A member of a cluster that is being founded. Its id is derived from its URLs and the cluster's token.
+    /// An initial member of a cluster that is being bootstrapped. Its id is derived from its URLs and the cluster's
+    /// token.
     #[must_use]
     pub fn founding<U: Into<String>>(
         name: &str,
@@ -84,7 +85,8 @@ impl Member {
     /// The id is a hash of the URLs and the time, as in etcd. A removed id is never accepted again
     /// ([`ChangeError::Removed`](crate::ChangeError::Removed)), so the time lets a member return at its old URLs. Pass
     /// the present time, as below; this crate reads no clock. The number is never compared with a clock, so any other
-    /// that was not used with these URLs will do. To repeat a request whose outcome is unknown, use the same `Member`.
+    /// number that was not used with these URLs will do. To retry a request whose outcome is unknown, use the same
+    /// `Member`.
     ///
     /// ```
     /// use oarlock_membership::Member;
@@ -103,7 +105,7 @@ impl Member {
         Self { id: member_id(&peer_urls, "", Some(unix_seconds)), peer_urls, ..Self::default() }
     }
 
-    /// Whether the member has ever started: it then has published its name.
+    /// Whether the member has ever started, which shows in the name that it has published.
     #[must_use]
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()

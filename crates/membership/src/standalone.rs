@@ -34,8 +34,9 @@ impl HardState {
 
 /// What to do with entries above the commit index. There is no default, because each choice can be wrong.
 ///
-/// A member learns late which entries are committed. So a leader that is lost may have acknowledged entries above this
-/// member's commit index. But they may also never have been committed, or other members may have replaced them.
+/// A member learns only with a delay which entries are committed. So a lost leader may have acknowledged entries above
+/// this member's commit index. But those entries may also never have been committed, or other members may have replaced
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UncommittedTail {
@@ -127,10 +128,12 @@ impl LogSpan {
 ///
 /// The plan has the effect of an election and several conf changes for which the other members can no longer vote. At a
 /// new term, with the survivor's own vote, it leaves a joint configuration if there is one, adds the survivor unless it
-/// is a voter, removes all other members, and commits these entries. Making the plan changes nothing: show it (as text
-/// with `Display`, as JSON with serde), then write `appended`, `hard_state`, `cluster_id` and `epoch` in *one* synced
-/// batch, so that a crash leaves either the old member or the rescued one. The first entry of `appended` overwrites the
-/// discarded ones. If several members survive, take the one with the highest `last_term`, then `last_index`.
+/// is a voter, removes all other members, and commits these entries.
+///
+/// Making the plan changes nothing. Show it to the operator, as text with `Display` or as JSON with serde. Then write
+/// `appended`, `hard_state`, `cluster_id` and `epoch` in *one* synced batch, so that a crash leaves either the old
+/// member or the rescued one. The first entry of `appended` overwrites the discarded ones. If several members survive,
+/// take the one with the highest `last_term`, then `last_index`.
 ///
 /// This is etcd's `--force-new-cluster` (`createConfigChangeEnts` in `server/etcdserver/raft.go`, now in
 /// `server/storage/util.go`) with these differences: the commit index is raised durably, not only in memory; the term
@@ -195,7 +198,7 @@ pub enum PlanError {
     /// The surviving member has id 0.
     #[error("0 is nobody's id")]
     ZeroId,
-    /// The log contains this rescue, or a newer one. To repeat it on purpose, use a higher number.
+    /// The log contains this rescue, or a newer one. To rescue again on purpose, use a higher number.
     #[error("rescue {epoch} is not newer than rescue {newest}, which the log holds already")]
     NotNewer {
         /// The number of the requested rescue.
@@ -253,10 +256,10 @@ crate::chain::debug_as_message!(PlanError);
 impl StandalonePlan {
     /// Plans the rescue number `epoch` (counted from 1) of a survivor whose log has `entries`.
     ///
-    /// Entries up to the snapshot's index are skipped. `on_normal` is called for every kept entry that is no conf
-    /// change, but not if `survivor.cluster` is `None`. It must repeat the changes that the apply loop made to the
+    /// Entries up to the snapshot's index are skipped. `on_normal` is called for every kept entry that is not a conf
+    /// change, but not if `survivor.cluster` is `None`. It must replay the changes that the apply loop made to the
     /// membership ([`Cluster::update_attributes`], [`Cluster::update_peer_urls`]), because URLs decide which conf
-    /// changes were refused. It can do nothing if the log has no such entries.
+    /// changes were refused. It may be empty if the log has no such entries.
     ///
     /// # Errors
     /// [`PlanError`].

@@ -8,7 +8,7 @@ use crate::{Member, ProposalId};
 /// The context of a conf change: JSON with everything but the node's id and the kind of change.
 ///
 /// The format is etcd's `ConfigChangeContext` (a [`Member`] and `isPromote`) with additional fields, which etcd
-/// ignores. The entries of a new cluster have a plain member, which reads as a context without a promotion. Unknown
+/// ignores. The entries of a new cluster have a plain member, which is read as a context without a promotion. Unknown
 /// fields are skipped.
 ///
 /// ```

@@ -4,7 +4,8 @@ use crate::change::{UnreadableChange, raft_change};
 use crate::record::ConfState;
 use crate::{Configuration, ConfigurationError, EntryView};
 
-/// The configuration after `entries`, starting from `conf`, the one of the snapshot before them (or an empty one).
+/// The configuration after `entries`, starting from `conf`, which is the configuration of the snapshot before them, or
+/// an empty one.
 ///
 /// This is etcd's `getIDs` with all of raft's rules: both forms of conf changes, learners, and joint configurations. A
 /// change that raft refuses has no effect, as when it was applied. [`Configuration::ids`] returns the ordered set that

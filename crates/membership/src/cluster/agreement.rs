@@ -8,8 +8,8 @@ use crate::{Cluster, Configuration, ConfigurationError, Member};
 /// The members and raft's configuration differ. The cause is a bug in this crate or in the apply loop, never an
 /// operator.
 ///
-/// Stop the node and keep its log for the report: it would answer for another cluster than the one that raft runs.
-/// (etcd ran for years with members that only one of its two stores knew, etcd #20995.)
+/// Stop the node and keep its log for a bug report. The node would otherwise serve with a membership that differs from
+/// raft's. (etcd ran for years with members that only one of its two stores knew, etcd #20995.)
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "members and raft's configuration disagree: members only {members_only:x?}, raft only {raft_only:x?}, \
@@ -42,8 +42,8 @@ fn invalid(error: Option<&ConfigurationError>) -> String {
 impl Cluster {
     /// Checks that the members are those of raft's configuration, in the same roles.
     ///
-    /// Of a joint configuration the incoming half counts. Outgoing voters that are to become learners count as
-    /// learners, because the members have that role as soon as the joint change is applied.
+    /// In a joint configuration, the members are compared with the incoming half. Outgoing voters that are to become
+    /// learners count as learners, because the members have that role as soon as the joint change is applied.
     ///
     /// # Errors
     /// [`Disagreement`], with every id that differs.

@@ -62,9 +62,9 @@ struct Extension {
 }
 
 impl Cluster {
-    /// This cluster as the head of a snapshot stores it: a [`ClusterRecord`]. Equal clusters give equal bytes.
-    /// Profiles, awaited promotions and the history follow the record, and in reports the
-    /// [ids of data directories](Self::birth).
+    /// Encodes this cluster as a [`ClusterRecord`], for the head (metadata) of a snapshot. Equal clusters give equal
+    /// bytes. Profiles, awaited promotions and the history follow the record. In a report, so do the [ids of data
+    /// directories](Self::birth).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();

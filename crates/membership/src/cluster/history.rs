@@ -6,8 +6,9 @@ use crate::Cluster;
 
 /// The id of a cluster's history, and the index of the entry that holds it.
 ///
-/// A cluster's id is derived from its founders, so a cluster that is bootstrapped twice has the same one both times.
-/// The history id is random. Members with different ones hold different logs, and must not exchange entries or votes.
+/// A cluster's id is derived from its initial members, so a cluster that is bootstrapped twice has the same id both
+/// times. The history id is random. Members with different history ids hold different logs, and must not exchange
+/// entries or votes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 #[non_exhaustive]
 pub struct History {

@@ -80,7 +80,7 @@ pub enum UrlFault {
     #[error("has no valid port")]
     Port,
     /// Something follows the port.
-    #[error("has something after the port, if only a slash")]
+    #[error("must not have anything after the port, not even a slash")]
     Path,
 }
 
@@ -189,9 +189,9 @@ where
 }
 
 impl Cluster {
-    /// The same founders with state machines that begin with the content of a backup instead of empty. `hash` is the
-    /// SHA-256 of that content. It becomes part of the cluster's id, so founders with different backups refuse each
-    /// other, and so do the members of the cluster that the backup was taken from.
+    /// The same initial members, with state machines that start from the content of a backup instead of an empty state.
+    /// `hash` is the SHA-256 of that content. It becomes part of the cluster's id, so initial members with different
+    /// backups refuse each other, and so do the members of the cluster that the backup was taken from.
     ///
     /// Set the levels first ([`Cluster::founded_at`]), because they are part of the id as well.
     #[must_use]
@@ -199,8 +199,8 @@ impl Cluster {
         Self { id: crate::id::backup_id(self.id, hash), ..self }
     }
 
-    /// The first entries of a new cluster's log, equal on every founding member: one *add voter* for each member,
-    /// ascending by id, from index 1 at term 1, with the member's JSON as context (etcd's `StartNode`).
+    /// The first entries of a new cluster's log, which are equal on every initial member: one *add voter* for each
+    /// member, ascending by id, from index 1 at term 1, with the member's JSON as context (etcd's `StartNode`).
     ///
     /// Store them with a hard state that has term 1, no vote, and the last of these entries as commit index, and with
     /// an *empty* initial configuration. If the configuration at index 0 had members, a member that joins later and

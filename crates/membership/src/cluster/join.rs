@@ -55,7 +55,7 @@ crate::chain::debug_as_message!(JoinError);
 /// `server/etcdserver/api/membership/cluster.go`). The result is the process's own member, with the id and the role
 /// that the cluster gave it.
 ///
-/// Two things differ from etcd. Host names are not resolved, because that is not a pure function. And a member that has
+/// Two things differ from etcd. Host names are not resolved, because this crate does no I/O. And a member that has
 /// published its name is refused, because it lost its data (etcd #13509 shows the consequence).
 ///
 /// # Errors

@@ -7,9 +7,11 @@ use sha1::{Digest, Sha1};
 
 use crate::Cluster;
 
-/// The levels on which a cluster has agreed. They say which forms of entries and snapshots its members may write.
+/// The levels on which a cluster has agreed. A level is a cluster-wide feature version: it says which formats of
+/// entries and snapshots its members may write.
 ///
-/// A level rises when every member can read it, and never falls. Levels 0 and 0 are the forms of the first release.
+/// A level is raised when every member can read its formats, and is never lowered. Levels 0 and 0 are the formats of
+/// the first release.
 ///
 /// ```
 /// use oarlock_membership::Levels;
@@ -39,7 +41,7 @@ impl Levels {
         Self { library, machine }
     }
 
-    /// Whether a program that reads these levels reads everything that is written at `needed`.
+    /// Whether a program that reads these levels can read everything that is written at `needed`.
     #[must_use]
     pub const fn covers(self, needed: Self) -> bool {
         self.library >= needed.library && self.machine >= needed.machine
@@ -99,8 +101,8 @@ impl Cluster {
         self.levels = self.levels.higher(to);
     }
 
-    /// The same founders at these levels instead of 0 and 0. All founders must use the same levels: they are part of
-    /// the cluster's id, so founders with different levels refuse each other.
+    /// The same initial members, bootstrapped at these levels instead of 0 and 0. All initial members must use the same
+    /// levels. The levels are part of the cluster's id, so members with different levels refuse each other.
     #[must_use]
     pub fn founded_at(self, levels: Levels) -> Self {
         let id = if levels == Levels::ZERO { self.id } else { leveled_id(self.id, levels) };

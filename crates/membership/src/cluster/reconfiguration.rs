@@ -32,7 +32,7 @@ impl fmt::Display for NotReady {
             0 => f.write_str("no voter would be left"),
             _ => write!(
                 f,
-                "it needs {needed} of the {voters} voters that there are then, and can count on {counting}"
+                "the cluster would need {needed} of its {voters} voters, and has only {counting} available"
             ),
         }
     }
@@ -51,7 +51,7 @@ impl fmt::Display for NotReady {
 /// after the change (etcd asked for *every* voter before an addition, etcd #21667).
 impl Cluster {
     /// A member to add at these URLs, as from [`Member::joining`]. If its id is that of a removed member, because the
-    /// clock has not advanced since the URLs were last added, the next unused second counts instead.
+    /// clock has not advanced since the URLs were last added, the id is derived from the next unused second instead.
     ///
     /// ```
     /// # use oarlock_membership::{Change, Cluster};
@@ -79,7 +79,8 @@ impl Cluster {
 
     /// Checks whether a voter may be added: the available voters must make a majority even if the new one never starts.
     ///
-    /// A single available voter may always get a second one, or no cluster could grow. The new one must start then.
+    /// A single available voter may always get a second one, or no cluster could grow. The new voter then has to start
+    /// before the cluster can commit again.
     ///
     /// # Errors
     /// [`NotReady`].
@@ -217,7 +218,7 @@ mod tests {
         };
         assert_eq!(
             refusal("VVv", 2),
-            "it needs 2 of the 2 voters that there are then, and can count on 1"
+            "the cluster would need 2 of its 2 voters, and has only 1 available"
         );
         assert_eq!(refusal("V", 1), "no voter would be left");
     }

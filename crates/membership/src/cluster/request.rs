@@ -22,7 +22,7 @@ use crate::{
     ProposalId, ReadFault, UnreadableChange,
 };
 
-/// A change of the members, with everything that its entry can say.
+/// A membership change, with all the options that its entry can carry.
 ///
 /// Create a request, [`encode`](Self::encode) it for the log, [`read`](Self::read) it when the entry is committed, and
 /// give it to [`Cluster::apply_request`].
@@ -108,8 +108,8 @@ impl ChangeRequest {
         Self::with_intent(Change::AddLearner(member), Intent::PromoteLater)
     }
 
-    /// Promotes a learner only if it still [awaits that](Cluster::awaits_promotion). So a late copy of this request
-    /// cannot undo a demotion.
+    /// Promotes a learner only if it still [awaits that](Cluster::awaits_promotion). A late copy of this request
+    /// therefore cannot undo a demotion.
     #[must_use]
     pub fn promote_awaited(id: u64) -> Self {
         Self::with_intent(Change::Promote(id), Intent::PromoteAwaited)
@@ -148,8 +148,8 @@ impl ChangeRequest {
         self
     }
 
-    /// Lets the change be judged by this limit of learners instead of [the cluster's](Cluster::max_learners). The entry
-    /// carries it, so no setting of a member decides the result.
+    /// Checks the change against this limit of learners instead of [the cluster's](Cluster::max_learners). The entry
+    /// carries the limit, so no setting of a member decides the result.
     #[must_use]
     pub const fn with_max_learners(mut self, max_learners: u64) -> Self {
         self.additions.max_learners = Some(max_learners);
@@ -174,8 +174,8 @@ impl ChangeRequest {
         &self.entry
     }
 
-    /// Whether [`entry`](Self::entry) says everything. Propose other requests only when every member applies its log
-    /// with [`Cluster::apply_request`], because [`ChangeEntry::read`] skips the additions.
+    /// Whether [`entry`](Self::entry) describes the whole request. Propose other requests only when every member
+    /// applies its log with [`Cluster::apply_request`], because [`ChangeEntry::read`] skips the additional fields.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.additions == Additions::default()
@@ -204,7 +204,7 @@ impl ChangeRequest {
         (EntryKind::ConfChangeV2, change.encode_to_vec().into())
     }
 
-    /// Reads an entry. `None` for an entry that is no conf change.
+    /// Reads an entry. `None` for an entry that is not a conf change.
     ///
     /// # Errors
     /// As for [`ChangeEntry::read`].
@@ -245,7 +245,7 @@ impl Cluster {
     /// As [`apply_entry`](Self::apply_entry), for a request. Returns raft's configuration after the change.
     ///
     /// # Errors
-    /// [`ChangeError::OtherMembers`] if the request expects other members; otherwise the first objection to the change.
+    /// [`ChangeError::OtherMembers`] if the request expects other members; otherwise the first check that fails.
     /// Nothing was changed.
     pub fn apply_request(
         &mut self,
