@@ -6,7 +6,7 @@ use oarlock_logstore::LogError;
 
 use crate::FORMAT_VERSION;
 
-/// Why the shared log could not be opened or changed. The calls of a [`GroupStore`](crate::GroupStore) return
+/// Why the shared log could not be opened or changed. The methods of a [`GroupStore`](crate::GroupStore) return
 /// [`LogError`].
 #[derive(thiserror::Error)]
 #[non_exhaustive]
@@ -23,10 +23,11 @@ pub enum Error {
         /// The version of the log's format.
         found: u8,
     },
-    /// A record has the right checksum, and makes no sense. Nothing was changed. Replace the members of all groups.
+    /// A record has the right checksum, but its content is invalid. Nothing was changed. Replace the members of all
+    /// groups.
     #[error("record {record} of the log is damaged: {what}")]
     Corrupt {
-        /// The record's index in the log below.
+        /// The record's index in the underlying log.
         record: u64,
         /// What is wrong with it.
         what: &'static str,
@@ -55,13 +56,13 @@ pub enum Error {
         /// The member that was removed last.
         member: u64,
     },
-    /// The group has a store already, and a log has one writer.
+    /// The group already has an open store, and a group's log can have only one writer.
     #[error("group {group} is open: close or drop its store first")]
     InUse {
         /// The group.
         group: u64,
     },
-    /// The system refused a thread.
+    /// The operating system could not start a thread.
     #[error("cannot start the thread that sweeps the log")]
     Thread(#[source] io::Error),
 }

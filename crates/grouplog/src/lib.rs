@@ -6,7 +6,7 @@
 pub use oarlock_logstore::{
     self as logstore, LogBatch, LogError, LogReader, LogState, LogStore, raft,
 };
-/// The log below, for its options and statistics.
+/// The underlying write-ahead log, for its options and statistics.
 pub use oarlock_wal as wal;
 
 mod error;

@@ -19,8 +19,8 @@ use crate::{
 
 /// An open log of many groups. Clones are handles to the same log; any number of threads may use them.
 ///
-/// Dropping the last handle and the last [`GroupStore`] closes the log, and logs a failure; [`close`](Self::close)
-/// returns it.
+/// Dropping the last handle and the last [`GroupStore`] closes the log, and only logs an error that occurs. Call
+/// [`close`](Self::close) to get that error.
 #[derive(Clone, Debug)]
 pub struct GroupLog(Arc<Open>);
 
@@ -31,23 +31,24 @@ struct Open {
     threads: Mutex<Option<(Sweeper, Maintainer)>>,
 }
 
-/// The size of the log, and what it has done since it was opened. Sizes are bytes, with the headers of records.
+/// The size of the log, and what it has done since it was opened. Sizes are in bytes, and include the headers of
+/// records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
     /// Groups that exist.
     pub groups: u64,
-    /// Groups that were removed. They are kept for ever.
+    /// Groups that were removed. Their tombstones are kept for ever.
     pub tombstones: u64,
-    /// The records with entries that are not released.
+    /// The size of the records that hold unreleased entries.
     pub live_bytes: u64,
     /// The part of the files that holds records, live or not.
     pub used_bytes: u64,
-    /// The memory of the groups' indexes, and of that of the log below.
+    /// The memory used by the groups' indexes, and by the index of the underlying log.
     pub index_bytes: u64,
-    /// The records of the groups' own batches.
+    /// The size of the records that the groups' own batches have appended.
     pub appended_bytes: u64,
-    /// The copies and tables of sweeps.
+    /// The size of the copied entries and the tables that sweeps (garbage collection) have written.
     pub swept_bytes: u64,
     /// Finished sweeps.
     pub sweeps: u64,
@@ -120,7 +121,7 @@ impl GroupLog {
     }
 
     /// Removes a group, and keeps a tombstone of its member. Returns when that is durable. The group's store, if it has
-    /// one, fails from now on. Removing it again is no error.
+    /// one, fails from now on. Removing a group twice is not an error.
     ///
     /// # Errors
     /// [`Error::NotFound`]; as for [`sync`](Self::sync).
@@ -148,12 +149,12 @@ impl GroupLog {
         groups.iter().filter(|(_, slot)| slot.state.read().is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Makes all that any group has appended durable, with one sync, and one write for each 4 MiB. Callers that wait at
-    /// the same time share the sync.
+    /// Makes everything that any group has appended durable. This takes one sync, and one write for each 4 MiB. Callers
+    /// that wait at the same time share the sync.
     ///
     /// # Errors
-    /// A failed write or sync poisons the log, for all groups: open it again. After a lack of space, nothing is lost or
-    /// acknowledged, and the call may be repeated.
+    /// A failed write or sync poisons the log, for all groups, and you have to open it again. If the disk is full,
+    /// nothing is lost or acknowledged, and the call is safe to retry.
     pub fn sync(&self) -> Result<(), Error> {
         Ok(self.shared().journal.sync()?)
     }
@@ -166,20 +167,22 @@ impl GroupLog {
         Ok(self.shared().journal.check()?)
     }
 
-    /// Does a slice of a sweep, if one is running or due, and returns whether it did. Only a log without
-    /// [threads](Options::threads) needs this: call it between rounds, or until it returns `false`.
+    /// Runs one slice of a sweep, if a sweep is in progress or due, and returns whether it did. A sweep is the log's
+    /// garbage collection: it copies old entries that are still needed, so that their segments can be freed. Only a log
+    /// without [threads](Options::threads) needs this: call it between group commits, or until it returns `false`.
     ///
-    /// A slice writes 256 KiB more than the groups have appended since the last one. A group's table is not divided: it
-    /// takes about 5 bytes for each batch that the group holds, and the group waits while it is encoded. Before a
-    /// sweep, after a start and on a full disk, this prepares segments, to learn whether the disk is full.
+    /// A slice writes 256 KiB more than the groups have appended since the previous slice. A group's table is written
+    /// in one piece. It takes about 5 bytes for each batch that the group holds, and the group waits while it is
+    /// encoded. Before a sweep, after a start and on a full disk, this prepares segments, to learn whether the disk is
+    /// full.
     ///
     /// # Errors
-    /// As for [`sync`](Self::sync). The next call goes on where this one stopped.
+    /// As for [`sync`](Self::sync). The next call continues where this one stopped.
     pub fn sweep(&self) -> Result<bool, Error> {
         self.0.sweeps.lock().slice(self.shared())
     }
 
-    /// The present numbers. This visits every group.
+    /// The current statistics. This visits every group.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let Shared { journal, groups, counters, .. } = &**self.shared();
@@ -204,7 +207,7 @@ impl GroupLog {
         stats
     }
 
-    /// [`Stats::live_bytes`], without the visit of every group.
+    /// [`Stats::live_bytes`], without visiting every group.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         self.shared().counters.live.load(Relaxed)
@@ -217,14 +220,15 @@ impl GroupLog {
         self.shared().journal.unit_limit / 4
     }
 
-    /// How much room the disk has, as each group's reader reports it. It is low before any append is refused, provided
-    /// that segments are prepared in time. It never waits for the disk.
+    /// How much room the disk has, as each group's reader reports it. The space is reported as low before any append is
+    /// refused, provided that segments are prepared in time. It never waits for the disk.
     #[must_use]
     pub fn space(&self) -> Space {
         self.shared().space()
     }
 
-    /// The log below, for its statistics, its recovery report and its maintenance. Never append to it, or release it.
+    /// The underlying log, for its statistics, its recovery report and its maintenance. Never append to it, and never
+    /// release its entries.
     #[must_use]
     pub fn wal(&self) -> &Wal {
         &self.shared().journal.wal

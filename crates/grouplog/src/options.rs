@@ -27,17 +27,18 @@ impl Options {
         Self { wal: oarlock_wal::Options::new(), sweep_bytes: 256 << 20, has_threads: true }
     }
 
-    /// The options of the log below: the size of segments, the file system, an observer. A batch may take a quarter of
-    /// a segment. With [`verify`](oarlock_wal::Options::verify), damage to any old entry refuses the start of all
-    /// groups; without it, only a read of that entry fails.
+    /// The options of the underlying log: the size of segments, the file system, an observer. A batch may take a
+    /// quarter of a segment. With [`verify`](oarlock_wal::Options::verify), damage to any old entry keeps all groups
+    /// from starting; without it, only a read of that entry fails.
     #[must_use]
     pub fn wal(mut self, options: oarlock_wal::Options) -> Self {
         self.wal = options;
         self
     }
 
-    /// Sweeps after this many bytes were appended or released, or after 16 times the size of the last sweep's tables if
-    /// that is more. Defaults to 256 MiB, and is at least two segments. Less makes files and replays smaller.
+    /// Starts a sweep (garbage collection) after this many bytes were appended or released, or after 16 times the size
+    /// of the last sweep's tables if that is more. Defaults to 256 MiB, and is at least two segments. A lower value
+    /// keeps the files smaller, and shortens the replay at a start.
     #[must_use]
     pub const fn sweep_bytes(mut self, bytes: u64) -> Self {
         self.sweep_bytes = bytes;
@@ -72,13 +73,13 @@ impl Options {
     ///
     /// # Errors
     /// As for [`oarlock_wal::Options::open`]; [`Error::Foreign`], [`Error::UnknownVersion`] and [`Error::Corrupt`].
-    /// Damage to any of these records refuses all groups, since it may hide the vote of any.
+    /// Damage to any of these records keeps all groups from starting, since it may hide any group's vote.
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
         self.assemble(self.wal.open(dir)?)
     }
 
-    /// Opens the log in `dir`, or creates one. A log that was lost looks like none, so call [`open`](Self::open) if you
-    /// know that one must exist.
+    /// Opens the log in `dir`, or creates one. A lost log cannot be told from one that was never created, so call
+    /// [`open`](Self::open) if you know that one must exist.
     ///
     /// # Errors
     /// As for [`open`](Self::open) and [`create`](Self::create).

@@ -18,8 +18,8 @@ use crate::{
 /// The log of one group, for its only writer. It keeps the shared log open.
 ///
 /// [`append`](LogStore::append) stages a batch in memory. [`sync`](LogStore::sync) returns at once if this group's
-/// batches are durable, and is [`GroupLog::sync`] otherwise. After the group's removal, it can neither write, sync nor
-/// read.
+/// batches are durable, and calls [`GroupLog::sync`] otherwise. After the group's removal, the store can neither write,
+/// sync nor read.
 #[derive(Debug)]
 pub struct GroupStore {
     log: GroupLog,
@@ -162,7 +162,7 @@ impl LogStore for GroupStore {
         self.slot.read(|_| Ok(()))
     }
 
-    /// Takes effect at once, and exactly. The files shrink with the next sweeps.
+    /// Releases exactly the entries before `before`, at once. The files shrink with the next sweeps.
     fn release(&mut self, before: u64) -> Result<(), LogError> {
         let first = self.slot.read(|group| match group.may_release(before) {
             true => Ok(group.first),
