@@ -30,8 +30,9 @@ const LIMITS: u8 = 4;
 pub struct ClientId {
     /// The index of the entry that opened the session.
     pub index: u64,
-    /// A random number from that entry. After a rescue, or in a cluster that was founded from a backup, an index can
-    /// occur a second time. The token keeps the first client from being taken for the second. It is no secret.
+    /// A random number from that entry. After a rescue, or in a cluster that was bootstrapped from a backup, an index
+    /// can occur a second time. The token keeps the first client from being taken for the second. The token is not a
+    /// secret.
     pub token: u64,
 }
 
@@ -68,7 +69,7 @@ impl std::str::FromStr for ClientId {
     }
 }
 
-/// A command that takes effect once, however often it is proposed.
+/// A command that takes effect once, however often it is retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Request {
@@ -83,7 +84,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request whose numbers the caller keeps. A client with one request at a time has `finished` at `sequence - 1`.
+    /// A request whose sequence numbers the caller manages. A client with one request at a time sets `finished` to
+    /// `sequence - 1`.
     ///
     /// The data is not compared: a number that is used again gets the earlier answer. A client that has lost its
     /// counter has to open a new session.
@@ -93,8 +95,7 @@ impl Request {
     }
 }
 
-/// How much a cluster keeps for sessions. Beyond `sessions` or `bytes`, the sessions that were used longest ago are
-/// forgotten.
+/// How much a cluster keeps for sessions. Beyond `sessions` or `bytes`, the least recently used sessions are evicted.
 ///
 /// The limits are replicated state. The defaults are part of the format and never change; an entry replaces them
 /// (`NodeHandle::limit_sessions`).
@@ -105,12 +106,12 @@ pub struct Limits {
     pub sessions: u64,
     /// How far a request's number may be beyond [`Request::finished`]. Defaults to 1,024.
     pub answers: u64,
-    /// The size of all answers, with 64 more bytes for each. Defaults to 64 MiB.
+    /// The size of all answers, counting 64 extra bytes for each. Defaults to 64 MiB.
     pub bytes: u64,
 }
 
 impl Limits {
-    /// These limits. With a 0 among them, they are [refused](crate::Refusal::Malformed).
+    /// Creates limits with these values. If any value is 0, the limits are [refused](crate::Refusal::Malformed).
     #[must_use]
     pub const fn new(sessions: u64, answers: u64, bytes: u64) -> Self {
         Self { sessions, answers, bytes }
@@ -123,8 +124,8 @@ impl Default for Limits {
     }
 }
 
-/// What can be proposed to [`Sessions`](crate::Sessions). The methods of `NodeHandle` encode
-/// these; do it yourself for `propose_many`, `propose_in_term`, or a deadline of your own.
+/// The commands that can be proposed to [`Sessions`](crate::Sessions). The methods of `NodeHandle` encode these
+/// commands for you. Encode them yourself to use `propose_many`, `propose_in_term`, or a deadline of your own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -158,7 +159,7 @@ impl SessionCommand {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote; `None` if the data is cut off, or its numbers are not allowed.
+    /// Reads what [`encode`](Self::encode) wrote; `None` if the data is truncated, or its numbers are not allowed.
     #[must_use]
     pub fn decode(data: &Bytes) -> Option<Self> {
         let Some(mut rest) = data.strip_prefix(PREFIX) else {

@@ -30,7 +30,7 @@ pub trait SessionMachine: StateMachine {
     /// Reads what [`encode_output`](Self::encode_output) wrote.
     ///
     /// # Errors
-    /// The node ends.
+    /// An error ends the node.
     fn decode_output(&self, bytes: &[u8]) -> Result<Self::Output, ApplyError>;
 
     /// Where the records of sessions are stored. A state machine that implements
@@ -47,7 +47,7 @@ pub trait SessionMachine: StateMachine {
 pub enum Outcome<O> {
     /// A plain command or a request was carried out by this entry.
     Applied(O),
-    /// The request was carried out by an earlier entry, with this output.
+    /// The request is a retry. An earlier entry carried it out, with this output.
     Repeated(O),
     /// A session was opened.
     Opened(ClientId),
@@ -71,7 +71,8 @@ impl<O> Outcome<O> {
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionsError {
-    /// After a crash the state would hold commands without their answers. Correct the program.
+    /// The state machine cannot commit its sessions together with its data. After a crash, the state would hold
+    /// commands without their answers. Correct the program.
     #[error(
         "a state machine with its own data needs a `session_store`, and a store needs `applies_in_batches`"
     )]
@@ -91,7 +92,8 @@ pub enum SessionsError {
 
 oarlock_logstore::debug_as_message!(SessionsError);
 
-/// A state machine with sessions: a [`Request`] takes effect once, and every attempt gets the first answer.
+/// A state machine with sessions: a [`Request`] takes effect once, and every retry gets the answer of the attempt that
+/// took effect.
 #[derive(Debug)]
 pub struct Sessions<M> {
     inner: M,

@@ -9,7 +9,8 @@ use crate::{ClientId, Request};
 /// Numbers the requests of one client. It belongs to no member, and cannot be cloned, because two commands with the
 /// same number would count as one.
 ///
-/// Call [`request`](Self::request), propose the request as often as needed, and then [`finish`](Self::finish) it.
+/// Call [`request`](Self::request), propose the request and retry it as often as needed, and then
+/// [`finish`](Self::finish) it.
 #[derive(Debug)]
 pub struct Session {
     client: ClientId,
@@ -18,7 +19,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// The numbers for a session that has had no request yet.
+    /// Starts numbering the requests of a session that has had none yet.
     #[must_use]
     pub const fn new(client: ClientId) -> Self {
         Self { client, last: 0, unfinished: BTreeSet::new() }
@@ -38,14 +39,14 @@ impl Session {
         Request::new(self.client, self.last, self.finished(), data)
     }
 
-    /// Updates what an unfinished request says about finished ones, after
+    /// Updates the `finished` number of an unfinished request. Call it before you retry after
     /// [`Refusal::TooManyAnswers`](crate::Refusal::TooManyAnswers).
     pub fn renew(&self, request: &mut Request) {
         request.finished = self.finished();
     }
 
-    /// The request will not be proposed again, because it has its answer or was given up. A request that is never
-    /// finished blocks the session after [`Limits::answers`](crate::Limits::answers) further ones.
+    /// Declares that the request will not be proposed again, because it has its answer or was given up. A request that
+    /// is never finished blocks the session after [`Limits::answers`](crate::Limits::answers) further ones.
     pub fn finish(&mut self, request: &Request) {
         if request.client == self.client {
             self.unfinished.remove(&request.sequence);

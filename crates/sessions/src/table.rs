@@ -31,19 +31,19 @@ pub trait SessionStore {
     /// Adds a record, or replaces its value.
     ///
     /// # Errors
-    /// The node ends.
+    /// An error ends the node.
     fn put(&mut self, key: [u8; 16], value: &[u8]) -> Result<(), ApplyError>;
 
     /// Removes a record, if it exists.
     ///
     /// # Errors
-    /// The node ends.
+    /// An error ends the node.
     fn delete(&mut self, key: [u8; 16]) -> Result<(), ApplyError>;
 
     /// All records, in any order. Called at the start, and after each restore.
     ///
     /// # Errors
-    /// The node does not start, or ends.
+    /// An error keeps the node from starting, or ends a running node.
     fn load(&mut self) -> Result<Vec<Record>, ApplyError>;
 }
 
@@ -51,7 +51,7 @@ pub trait SessionStore {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The session was never opened, was closed, or was forgotten because of the [`Limits`]. The outcome of its
+    /// The session was never opened, was closed, or was evicted because of the [`Limits`]. The outcome of its
     /// unanswered requests is unknown. Open a new session.
     #[error("session {0} is unknown or was forgotten: open a new one")]
     UnknownClient(ClientId),
@@ -68,7 +68,7 @@ pub enum Refusal {
         /// See [`Limits::answers`].
         max: u64,
     },
-    /// The command is cut off, a limit is 0, or a request's `finished` is not below its `sequence`.
+    /// The command is truncated, a limit is 0, or a request's `finished` is not below its `sequence`.
     #[error(
         "the command of a session is malformed: `sequence` must be above `finished`, and no limit may be 0"
     )]
