@@ -1,5 +1,5 @@
-//! Encodes commands as the entries of a log, and decodes them. How the log stores or replicates entries is unknown
-//! here.
+//! Encodes commands as the entries of a log, and decodes them. This module does not know how the log stores or
+//! replicates entries.
 
 use bytes::Bytes;
 use oarlock_auth::{Change, DecodeError, Identity, PasswordHash};
@@ -16,7 +16,7 @@ pub use crate::store::judge::{Action, Entry};
 pub(crate) mod check;
 mod depth;
 
-/// Why an entry is no command that this version knows. The store's owner has to stop: skipping the entry would make
+/// Why an entry is not a command that this version knows. The store's owner has to stop: skipping the entry would make
 /// this copy differ from the others.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
@@ -24,7 +24,7 @@ pub enum CommandError {
     /// The entry cannot be decoded: the log is damaged, or belongs to another program.
     #[error("the entry does not hold a command: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A kind from a newer version: run that version.
+    /// The command is of a kind that a newer version has introduced. Run that version.
     #[error("the entry holds a command of a kind that this version does not know")]
     UnknownKind,
     /// The change of users and roles is damaged, or from a newer version.
@@ -56,7 +56,7 @@ pub(crate) fn join_checkpoint(checkpoint: Checkpoint, envelope: &Envelope) -> By
 }
 
 impl Entry {
-    /// The entry as bytes. For a command of an anonymous caller they are those of [`encode`].
+    /// Encodes the entry. For a command of an anonymous caller, the bytes equal those of [`encode`].
     ///
     /// # Errors
     /// As for [`encode`].
@@ -104,7 +104,7 @@ pub(crate) fn envelope_of(caller: &Identity) -> Envelope {
 }
 
 /// Encodes `op`. For a transaction, the only kind that nests, it checks that [`decode`] can read the entry. An
-/// unreadable entry in the log would end every member, and again at each start.
+/// unreadable entry in the log would end every member, and would do so again at each start.
 ///
 /// # Errors
 /// [`Refusal::TooDeep`], for transactions that are nested more than 48 levels below the outermost one.
@@ -166,7 +166,8 @@ fn read(entry: Bytes) -> Result<Result<Action, Refusal>, CommandError> {
     }))
 }
 
-/// The action in `entry` and its user in a few words, for people; keys are shown, values and hashes are not.
+/// Describes the action in `entry` and its user in a few words, for people to read. Keys are shown, but values and
+/// hashes are not.
 #[must_use]
 pub fn describe(entry: Bytes) -> String {
     let action = match read(entry.clone()) {
@@ -182,7 +183,7 @@ pub fn describe(entry: Bytes) -> String {
     }
 }
 
-/// `entry` with `*` for each byte of its hash of a password or token, if it has one. Call it before showing the bytes.
+/// Returns `entry` with each byte of a password hash or token hash replaced by `*`. Call it before showing the bytes.
 #[must_use]
 pub fn redact(entry: Bytes) -> Bytes {
     let Ok(Ok(mut decoded)) = Entry::decode(entry.clone(), Level::Users, 0) else { return entry };

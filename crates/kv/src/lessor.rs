@@ -18,9 +18,9 @@ mod checkpoints;
 
 /// The deadlines of all leases, as the leader of one term of the log holds them.
 ///
-/// Every copy of the store has the leases, but only the leader has their deadlines, by its own clock. A lease ends by a
-/// command in the log, like any other change. A `Lessor` reads no clock: the caller passes times, as durations since
-/// any fixed moment.
+/// Every copy of the store has the leases, but only the leader has their deadlines, by its own clock. A lease is
+/// revoked by a command in the log, like any other change. A `Lessor` reads no clock: the caller passes times, as
+/// durations since any fixed moment.
 ///
 /// ```
 /// use std::time::Duration;
@@ -48,13 +48,13 @@ mod checkpoints;
 /// # Rules for the owner of the log
 /// With these rules, a lease that is renewed in time is never lost, whichever members fail:
 ///
-/// 1. Create a new lessor in each term, once the term's first entry is applied. Every lease then gets its full length.
+/// 1. Create a new lessor in each term, once the term's first entry is applied. Every lease then gets its full TTL.
 /// 2. Tell the lessor of each grant and each revocation that is applied: [`grant`](Self::grant), [`end`](Self::end).
-/// 3. Before a renewal, make sure that this process still leads in the lessor's term, by a round of messages that
-///    begins after the renewal was asked for. One round serves all renewals that wait.
+/// 3. Before a renewal, make sure that this process still leads in the lessor's term, by a round of heartbeats, or
+///    similar messages, that begins after the renewal was requested. One round serves all renewals that wait.
 /// 4. Revoke only by [`revocation`](Self::revocation), whose entry has no effect in another term. Wait for its outcome
-///    as long as the term lasts. Only if it certainly had no effect, because the log did not take it or the store
-///    refused it ([`Refusal::Corrupt`](crate::Refusal::Corrupt)), [put it off](Self::put_off).
+///    as long as the term lasts. [Postpone the revocation](Self::put_off) only if it certainly had no effect, because
+///    the log did not accept it or the store refused it ([`Refusal::Corrupt`](crate::Refusal::Corrupt)).
 ///
 /// The example `key_value` of `oarlock-raftnode` does all of this.
 ///
@@ -63,8 +63,8 @@ mod checkpoints;
 ///
 /// # Checkpoints
 /// With [`enable_checkpoints`](Self::enable_checkpoints), the log records the remaining time of leases that are not
-/// renewed. A new lessor then adds at most 30 s to a lease, instead of giving it its full length. Once any leader has
-/// enabled them, every leader has to write the entries of [`next_checkpoint`](Self::next_checkpoint).
+/// renewed. A new lessor then adds at most 30 s to a lease, instead of giving it its full TTL. Once any leader has
+/// enabled checkpoints, every leader has to write the entries of [`next_checkpoint`](Self::next_checkpoint).
 #[derive(Debug)]
 pub struct Lessor {
     term: u64,
@@ -90,20 +90,20 @@ struct Deadline {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Renewal {
-    /// The lease has its full length again, in seconds.
+    /// The lease is renewed to its full TTL, which is given in seconds.
     Renewed(i64),
-    /// The time of the lease is over, and its revocation is under way or about to begin: wait for its outcome.
+    /// The lease has expired, and its revocation is under way or about to begin: wait for its outcome.
     Ending,
     /// There is no such lease.
     Unknown,
-    /// A checkpoint has the lease's former end, at which a new leader would revoke it. Renew again after
-    /// [`Lessor::checkpoint_applied`].
+    /// A checkpoint records the lease's previous expiry time, at which a new leader would revoke it. Retry the renewal
+    /// after [`Lessor::checkpoint_applied`].
     Checkpointed,
 }
 
 impl Lessor {
-    /// Tracks the deadlines of `leases` for the leader of `term`. From `now` on, each lease has its full length, or
-    /// its [remaining time](Lease::remaining) but at least 30 s.
+    /// Tracks the deadlines of `leases` for the leader of `term`. From `now` on, each lease has its full TTL, or its
+    /// [remaining time](Lease::remaining) but at least 30 s.
     pub fn new(term: u64, leases: impl IntoIterator<Item = Lease>, now: Duration) -> Self {
         let running = |lease: Lease| {
             let Lease { id, ttl, remaining } = lease;
@@ -117,13 +117,13 @@ impl Lessor {
         Self { term, leases, ends, checkpoints: Checkpoints::new(now, recorded) }
     }
 
-    /// The term of the leader that holds this lessor. Its revocations have no effect in another one.
+    /// The term of the leader that holds this lessor. Its revocations have no effect in another term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Adds the lease of a grant that was applied. It has its full length from `now` on.
+    /// Adds the lease of a grant that was applied. The lease has its full TTL from `now` on.
     pub fn grant(&mut self, grant: &Grant, now: Duration) {
         let Grant { id, ttl } = *grant;
         self.end(id);
@@ -133,7 +133,7 @@ impl Lessor {
         self.leases.insert(id, lease);
     }
 
-    /// Gives the lease `id` its full length again, unless its time is over.
+    /// Renews the lease `id` to its full TTL, unless it has expired.
     pub fn renew(&mut self, id: i64, now: Duration) -> Renewal {
         let Some(lease) = self.leases.get(&id) else { return Renewal::Unknown };
         if lease.is_ending || lease.end <= now {
@@ -144,9 +144,9 @@ impl Lessor {
         if is_recorded { Renewal::Checkpointed } else { Renewal::Renewed(ttl) }
     }
 
-    /// Gives the lease `id` its full length again unless its revocation has begun, even if its time is over. Call it
-    /// when a renewal arrives, so that the lease does not end while the renewal waits for its round. It promises the
-    /// client nothing: only [`renew`](Self::renew) does.
+    /// Gives the lease `id` its full TTL again, even if it has expired, unless its revocation has begun. Call it when a
+    /// renewal arrives, so that the lease does not expire while the renewal waits for the leadership to be confirmed.
+    /// It promises the client nothing: only [`renew`](Self::renew) does.
     pub fn prolong(&mut self, id: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ending) {
             self.ends.remove(&(lease.end, id));
@@ -211,7 +211,8 @@ impl Lessor {
         self.leases.get(&id).map(|lease| lease.end.saturating_sub(now))
     }
 
-    /// When [`next_due`](Self::next_due) will find the next lease, if none is renewed or granted until then.
+    /// The time at which [`next_due`](Self::next_due) will find the next lease, if none is renewed or granted before
+    /// then.
     #[must_use]
     pub fn next_end(&self) -> Option<Duration> {
         self.ends.first().map(|(end, _)| *end)

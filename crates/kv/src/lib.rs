@@ -2,8 +2,8 @@
 //! users.
 //!
 //! A [`Store`] is a value. The same commands in the same order give the same state, the same answers and the same
-//! refusals everywhere, so it can stand behind any replicated log, or behind none. Requests and answers are etcd's
-//! messages ([`pb`]); [`txn`] builds the transactions.
+//! refusals everywhere, so the store can be used with any replicated log, or without one. Requests and answers are
+//! etcd's messages ([`pb`]); [`txn`] builds the transactions.
 //!
 //! ```
 //! use oarlock_kv::{Answer, Store, pb::{PutRequest, RangeRequest, command::Op}};
@@ -21,8 +21,8 @@
 //! ```
 //!
 //! # What this crate does not do
-//! It has no log, no files, no sockets, no threads and no clock. The owner of the log keeps the commands, and says what
-//! time it is: a [`Lessor`] then knows which leases have to end.
+//! This crate has no log, no files, no sockets, no threads and no clock. The owner of the log keeps the commands, and
+//! passes the time to a [`Lessor`], which then knows which leases have expired.
 #![warn(missing_debug_implementations)]
 
 pub use oarlock_auth as auth;

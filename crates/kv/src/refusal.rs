@@ -2,7 +2,7 @@
 
 use oarlock_auth::AuthError;
 
-/// Why a request was refused. It changed nothing, and every copy of the store refuses it alike.
+/// Why a request was refused. The request changed nothing, and every copy of the store refuses it in the same way.
 ///
 /// The texts are those of etcd's `rpctypes`, which clients compare.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -14,16 +14,16 @@ pub enum Refusal {
     /// `ignore_value` or `ignore_lease` on a key that does not exist, or an operation without a request.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// A value beside `ignore_value`: leave out one of them.
+    /// The request has both a value and `ignore_value`. Leave out one of them.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A lease beside `ignore_lease`: leave out one of them.
+    /// The request has both a lease and `ignore_lease`. Leave out one of them.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// The lease has ended, or was never granted: grant a new one.
+    /// The lease has expired, was revoked, or was never granted: grant a new one.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// A lease of this id is there: choose another id.
+    /// A lease with this id exists. Choose another id.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
     /// More operations in one list than the caller allows: send several transactions.
@@ -38,10 +38,10 @@ pub enum Refusal {
     /// A sort order or target that is not in the protocol.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// The revision is before the first that can be read: read the latest.
+    /// The revision has been compacted. Read at the latest revision.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// The revision has not been made yet: this copy of the store may be behind.
+    /// The revision does not exist yet: this copy of the store may be behind.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
     /// The store is at a [`Level`](crate::Level) whose members do not know this command: raise the level first.
@@ -59,7 +59,7 @@ pub enum Refusal {
     /// A member's data differs from the others': replace that member, then clear the alarm.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// The transaction would hold up all other writes for too long: send several, or one that only reads.
+    /// The transaction would block all other writes for too long: send several transactions, or one that only reads.
     #[error(
         "oarlock: the ranges that the transaction compares and deletes hold too many keys: split it"
     )]
@@ -68,7 +68,7 @@ pub enum Refusal {
 
 crate::chain::debug_as_message!(Refusal);
 
-/// Why an [`Entry`](crate::command::Entry) had no effect. Every copy of the store rejects it alike.
+/// Why an [`Entry`](crate::command::Entry) had no effect. Every copy of the store rejects it in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {

@@ -1,7 +1,7 @@
 //! The rights that requests need, as far as the request alone decides them. The rules are etcd's.
 //!
-//! Call these before a read is served or a write is proposed. [`Store::apply_entry`](crate::Store::apply_entry) judges
-//! a write again, by the users at its entry, and also by the keys of the leases that it names.
+//! Call these before a read is served or a write is proposed. [`Store::apply_entry`](crate::Store::apply_entry) checks
+//! a write again, against the users as of its entry, and also against the keys of the leases that it names.
 
 use oarlock_auth::{Access, AuthError, Rights};
 
@@ -24,7 +24,7 @@ pub fn op(rights: &Rights<'_>, op: &Op) -> Result<(), AuthError> {
     }
 }
 
-/// A read needs to read its whole range, even if it asks only for a count or for a few keys.
+/// A read needs read permission for its whole range, even if it asks only for a count or for a few keys.
 ///
 /// # Errors
 /// [`AuthError::PermissionDenied`].
@@ -32,7 +32,7 @@ pub fn range(rights: &Rights<'_>, request: &RangeRequest) -> Result<(), AuthErro
     rights.check(Access::Read, &request.key, &request.range_end)
 }
 
-/// A put needs to write its key, and with `prev_kv` to read it too.
+/// A put needs write permission for its key, and with `prev_kv` read permission too.
 ///
 /// # Errors
 /// [`AuthError::PermissionDenied`].
@@ -40,7 +40,7 @@ pub fn put(rights: &Rights<'_>, request: &PutRequest) -> Result<(), AuthError> {
     rights.check(to_write(request.prev_kv), &request.key, &[])
 }
 
-/// A deletion needs to write its whole range, and with `prev_kv` to read it too.
+/// A deletion needs write permission for its whole range, and with `prev_kv` read permission too.
 ///
 /// # Errors
 /// [`AuthError::PermissionDenied`].
@@ -48,7 +48,7 @@ pub fn delete_range(rights: &Rights<'_>, request: &DeleteRangeRequest) -> Result
     rights.check(to_write(request.prev_kv), &request.key, &request.range_end)
 }
 
-/// A transaction needs to read what it compares, and the rights for both branches, at every depth.
+/// A transaction needs read permission for the keys that it compares, and the rights for both branches, at every depth.
 ///
 /// # Errors
 /// [`AuthError::PermissionDenied`].

@@ -39,8 +39,8 @@ pub(crate) mod pins;
 pub(crate) mod read_txn;
 pub(crate) mod reply;
 
-/// A store that one thread changes and others read, also while they read long lists: a read takes the lock for a piece
-/// at a time, and each piece shows the same revision.
+/// A store that one thread changes while others read it. Even a long read blocks changes only briefly, because it takes
+/// the lock for one piece at a time, and each piece shows the same revision.
 ///
 /// Clones share the store.
 #[derive(Clone)]
@@ -80,7 +80,8 @@ pub enum ReadError {
 crate::chain::debug_as_message!(ReadError);
 
 impl Shared {
-    /// Shares `store`. `allowance` is how many bytes of compacted history may be kept for a reader that is not done.
+    /// Shares `store`. `allowance` is how many bytes of compacted history may be kept for a reader that has not
+    /// finished.
     #[must_use]
     pub fn new(store: Store, allowance: u64) -> Self {
         Self(Arc::new(SharedStore {
@@ -101,10 +102,10 @@ impl Shared {
         self.change(|store| store.apply(op, answer))
     }
 
-    /// Judges and carries out an entry, as [`Store::apply_entry`] does.
+    /// Authorizes and carries out an entry, as [`Store::apply_entry`] does.
     ///
     /// # Errors
-    /// The entry has no effect.
+    /// After an error, the entry has had no effect.
     pub fn apply_entry(&self, entry: &Entry, answer: Answer) -> Result<Reply, Rejection> {
         self.change(|store| store.apply_entry(entry, answer))
     }
@@ -129,8 +130,9 @@ impl Shared {
         self.with(|store| store.users.clone())
     }
 
-    /// A number that changes whenever rights may have changed, before any reader sees that. It takes no lock. Read it
-    /// before [`users`](Self::users): their value is current for as long as the number stays.
+    /// A number that changes whenever rights may have changed, before any reader sees the change. This takes no lock.
+    /// Read the number before you call [`users`](Self::users). The returned users are then current for as long as the
+    /// number is unchanged.
     ///
     /// A change of the users wakes all [watch streams](Self::watch).
     #[must_use]
@@ -175,7 +177,7 @@ impl Shared {
         is_done
     }
 
-    /// Replaces the present store by `store`. Reads that are not done end with [`ReadError::Replaced`].
+    /// Replaces the present store by `store`. Reads in progress end with [`ReadError::Replaced`].
     pub fn replace(&self, store: Store) {
         let mut present = self.0.store.write();
         self.0.pins.lock().replace();
@@ -201,7 +203,7 @@ impl Shared {
         self.0.watchers.write().push(Box::new(watcher));
     }
 
-    /// Answers `request` in pieces, which lets changes pass between them.
+    /// Answers `request` in pieces, so that changes can be applied between the pieces.
     ///
     /// # Errors
     /// [`ReadError`]
@@ -225,7 +227,7 @@ impl Shared {
 
     /// The keys that are attached to the lease `id`, in pieces and in no order. Each piece takes the store's lock.
     ///
-    /// A key that is attached or detached meanwhile may be missing, or come twice.
+    /// A key that is attached or detached meanwhile may be missing, or appear twice.
     pub fn lease_keys(&self, id: i64) -> impl Iterator<Item = Vec<bytes::Bytes>> {
         let mut next = Some(Id::MIN);
         std::iter::from_fn(move || {
@@ -272,7 +274,8 @@ impl Shared {
         Ok((partial, pinned))
     }
 
-    /// The store as it is now, to be written out while it changes. For `note` see [`Store::write_image`].
+    /// A view of the store as it is now, which can be written out while the store changes. For `note` see
+    /// [`Store::write_image`].
     ///
     /// The image may pin as many bytes of compacted history as the store holds now, or a reader's allowance if that is
     /// more. Beyond that, writing the image fails.
@@ -417,7 +420,7 @@ impl Reading {
     }
 }
 
-/// A store as it was at one moment, to be written out while it changes.
+/// A point-in-time view of a store, which can be written out while the store changes.
 #[derive(Debug)]
 pub struct SharedImage {
     image: Image,
@@ -444,8 +447,8 @@ impl SharedImage {
         Ok(())
     }
 
-    /// A hash of what [`write_to`](Self::write_to) writes: equal for equal stores with equal notes, whatever led to
-    /// them.
+    /// A hash of what [`write_to`](Self::write_to) writes. Equal stores with equal notes have equal hashes, however
+    /// they reached their state.
     ///
     /// # Errors
     /// An error that wraps a [`ReadError`], if hashing took too long or the store was replaced.

@@ -98,7 +98,7 @@ impl Reply {
 /// etcd's data model as a value: the same commands in the same order give the same state, answers and refusals
 /// everywhere.
 ///
-/// It knows no clock, draws no random numbers, and starts nothing.
+/// It reads no clock, draws no random numbers, and starts no thread.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) table: Table,
@@ -179,8 +179,8 @@ impl Store {
     }
 
     /// A 64-bit hash of the live keys, leases, alarms and users, independent of the keys' history. Compare it between
-    /// copies that have applied the same commands. Equal revisions are not enough, because only keys change with a new
-    /// one: see [`hash`](Self::hash) for that.
+    /// copies that have applied the same commands. Equal revisions are not enough, because only changes of keys raise
+    /// the revision. To compare at a revision, use [`hash`](Self::hash).
     #[must_use]
     pub fn digest(&self) -> u64 {
         let (leases, alarms) = (self.leases.digest(), self.alarms.digest());
@@ -191,7 +191,8 @@ impl Store {
             .wrapping_add(self.users.digest())
     }
 
-    /// Carries out the command `op`, whatever the users and roles allow: see [`apply_entry`](Self::apply_entry).
+    /// Carries out the command `op` without checking permissions. For those checks, see
+    /// [`apply_entry`](Self::apply_entry).
     ///
     /// The caller makes the checks that need no state, such as [`check_put`](crate::check_put), before a command enters
     /// the log.

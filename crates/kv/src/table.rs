@@ -51,7 +51,7 @@ pub(crate) struct Key {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Size {
-    /// Keys that are there at the latest revision.
+    /// The number of keys that exist at the latest revision.
     pub keys: u64,
     /// The approximate size of these keys and their values, in bytes.
     pub live_bytes: u64,

@@ -173,7 +173,8 @@ impl Compare {
         Self::of(key, result, TargetUnion::Lease(lease))
     }
 
-    /// Makes the comparison apply to every key that begins with its key. If there is none, it is that of a missing key.
+    /// Makes the comparison apply to every key that begins with its key. If there is no such key, the result is the
+    /// same as for a missing key.
     #[must_use]
     pub fn with_prefix(mut self) -> Self {
         self.range_end = prefix_end(&self.key);

@@ -2,39 +2,41 @@
 
 use std::io;
 
-/// Why bytes were not read as a backup. Nothing was taken from them.
+/// Why the bytes could not be read as a backup. No data was taken from them.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The device or file failed: check it, and read the backup again.
     #[error("the backup cannot be read")]
     Io(#[from] io::Error),
-    /// The file is no backup, or its beginning is damaged: use another backup.
+    /// The file is not a backup, or its beginning is damaged: use another backup.
     #[error("this is not an etcd backup: no bbolt database begins here")]
     NotADatabase,
     /// bbolt changed its format: read the backup with a newer version, or restore it with etcd and save it with an
     /// older one.
     #[error("the backup's database has format {0}; this version reads format 2")]
     UnknownFormat(u32),
-    /// The end is missing: copy the file again, or take another one.
-    #[error("the backup is cut off: its database has {expected} bytes, and {found} are there")]
+    /// The file is truncated. Copy it again, or use another backup.
+    #[error(
+        "the backup is cut off: its database has {expected} bytes, but only {found} were found"
+    )]
     CutOff {
-        /// Bytes that the database says it has.
+        /// The size that the database claims to have, in bytes.
         expected: u64,
         /// Bytes that were found.
         found: u64,
     },
-    /// Bytes were lost or added on the way, as by a transfer in text mode: copy the file again.
+    /// Bytes were lost or added in transit, for example by a transfer in text mode: copy the file again.
     #[error("the backup is damaged: no backup and no database has {0} bytes")]
     WrongLength(u64),
-    /// The file has no checksum: it is no output of `etcdctl snapshot save`. Read a database that was copied from a
-    /// data directory with [`Checksum::Ignored`](super::Checksum::Ignored).
+    /// The file has no checksum, so it was not written by `etcdctl snapshot save`. Read a database that was copied from
+    /// a data directory with [`Checksum::Ignored`](super::Checksum::Ignored).
     #[error("the backup has no checksum; only a database copied from a data directory has none")]
     NoChecksum,
-    /// The bytes changed after the backup was saved: copy the file again, or take another one.
+    /// The bytes changed after the backup was saved: copy the file again, or use another backup.
     #[error("the backup is damaged: its SHA-256 checksum does not match")]
     WrongChecksum,
-    /// The pages contradict each other: take another backup.
+    /// The pages contradict each other: use another backup.
     #[error("the backup is damaged at page {page}: {what}")]
     Damaged {
         /// The page of the database.
@@ -42,7 +44,7 @@ pub enum BackupError {
         /// The rule that the content breaks.
         what: &'static str,
     },
-    /// The pages are intact, but their entries are inconsistent: take another backup.
+    /// The pages are intact, but their entries are inconsistent: use another backup.
     #[error("the backup contradicts itself in bucket `{bucket}`, entry {entry}: {what}")]
     Contradiction {
         /// The name of etcd's bucket with the entry.
@@ -52,8 +54,8 @@ pub enum BackupError {
         /// The rule that the entry breaks.
         what: &'static str,
     },
-    /// The data was protected by users and roles, which were not asked for: everybody could read it. Choose what
-    /// becomes of them, with [`read_with`](super::read_with).
+    /// The backup has authentication enabled, and the caller did not ask to restore its users and roles. Without them,
+    /// everybody could read the data. Use [`read_with`](super::read_with) to choose what happens to them.
     #[error(
         "the backup has users enabled: restored without them, everybody could read and write its data"
     )]

@@ -1,8 +1,8 @@
 //! Backups in etcd's own format: what `etcdctl snapshot save` writes, and `etcdctl snapshot restore` reads.
 //!
-//! A backup is a bbolt database file, followed by the SHA-256 of its bytes. [`read`] makes a [`Store`](crate::Store) of
-//! one, and [`status()`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its bytes.
-//! [`read_with`] can keep its users and roles too.
+//! A backup is a bbolt database file, followed by the SHA-256 of its bytes. [`read`] builds a [`Store`](crate::Store)
+//! from a backup, and [`status()`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its
+//! bytes. [`read_with`] can keep its users and roles too.
 //!
 //! ```no_run
 //! use oarlock_kv::backup::{self, Checksum};

@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-/// The cluster that a backup is taken from. etcd's tools show some of it, and a restored cluster has none of it.
+/// The cluster that a backup is taken from. etcd's tools show some of this information, but a restored cluster keeps
+/// none of it.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Origin {

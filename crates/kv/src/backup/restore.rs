@@ -28,13 +28,14 @@ use crate::image::{MAX_LEN, MAX_REVISION};
 pub struct Restored {
     /// Every key with its history, the leases, the alarms, and what was compacted.
     pub store: Store,
-    /// Buckets with data that the store cannot hold, by name, with the number of their entries: tell the operator.
+    /// Buckets with data that the store cannot hold, by name, with the number of their entries. Show them to the
+    /// operator.
     pub left_out: Vec<(String, u64)>,
-    /// Keys that were attached to a lease that had ended. Like etcd, the store keeps them; here they belong to no
-    /// lease.
+    /// The number of keys that were attached to a lease that no longer existed. Like etcd, the store keeps them; here
+    /// they belong to no lease.
     pub detached: u64,
-    /// Permissions that are left out because they allow nothing, in etcd too: their range is empty, or their access
-    /// unknown.
+    /// The number of permissions that are left out because they allow nothing, in etcd too. Their range is empty, or
+    /// their kind of access is unknown.
     pub void_permissions: u64,
     /// The last entry of the source's log that the backup contains (etcd's *consistent index*); 0 if it names none.
     pub applied_index: u64,
@@ -49,7 +50,7 @@ pub enum UsersPolicy {
     Keep,
     /// They are [left out](Restored::left_out), even if they are enabled.
     LeaveOut,
-    /// They are left out, and enabled users are [an error](BackupError::UsersEnabled).
+    /// They are left out, and a backup with authentication enabled is [an error](BackupError::UsersEnabled).
     RefuseEnabled,
 }
 

@@ -27,8 +27,8 @@ pub enum SaveError {
     /// The file could not be written or read: free some space, or choose another file.
     #[error("the backup cannot be written")]
     Io(#[from] io::Error),
-    /// Writing took so long that the store freed versions which the backup needed, or a snapshot replaced the store:
-    /// begin again.
+    /// Writing took so long that the store freed versions which the backup needed, or a snapshot replaced the store.
+    /// Retry the backup.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// Never returned: see [`ValueChanged`](crate::ValueChanged).
@@ -171,7 +171,7 @@ impl Store {
     }
 }
 
-/// A store as it was at one moment, to be written as a backup while it changes.
+/// A point-in-time view of a store, which can be written as a backup while the store changes.
 #[derive(Debug)]
 pub struct SharedBackup {
     contents: Contents,
@@ -190,8 +190,8 @@ impl SharedBackup {
 }
 
 impl Shared {
-    /// The store as it is now, to be written as a [backup](crate::backup) while it changes. `origin` describes the
-    /// cluster.
+    /// A view of the store as it is now, which can be written as a [backup](crate::backup) while the store changes.
+    /// `origin` describes the cluster.
     ///
     /// The backup may pin as much compacted history as an [`image`](Self::image).
     #[must_use]

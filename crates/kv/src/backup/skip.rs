@@ -16,13 +16,13 @@ pub struct TooManyRevisions {
 }
 
 impl Store {
-    /// Raises the revision by `count`, as if so many changes had been made and then compacted. The keys stay as they
+    /// Raises the revision by `count`, as if that many changes had been made and then compacted. The keys stay as they
     /// are.
     ///
-    /// Clients that watch may know revisions from after the backup. A store that goes on right after the backup would
-    /// make the same revisions again, with other changes, and these clients would miss them. After a skip to beyond
-    /// what they know, they are told that their revision is compacted, and read all keys again. This is
-    /// `--bump-revision` and `--mark-compacted` of etcd's tools.
+    /// Clients that watch may know revisions from after the backup. A restored store that continued from the backup's
+    /// revision would create the same revisions again, with other changes, and these clients would miss them. After a
+    /// skip beyond the revisions that the clients know, they are told that their revision is compacted, and read all
+    /// keys again. This is `--bump-revision` and `--mark-compacted` of etcd's tools.
     ///
     /// # Errors
     /// [`TooManyRevisions`]; nothing was changed.

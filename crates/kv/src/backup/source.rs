@@ -38,7 +38,7 @@ impl Source for &[u8] {
     }
 }
 
-/// What to do with the checksum that `etcdctl snapshot save` puts behind the database. Nothing else covers every byte.
+/// What to do with the checksum that `etcdctl snapshot save` puts after the database. Nothing else covers every byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Checksum {

@@ -22,9 +22,9 @@ static CRC_32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 pub struct Status {
     /// A CRC-32C of all buckets with their entries. It does not depend on how they are spread over pages.
     pub hash: u32,
-    /// The revision of the last change that is there; 0 without any.
+    /// The revision of the last change in the backup; 0 if there is none.
     pub revision: i64,
-    /// Keys that were there at the last revision. `etcdutl` 3.6 prints this number.
+    /// The number of keys that existed at the last revision. `etcdutl` 3.6 prints this number.
     pub total_keys: u64,
     /// Entries of all buckets. `etcdctl` 3.4 and 3.5 print this number as the total of keys.
     pub total_entries: u64,
@@ -37,7 +37,7 @@ pub struct Status {
     pub version: Option<String>,
 }
 
-/// Looks through a backup, and checks it on the way: the pages, and the checksum if there is one.
+/// Scans a backup, and checks its pages, and its checksum if it has one.
 ///
 /// # Errors
 /// [`BackupError`]

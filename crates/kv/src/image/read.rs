@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Why bytes are not the image of a store. Nothing was taken from them.
+/// Why the bytes could not be read as the image of a store. No data was taken from them.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ImageError {
@@ -33,16 +33,16 @@ pub enum ImageError {
     /// The image is truncated: use another image.
     #[error("the key-value image is incomplete")]
     Incomplete,
-    /// The magic number is wrong: the bytes are no image.
+    /// The magic number is wrong: the bytes are not an image.
     #[error("this is not a key-value image")]
     NotAnImage,
-    /// A newer version wrote the image: read it with that one.
+    /// A newer version wrote the image: read it with that version.
     #[error("the key-value image has format {0}; this version reads up to format {CHECKPOINTS}")]
     UnknownFormat(u16),
-    /// The content contradicts itself: take another image.
+    /// The content contradicts itself: use another image.
     #[error("the key-value image is damaged after {keys} keys: {what}")]
     Damaged {
-        /// How many keys were read before.
+        /// How many keys were read before the damage.
         keys: u64,
         /// The rule that the content breaks.
         what: &'static str,
@@ -72,12 +72,12 @@ impl Store {
         Self::read_packed_image(from, u64::MAX)
     }
 
-    /// Reads an image on another thread than the one that will change the store, unless its values of more than 2 KiB
-    /// take more than `max_long_bytes`.
+    /// Reads an image, for use on a thread other than the one that will change the store. Fails if the image's long
+    /// values, those of more than 2 KiB, together take more than `max_long_bytes`.
     ///
     /// Shorter values are packed into large pages, but each long one has an allocation of its own. An allocator such as
-    /// glibc's reuses these only for the thread that made them, so once they are overwritten, they take twice the
-    /// memory.
+    /// glibc's reuses such allocations only for the thread that made them. So once the long values are overwritten,
+    /// they take twice the memory.
     ///
     /// # Errors
     /// As [`read_image`](Self::read_image), and [`ImageError::LongValues`] as soon as the limit is exceeded.

@@ -255,7 +255,7 @@ impl Store {
     /// reached. [`Store::read_image`] returns both.
     ///
     /// # Errors
-    /// The errors of `to`; keys and values of more than 1 GiB.
+    /// The errors of `to`. A key or a value of more than 1 GiB is an error too.
     pub fn write_image(&self, note: u64, to: &mut dyn Write) -> io::Result<()> {
         let mut image = Image::new(self, note);
         let mut piece = Vec::with_capacity(2 * PIECE);

@@ -88,18 +88,19 @@ impl Lessor {
         self.checkpoints.aging.get_or_insert_with(|| aging.collect());
     }
 
-    /// Whether a renewal needs [`next_checkpoint`](Self::next_checkpoint) to be called.
+    /// Whether a renewal is waiting for a call of [`next_checkpoint`](Self::next_checkpoint).
     #[must_use]
     pub fn is_checkpoint_awaited(&self) -> bool {
         !self.checkpoints.outdated.is_empty()
     }
 
-    /// The next entry that records or clears the remaining time of leases, if one is due. Ask every second, after each
-    /// checkpoint, and when one [is awaited](Self::is_checkpoint_awaited). Read `clock` from the store before the
+    /// The next entry that records or clears the remaining time of leases, if one is due. Call this every second, after
+    /// each checkpoint, and when one [is awaited](Self::is_checkpoint_awaited). Read `clock` from the store before the
     /// lessor is locked for this call. The entry has at most `max_bytes`, if that is 128 or more.
     ///
-    /// The entry has no effect in another term. Propose it until it is applied, but again only if it certainly had no
-    /// effect. No other one is made before [`checkpoint_applied`](Self::checkpoint_applied), so none is overtaken.
+    /// The entry has no effect in another term. Retry it until it is applied, but only after an attempt that certainly
+    /// had no effect. No other checkpoint is made before [`checkpoint_applied`](Self::checkpoint_applied), so none is
+    /// overtaken.
     pub fn next_checkpoint(
         &mut self,
         clock: LeaseClock,

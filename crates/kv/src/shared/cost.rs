@@ -23,7 +23,7 @@ fn count_writes(txn: &TxnRequest) -> (usize, usize) {
 }
 
 impl Shared {
-    /// Checks, before a transaction that writes is proposed, that it will not hold the store for much longer than a
+    /// Checks, before a transaction that writes is proposed, that it will not block the store for much longer than a
     /// deletion of all keys does. Applying an entry never makes this check.
     ///
     /// # Errors

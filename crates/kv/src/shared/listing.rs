@@ -103,7 +103,7 @@ impl Measuring {
 }
 
 /// An encoded [`RangeResponse`] in pieces of about 60 KiB, or of one long value. Each call visits at most 1,000 keys,
-/// and gives empty bytes if these do not fill a piece.
+/// and returns empty bytes if these do not fill a piece.
 ///
 /// A listing pins its revision until it is dropped. It ends with [`ReadError::TooSlow`] if that revision is compacted
 /// and the pin exceeds the store's allowance, and with [`ReadError::Replaced`] after [`Shared::replace`]. The pieces
@@ -138,7 +138,7 @@ impl Listing {
         long_value.as_ref().map_or(0, Bytes::len) + before.len() + len + self.tail.len()
     }
 
-    /// Gives the answer as a series of responses instead. Call it before the first piece is taken.
+    /// Returns the answer as a series of responses instead. Call it before the first piece is taken.
     #[must_use]
     pub fn into_parts(mut self) -> ListingParts {
         self.tail = [std::mem::take(&mut self.keys.before), self.tail].concat();
@@ -146,11 +146,11 @@ impl Listing {
     }
 }
 
-/// A [`Listing`] as a series of encoded [`RangeResponse`]s, which give its answer when they are merged. Each has about
+/// A [`Listing`] as a series of encoded [`RangeResponse`]s, which form its answer when they are merged. Each has about
 /// 60 KiB of keys, and at most one longer value. Only the last has the header, `more` and `count`.
 ///
-/// An item is one response in pieces, so that a long value is not copied. It has none if the keys that the call has
-/// visited do not fill a response. The errors are those of the listing.
+/// An item is one response in pieces, so that a long value is not copied. An item has no pieces if the keys that the
+/// call has visited do not fill a response. The errors are those of the listing.
 #[derive(Debug)]
 pub struct ListingParts(Listing);
 

@@ -156,7 +156,7 @@ fn check_read_only(request: &TxnRequest) -> Result<(), Refusal> {
     if is_read_only(request) { Ok(()) } else { Err(Refusal::Writes) }
 }
 
-/// Whether `request` writes nothing, whichever branches it takes: it need not be replicated.
+/// Whether `request` writes nothing, whichever branches it takes. Such a transaction need not be replicated.
 #[must_use]
 pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {

@@ -57,7 +57,8 @@ pub struct PendingReply {
 }
 
 impl Shared {
-    /// Keeps the history for the answer to `op`, which is applied later. `None` if no answer to it has keys.
+    /// Keeps the history for the answer to `op`, which is applied later. `None` if the answer to `op` can never contain
+    /// keys.
     #[must_use]
     pub fn pin_reply(&self, op: &Op) -> Option<ReplyPin> {
         let oldest = match op {

@@ -46,7 +46,7 @@ impl<'a> Change<'a> {
         self.version.is_live()
     }
 
-    /// The key as it was before the revision of the change, if it was there.
+    /// The key as it was before the revision of the change, if it existed.
     ///
     /// A transaction can put and delete one key; as in etcd, both changes have the same predecessor.
     #[must_use]
@@ -89,7 +89,7 @@ impl Store {
     }
 
     /// The changes made at `revision` and later, the oldest first; within a revision in the order of its operations.
-    /// None, if the revision has not been made yet.
+    /// The iterator is empty if the revision does not exist yet.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] if `revision` is before [`first_change`](Self::first_change).

@@ -105,7 +105,8 @@ impl PartialFingerprint {
 
 /// A hash of all readable versions of the keys up to a revision, by which copies of a store are compared.
 ///
-/// Where `level`, `revision` and `compacted` are equal and `hash` is not, one of the copies is damaged.
+/// If two fingerprints have equal `level`, `revision` and `compacted`, but different hashes, one of the copies is
+/// damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fingerprint {

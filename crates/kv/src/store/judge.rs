@@ -17,7 +17,7 @@ const FEW_KEYS: usize = 8;
 /// What an entry of the log holds, for [`Store::apply_entry`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Who asked. The owner of the log has verified the credentials; the store judges the rights.
+    /// The caller of the request. The owner of the log has verified the credentials; the store checks the permissions.
     pub caller: Identity,
     /// What is to be done.
     pub action: Action,
@@ -30,7 +30,8 @@ pub enum Action {
     Op(Op),
     /// A change of users and roles. Propose it only at [`Level::Users`]: earlier versions stop at its entry.
     Users(Change),
-    /// The remaining time of leases, from [`Level::LeaseCheckpoints`] on. No alarm refuses it: renewals wait for it.
+    /// The remaining time of leases, from [`Level::LeaseCheckpoints`] on. A checkpoint is accepted even during an
+    /// alarm, because renewals wait for it.
     Checkpoint(Checkpoint),
 }
 
@@ -71,14 +72,15 @@ impl Store {
         &self.users
     }
 
-    /// Carries out `entry`, if the present users and roles allow it to its caller. A change of them answers
-    /// [`Reply::Done`].
+    /// Carries out `entry`, if the present users and roles allow its caller to do so. A change of users or roles is
+    /// answered with [`Reply::Done`].
     ///
-    /// A command needs the [rights] of its request. One that revokes a lease, or puts a key with a lease in any branch,
-    /// also needs to write every key that is attached to that lease.
+    /// A command needs the [rights] of its request. A command that revokes a lease, or puts a key with a lease in any
+    /// branch, also needs write permission for every key that is attached to that lease.
     ///
     /// # Errors
-    /// The entry has no effect. For an action below its level that is [`Refusal::LevelTooLow`].
+    /// After an error, the entry has had no effect. If the store's level is too low for the action, the error is
+    /// [`Refusal::LevelTooLow`].
     pub fn apply_entry(&mut self, entry: &Entry, answer: Answer) -> Result<Reply, Rejection> {
         match &entry.action {
             Action::Op(op) => {

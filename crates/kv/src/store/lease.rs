@@ -127,7 +127,7 @@ impl Leases {
 pub struct Lease {
     /// The lease's id.
     pub id: i64,
-    /// The lease's length without a renewal, in seconds.
+    /// The lease's time to live without a renewal, in seconds.
     pub ttl: i64,
     /// The time that the lease had left at the last [`Checkpoint`]; `None` if it is not recorded.
     pub remaining: Option<Duration>,
@@ -154,7 +154,7 @@ impl Store {
         true
     }
 
-    /// Every lease that has not ended, ascending by id. Later changes of the store leave the list alone.
+    /// Every lease that has not ended, ascending by id. Later changes of the store do not affect the iterator.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + use<> {
         let (by_id, clock) = (self.leases.by_id(), self.leases.clock); // a cheap clone
         let (mut last, mut next) = (None, VecDeque::new());

@@ -18,8 +18,8 @@ const GROUP: usize = 16;
 const FIRST_FIELD: u8 = 1 << 3 | 2;
 
 impl Store {
-    /// Makes the next commands faster to apply, given their [encoded](crate::command::encode) entries. It looks at the
-    /// first 16, accepts any bytes, and changes nothing.
+    /// Prefetches memory so that the next commands are faster to apply, given their [encoded](crate::command::encode)
+    /// entries. It looks at the first 16, accepts any bytes, and changes nothing.
     pub fn prefetch(&self, entries: impl IntoIterator<Item = Bytes>) {
         let mut entries = entries.into_iter().fuse();
         let entries = [(); GROUP].map(|()| entries.next());

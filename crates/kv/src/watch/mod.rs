@@ -1,7 +1,7 @@
 //! Watches: clients follow the changes of keys, by etcd's watch protocol.
 //!
-//! A [`Stream`] is the server's side of one connection's watches. It takes the client's requests and gives the
-//! responses, and does nothing by itself: no thread, no socket, no clock.
+//! A [`Stream`] is the server's side of one connection's watches. It takes the client's requests and produces the
+//! responses. It does nothing by itself, and uses no thread, socket or clock.
 //!
 //! ```
 //! use std::time::Duration;
@@ -29,18 +29,18 @@
 //! 1. Pass the requests that have arrived to [`Stream::receive`], while [`Stream::has_room`]. Do this before each
 //!    response, so that a client can cancel a busy watch. To deny a request, call [`Stream::refuse`] instead.
 //! 2. When the connection can take a response, call [`Stream::next`] and send what it returns. Fill in the ids and the
-//!    term of the header; the revision is there.
+//!    term of the header; the revision is already set.
 //! 3. If `next` has returned `None`, wait until the stream wakes the task, a request arrives, or
 //!    [`Stream::next_progress`] is due.
 //!
-//! When the client closes its sending side, go on with steps 2 and 3. When the connection ends, drop the stream.
+//! When the client closes its sending side, continue with steps 2 and 3. When the connection ends, drop the stream.
 //!
-//! A response holds a whole revision, so it can be as large as the store. To bound memory, call
-//! [`Stream::next_within`] in step 2, which says how large a response is before it makes it.
+//! A response holds a whole revision, so it can be as large as the store. To bound memory, call [`Stream::next_within`]
+//! in step 2, which reports the size of a response before building it.
 //!
 //! # Slow clients
-//! A watch is a position in the history, so nothing is queued for a client that does not read, and no write waits. If
-//! a compaction overtakes it, the changes that it has not read are kept for it, up to the allowance of
+//! A watch is a position in the history, so nothing is queued for a client that does not read, and no write waits. If a
+//! compaction overtakes a watch, the changes that the watch has not read are kept for it, up to the allowance of
 //! [`Shared`](crate::Shared). Beyond that the watch is canceled with the first revision that can still be read.
 //!
 //! A store at [`Level::Latest`](crate::Level::Latest) is watched in the same way: each change compacts the one before

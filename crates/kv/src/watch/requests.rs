@@ -43,8 +43,8 @@ impl Stream {
         self.answers.len() < MAX_UNSENT_ANSWERS
     }
 
-    /// The number of watches, for callers that limit the watches of several streams together. A watch that a compaction
-    /// has ended counts until the client cancels it.
+    /// The number of watches, for callers that limit the total number of watches across several streams. A watch that a
+    /// compaction has ended counts until the client cancels it.
     #[must_use]
     pub fn watches(&self) -> usize {
         self.watches.len()

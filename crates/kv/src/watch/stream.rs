@@ -87,11 +87,11 @@ impl Default for Settings {
 /// responses of [`next`](Self::next). The [module](crate::watch) shows the loop.
 ///
 /// What the client can rely on, for each watch:
-/// - Its `created` comes before everything else, and nothing comes after its `canceled`.
-/// - It gets every change that it wants exactly once, by revision, from its start on.
+/// - Its `created` response comes before everything else, and nothing comes after its `canceled` response.
+/// - It gets every change that it wants exactly once, in the order of revisions, from its start revision on.
 /// - All changes of one revision are in one response, which may be split if the client asked for that. The parts follow
 ///   one another.
-/// - A response's header names a revision up to which the watch has got everything.
+/// - A response's header names a revision up to which the watch has received everything.
 #[derive(Debug)]
 pub struct Stream {
     pub(super) shared: Shared,
@@ -131,11 +131,11 @@ pub struct Stream {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Next {
-    /// A response. If it is a fragment, the memory of the whole is in use until the last one is sent.
+    /// A response. If it is a fragment, the memory of the whole response is in use until the last fragment is sent.
     Response(WatchResponse),
     /// The next response takes this many bytes: reserve them, and call again.
     Needs(usize),
-    /// Nothing, as when [`Stream::next`] returns `None`.
+    /// Nothing to send, as when [`Stream::next`] returns `None`.
     Idle,
 }
 
@@ -209,7 +209,7 @@ impl Stream {
     /// The next response to send. `None` until the stream is woken, gets a request, or
     /// [`next_progress`](Self::next_progress) is due.
     ///
-    /// `now` is the time since any moment that stays the same.
+    /// `now` is the time since any fixed moment.
     pub fn next(&mut self, now: Duration) -> Option<WatchResponse> {
         match self.next_within(now, usize::MAX) {
             Next::Response(response) => Some(response),
@@ -217,8 +217,9 @@ impl Stream {
         }
     }
 
-    /// As [`next`](Self::next), but events that take more than `reserved` bytes of memory are measured and not made.
-    /// Once the bytes of [`Next::Needs`] were passed, they are in use until the next response is sent.
+    /// As [`next`](Self::next), but events that take more than `reserved` bytes of memory are only measured, and the
+    /// response is not built. Once you have passed the bytes that [`Next::Needs`] asked for, they count as in use until
+    /// the next response is sent.
     pub fn next_within(&mut self, now: Duration, reserved: usize) -> Next {
         let waiting = self.parts.pop_front().or_else(|| self.next_answer()); // E1, E3
         if let Some(response) = waiting {
