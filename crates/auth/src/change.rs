@@ -6,36 +6,38 @@ use bytes::Bytes;
 
 use crate::Permission;
 
-/// A change of users and roles, as a log holds it. All but [`Login`](Self::Login) need the role `root` while users are
-/// enabled.
+/// A change of users and roles, as it is stored in the log. All but [`Login`](Self::Login) need the role `root` while
+/// authentication is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each field is the name of a user or role, or says what it is")]
 pub enum Change {
-    /// From now on, callers are checked.
+    /// Enables authentication: from now on, callers are checked.
     Enable,
-    /// Callers are no longer checked, and all credentials end. Users and roles stay.
+    /// Disables authentication: callers are no longer checked, and all credentials become invalid. Users and roles
+    /// stay.
     Disable,
-    /// Adds a user. One without a password is known only by a certificate.
+    /// Adds a user. A user without a password can authenticate only with a certificate.
     AddUser { user: String, password: Option<PasswordHash> },
     /// Deletes a user.
     DeleteUser { user: String },
-    /// Replaces a password, which ends the user's credentials. A user without a password stays without one.
+    /// Replaces a password, which invalidates the user's credentials. A user without a password stays without one.
     ChangePassword { user: String, password: PasswordHash },
     /// Gives a role to a user. The role `root` need not exist.
     GrantRole { user: String, role: String },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole { user: String, role: String },
     /// Adds a role without permissions.
     AddRole { role: String },
-    /// Deletes a role, and takes it from all users.
+    /// Deletes a role, and revokes it from all users.
     DeleteRole { role: String },
     /// Adds a permission, or replaces the access of the one with the same key and end.
     GrantPermission { role: String, permission: Permission },
     /// Removes the permission with exactly this key and end.
     RevokePermission { role: String, key: Bytes, range_end: Bytes },
     /// Changes nothing, and succeeds if the caller's credentials are still valid. The owner of the log then admits the
-    /// token, unless the time of its issue, in seconds since 1970, shows that the entry is only replayed.
+    /// token, unless `issued`, the time of its issue in seconds since 1970, shows that the entry is only being
+    /// replayed.
     Login { token: TokenHash, issued: u64 },
 }
 

@@ -7,22 +7,22 @@ pub enum AuthError {
     /// The caller has no credentials, or a new user has no name.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
-    /// The caller lacks the right. Grant it to one of the caller's roles.
+    /// The caller lacks the permission. Grant it to one of the caller's roles.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// The caller's credentials are from before a change that ends them. Log in again.
+    /// The caller's credentials were invalidated by a later change. Log in again.
     #[error("etcdserver: revision of auth store is old")]
     OldRevision,
-    /// A login while users are not enabled. Go on without a token.
+    /// The caller tried to log in while authentication is disabled. Continue without a token.
     #[error("etcdserver: authentication is not enabled")]
     NotEnabled,
-    /// Enabling needs the user `root`.
+    /// Enabling authentication needs the user `root`.
     #[error("etcdserver: root user does not exist")]
     NoRootUser,
-    /// Enabling needs the user `root` to have the role `root`.
+    /// Enabling authentication needs the user `root` to have the role `root`.
     #[error("etcdserver: root user does not have root role")]
     NoRootRole,
-    /// The change would take `root` away while users are enabled, or grants an empty range.
+    /// The change would take `root` away while authentication is enabled, or grants an empty range.
     #[error("etcdserver: invalid auth management")]
     InvalidManagement,
     /// Another user has this name.
@@ -48,7 +48,8 @@ pub enum AuthError {
     PermissionNotGranted,
 }
 
-/// The bytes are damaged, or a newer version wrote them. It quotes none of them, since they may hold a hash.
+/// The bytes are damaged, or a newer version wrote them. The error quotes none of the bytes, since they may hold a
+/// hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the record of users and roles cannot be read: {0}")]
 pub struct DecodeError(pub(crate) &'static str);

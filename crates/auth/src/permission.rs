@@ -46,7 +46,7 @@ impl Permission {
         Self { access, key, range_end }
     }
 
-    /// Whether the range has a key, and can be granted: etcd's `isValidPermissionRange`.
+    /// Whether the range contains at least one key, and so can be granted: etcd's `isValidPermissionRange`.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let has_keys = self.range_end.is_empty() || self.range_end == OPEN_END;
@@ -133,8 +133,9 @@ pub struct Role {
 }
 
 impl Role {
-    /// A role with these permissions. Those of the same key and end become one, which allows what any of them does.
-    /// Those without a key in their range, which old versions of etcd took, allow nothing, and are left out.
+    /// A role with these permissions. Permissions with the same key and end are merged into one, which allows what any
+    /// of them does. Permissions with an empty range, which old versions of etcd accepted, allow nothing and are left
+    /// out.
     #[must_use]
     pub fn new(mut permissions: Vec<Permission>) -> Self {
         permissions.retain(Permission::is_valid);

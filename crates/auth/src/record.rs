@@ -90,7 +90,7 @@ impl Users {
     /// Reads what [`encode`](Self::encode) wrote.
     ///
     /// # Errors
-    /// The bytes are no state that changes can lead to, or not as this version encodes it.
+    /// The bytes do not describe a state that changes can lead to, or are not encoded as this version encodes them.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let record = UsersRecord::decode(bytes).map_err(|_| MALFORMED)?;
         if !(1..=MAX_REVISION).contains(&record.revision) {

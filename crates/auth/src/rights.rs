@@ -11,20 +11,20 @@ pub enum Identity {
     /// A caller without credentials.
     #[default]
     Anonymous,
-    /// The server's own work, such as the end of a lease. It may do everything.
+    /// The server's own work, such as the expiry of a lease. It may do everything.
     Server,
     /// A user.
     User {
         /// The user's name, which is not empty.
         name: Arc<str>,
-        /// The [revision](Users::revision) at which the credentials were verified. They are valid for no later user of
-        /// that name, and for no later password.
+        /// The [revision](Users::revision) at which the credentials were verified. They are not valid for a later user
+        /// of the same name, or after the password has changed.
         revision: u64,
     },
 }
 
 impl Identity {
-    /// The user that has this name at any time, as a certificate names one.
+    /// The identity of whichever user has this name, now or later. A certificate names a user in this way.
     #[must_use]
     pub fn by_name(name: &str) -> Self {
         if name.is_empty() { Self::Anonymous } else { Self::from_parts(name, u64::MAX) }
@@ -61,17 +61,17 @@ pub struct Rights<'a> {
 }
 
 impl Users {
-    /// The rights of a caller for a new request. While users are not enabled, every caller has all.
+    /// The rights of a caller for a new request. While authentication is disabled, every caller has all rights.
     ///
     /// # Errors
     /// [`AuthError::UserEmpty`] for an anonymous caller, [`PermissionDenied`](AuthError::PermissionDenied) for an
-    /// unknown user, and [`OldRevision`](AuthError::OldRevision) for credentials that have ended.
+    /// unknown user, and [`OldRevision`](AuthError::OldRevision) for credentials that are no longer valid.
     pub fn rights(&self, caller: &Identity) -> Result<Rights<'_>, AuthError> {
         self.rights_since(caller, |user| user.password_since.max(self.disabled_at))
     }
 
-    /// The rights of a caller for work that it has begun earlier, such as a watch. That outlives a new password, but
-    /// not its user.
+    /// The rights of a caller for work that it has begun earlier, such as a watch. These rights survive a change of the
+    /// password, but not the deletion of the user.
     ///
     /// # Errors
     /// As for [`rights`](Self::rights); a later user of the same name counts as unknown.
@@ -125,7 +125,7 @@ impl Rights<'_> {
     }
 
     /// Succeeds if the caller's roles together allow `access` to a range: to `key` alone if `range_end` is empty, and
-    /// to all keys from `key` on if that is `\0`. A range without keys needs the access to `key`.
+    /// to all keys from `key` on if that is `\0`. An empty range needs access to `key`.
     ///
     /// # Errors
     /// [`AuthError::PermissionDenied`].

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::table::Table;
 use crate::{AuthError, Change, Identity, PasswordHash, Permission, Role};
 
-/// The name of the user that enabling needs, and of the role that may do everything.
+/// The name of the user that must exist before authentication can be enabled, and of the role that may do everything.
 pub const ROOT: &str = "root";
 
 /// The highest revision that is read. Twice as much still fits a generation, and no revision is that of certificates.
@@ -23,7 +23,7 @@ pub struct User {
 }
 
 impl User {
-    /// The hash of the password; `None` for a user that only a certificate can name.
+    /// The hash of the password; `None` for a user that can authenticate only with a certificate.
     #[must_use]
     pub const fn password(&self) -> Option<&PasswordHash> {
         self.password.as_ref()
@@ -39,7 +39,8 @@ impl User {
     }
 }
 
-/// All users and roles, and whether callers are checked. The default has none, and checks nobody.
+/// All users and roles, and whether authentication is enabled. The default has no users or roles, and authentication is
+/// disabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users {
     pub(crate) is_enabled: bool,
@@ -61,7 +62,8 @@ impl Users {
     /// The users and roles of a backup, at its revision. Each user comes with its password and the names of its roles.
     ///
     /// # Errors
-    /// A name is empty or occurs twice, or users are enabled without `root`, who alone could change that.
+    /// A name is empty or occurs twice, or authentication is enabled without `root`, the only user who could change
+    /// that.
     pub fn from_parts(
         is_enabled: bool,
         revision: u64,
@@ -86,19 +88,21 @@ impl Users {
         Ok(all)
     }
 
-    /// Whether callers are checked.
+    /// Whether authentication is enabled, so that callers are checked.
     #[must_use]
     pub const fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// Begins at 1, and rises with every change of a user or role, and with disabling, but not with enabling.
+    /// The auth revision. It begins at 1, and rises with every change of a user or role. It also rises when
+    /// authentication is disabled, but not when it is enabled.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// A number that rises with every change, enabling included. While it is the same, so are all rights.
+    /// A number that rises with every change, including the enabling of authentication. As long as the number is
+    /// unchanged, so are all rights.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.revision.wrapping_mul(2).wrapping_add(self.is_enabled as u64)
@@ -134,10 +138,10 @@ impl Users {
         self.roles.iter()
     }
 
-    /// Makes a change, if `caller` may.
+    /// Applies a change, if `caller` is allowed to make it.
     ///
     /// # Errors
-    /// The change has no effect.
+    /// After an error, the change has had no effect.
     pub fn apply(&mut self, caller: &Identity, change: &Change) -> Result<(), AuthError> {
         if let Change::Login { .. } = change {
             return if self.is_enabled {
