@@ -19,12 +19,13 @@ const SAMPLE: usize = 64;
 /// With this many possible causes of an answer, the causes are not tried first.
 const CAUSES: usize = 8;
 
-/// Calls whose answers no order explains, whenever the other calls take effect, or if they never do.
+/// A set of calls whose answers no order can explain, no matter when the other calls take effect, or whether they do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction {
     /// Their indexes in the history, in the order in which they were made.
     pub calls: Vec<usize>,
-    /// Whether each of them is needed. If not, the time ran out before the others were left out.
+    /// Whether each of these calls is needed for the contradiction. If `false`, the time ran out before all unneeded
+    /// calls were removed.
     pub shortest: bool,
     text: String,
 }

@@ -3,11 +3,12 @@
 use crate::misfit::{Misfit, follow};
 use crate::{Call, CheckError, Contradiction, Limits, SequentialModel, check, explain, parts};
 
-/// As [`check`], for a history of which `order` probably explains every answer: the order of a replicated log, for
-/// example, with each read where its state was. It lists indexes into the history.
+/// As [`check`], with a guess at the order that explains every answer. `order` lists indexes into the history. A good
+/// guess is the order of a replicated log, with each read placed at the state that it saw.
 ///
-/// A right guess takes linear time, however many calls were made at once or never answered. A wrong guess never changes
-/// the result: the calls around the first one that it does not explain are looked at first, and then everything.
+/// A right guess takes linear time, however many calls were concurrent or never answered. A wrong guess never changes
+/// the result. The checker then first examines the calls around the first one that the guess does not explain, and
+/// afterwards the whole history.
 ///
 /// # Errors
 /// As for [`check`].

@@ -1,9 +1,9 @@
-//! A linearizability checker: whether the answers that clients got can be those of one copy of the state, where each
-//! operation takes effect at one instant between its call and its answer.
+//! A linearizability checker. It decides whether the answers that clients got could have come from a single copy of the
+//! state, on which each operation takes effect at one instant between its call and its answer.
 //!
-//! Clients note what they call and what they are answered, with the times of one clock, as [`Call`]s. A
-//! [`SequentialModel`] says what the state machine does when one client alone uses it. [`check`] looks for an order of
-//! the calls that explains every answer. If there is none, it names the fewest calls that contradict each other.
+//! Clients record each operation and its answer as a [`Call`], with times from a single clock. A [`SequentialModel`]
+//! says what the state machine does when one client alone uses it. [`check`] looks for an order of the calls that
+//! explains every answer. If there is none, it names the fewest calls that contradict each other.
 //!
 //! ```
 //! use std::time::Duration;
@@ -45,31 +45,32 @@
 //! }
 //! ```
 //!
-//! [`MapModel`] is a ready model of a map with reads, writes, compare-and-swap and transactions over several keys.
+//! [`MapModel`] is a ready-made model of a map with reads, writes, compare-and-swap and transactions over several keys.
 //!
 //! # How it searches
 //!
-//! Depth first, with the memory of visited configurations of Wing, Gong and Lowe (Lowe, *Testing for linearizability*,
-//! 2017). Calls on keys that have nothing to do with each other are checked apart. These rules keep the search small:
+//! The search is depth-first, and remembers the configurations that it has visited, as in the algorithm of Wing, Gong
+//! and Lowe (Lowe, *Testing for linearizability*, 2017). Calls on unrelated keys are checked separately. These rules
+//! keep the search small:
 //!
-//! - A call takes effect only when the next answer needs it, directly or by way of others. What needs what is said by
-//!   [`SequentialModel::precedence`].
+//! - A call takes effect only when the next answer needs it, directly or through other calls.
+//!   [`SequentialModel::precedence`] defines these dependencies.
 //! - A read takes effect as soon as the state explains its answer.
-//! - A write that is overwritten at once may have happened or not; both are followed as one.
-//! - A call without an answer whose effect nobody saw is left out.
-//! - Of two configurations with the same state, one that has used up fewer calls, and still has to explain fewer, makes
-//!   the other needless.
+//! - A write that is overwritten at once may or may not have happened. The search follows both cases as one.
+//! - A call without an answer is left out if no other call saw its effect.
+//! - If two configurations have the same state, and one of them has used up fewer calls and has fewer left to explain,
+//!   the other is pruned.
 //!
-//! The worst case remains exponential in the number of concurrent calls on keys that belong together. [`Limits`] bound
-//! it: a check that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing
-//! about the history. The 5000 calls of sixteen clients take less than a second if transactions join at most two keys,
-//! even if a tenth of the calls has no answer (in an unoptimised build). If transactions join four keys, so many
-//! unanswered calls can leave 2500 calls undecided.
+//! The worst case remains exponential in the number of concurrent calls on related keys. [`Limits`] bound it: a check
+//! that reaches them ends as [`CheckError::OutOfTime`] or [`CheckError::OutOfMemory`], and says nothing about the
+//! history. Checking 5000 calls of sixteen clients takes less than a second if transactions join at most two keys, even
+//! if a tenth of the calls has no answer (in an unoptimised build). If transactions join four keys, the same share of
+//! unanswered calls can leave a history of 2500 calls undecided.
 //!
 //! If the system reports an order of its own, such as that of a log, pass it to [`check_guess`]. If that order explains
 //! all answers, the check takes linear time.
 //!
-//! The calls that contradict each other are found by forgetting the answers of the others.
+//! To find the calls that contradict each other, the checker discards the answers of the other calls.
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
@@ -96,20 +97,20 @@ use search::{End, OrderSearch};
 
 /// What a state machine does when its operations come one after the other.
 pub trait SequentialModel {
-    /// The state. The checker keeps many, and compares them: no more than what answers depend on.
+    /// The state. The checker keeps and compares many states, so include only what the answers depend on.
     type State: Clone + Eq + Hash;
     /// What a client asks for.
     type Operation: fmt::Debug;
     /// The answer to an operation.
     type Answer: fmt::Debug;
-    /// What [`keys`](Self::keys) names; `()` if the state has no parts.
+    /// A part of the state, as [`keys`](Self::keys) returns it; `()` if the state has no parts.
     type Key: Eq + Hash;
 
     /// The state before the first call.
     fn initial(&self) -> Self::State;
 
-    /// The state after `operation`, or `None` if it cannot answer `answer` in this state. Without an answer, the client
-    /// never heard of it, and whatever it would have been told is right.
+    /// The state after `operation`, or `None` if the operation cannot return `answer` in this state. If `answer` is
+    /// `None`, the client never got one, and any answer is acceptable.
     fn step(
         &self,
         state: &Self::State,
@@ -117,7 +118,8 @@ pub trait SequentialModel {
         answer: Option<&Self::Answer>,
     ) -> Option<Self::State>;
 
-    /// What `operation` has to be answered in this state, for reports. `None`, as by default, if the model cannot tell.
+    /// The correct answer to `operation` in this state, for reports. The default is `None`, which means that the model
+    /// cannot tell.
     fn right_answer(
         &self,
         state: &Self::State,
@@ -127,25 +129,25 @@ pub trait SequentialModel {
         None
     }
 
-    /// The parts of the state that `operation` reads or writes. None, as by default, means all of it.
+    /// The parts of the state that `operation` reads or writes. An empty list, the default, means the whole state.
     ///
-    /// Calls that have no key in common, not even by way of others, are checked apart from each other, each group from
-    /// the initial state: that is much faster. So an operation must neither read nor change what it does not name here.
+    /// Calls that have no key in common, not even through other calls, are checked in separate groups, each from the
+    /// initial state, which is much faster. So an operation must neither read nor change what it does not name here.
     fn keys(&self, operation: &Self::Operation) -> Vec<Self::Key> {
         let _ = operation;
         Vec::new()
     }
 
     /// Whether `operation`, if this is its answer, leaves *every* state as it is: a read, or a compare-and-swap that
-    /// was refused. To say false is never wrong, but makes the search longer.
+    /// was refused. Returning `false` is never wrong, but makes the search longer.
     fn only_reads(&self, operation: &Self::Operation, answer: Option<&Self::Answer>) -> bool {
         let _ = (operation, answer);
         false
     }
 
-    /// What `earlier` means for `later`, in whatever state. [`Precedence::Seen`], as by default, is never wrong. What a
-    /// model knows better here keeps long histories with many writes at once, or without an answer, from taking
-    /// exponential time.
+    /// How `earlier` can affect `later`, in any state. The default, [`Precedence::Seen`], is never wrong. A more
+    /// precise answer keeps the check from taking exponential time on long histories with many concurrent or unanswered
+    /// writes.
     fn precedence(
         &self,
         earlier: Done<'_, Self::Operation, Self::Answer>,
@@ -159,21 +161,22 @@ pub trait SequentialModel {
 /// An operation, and its answer if there was one.
 pub type Done<'a, O, A> = (&'a O, Option<&'a A>);
 
-/// What it means for an operation that another takes effect before it: what [`SequentialModel::precedence`] says.
+/// How an operation can be affected by another that takes effect before it. [`SequentialModel::precedence`] returns
+/// this.
 ///
 /// An operation without an answer that leaves the state as it is counts as one that never happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precedence {
-    /// Perhaps the later one gets its answer only because of the earlier one.
+    /// The later operation may get its answer only because of the earlier one.
     Seen,
-    /// The later one can have its answer without the earlier one, too, whatever else happened. But right after each
-    /// other, their order may decide about the state, or about the answer of the earlier one.
+    /// The later operation can get its answer without the earlier one too, whatever else has happened. But if the two
+    /// are adjacent, their order may decide the resulting state, or the answer of the earlier one.
     Ordered,
-    /// As `Ordered`; and if both are possible right after each other, they are in the other order too, and lead to the
-    /// same state.
+    /// As `Ordered`. In addition, if the two operations are possible one right after the other, they are also possible
+    /// in the opposite order, and lead to the same state.
     Independent,
-    /// As `Ordered`; and right after the earlier one, the later one leads to the state to which it leads alone. The
-    /// earlier one is possible in every state, or has no answer.
+    /// As `Ordered`. In addition, the later operation leads to the same state whether or not the earlier one comes
+    /// right before it. The earlier one is possible in every state, or has no answer.
     Overwritten,
 }
 
@@ -191,20 +194,20 @@ pub struct Call<O, A> {
     pub client: u64,
     /// What was asked for.
     pub operation: O,
-    /// The time of the call, or an earlier one: read the clock before the request leaves. All times are of one clock,
-    /// with any origin.
+    /// The time of the call, or an earlier one: read the clock before the request leaves. All times must come from the
+    /// same clock, with any origin.
     pub called: Duration,
     /// The time of the answer, or a later one, and the answer. `None` if the client does not know whether the operation
     /// happened: no answer, a timeout, a lost connection. Leave out calls that certainly had no effect.
     pub answered: Option<(Duration, A)>,
 }
 
-/// How much a check may take.
+/// The limits on the time and the memory of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The time for the search. Finding the fewest calls of a contradiction may take as long again.
     pub time: Duration,
-    /// Configurations to remember at once: each takes about 200 bytes, and states of the model besides.
+    /// The most configurations to remember at once. Each takes about 200 bytes, in addition to the model's states.
     pub configurations: usize,
 }
 
@@ -239,22 +242,22 @@ pub enum CheckError {
     OutOfMemory {
         /// The calls that were being checked.
         calls: usize,
-        /// How many it could remember: [`Limits::configurations`].
+        /// How many configurations the checker could remember: [`Limits::configurations`].
         configurations: usize,
     },
     /// The history is invalid: this call was answered before it was made.
-    #[error("call {call} was answered before it was made: its times are not of one clock")]
+    #[error("call {call} was answered before it was made: take all times from the same clock")]
     Times {
         /// Its index in the history.
         call: usize,
     },
 }
 
-/// Checks that some order of the calls explains every answer: an order in which a call that was answered before another
-/// was made comes first. The history may be in any order.
+/// Checks that some order of the calls explains every answer. The order must respect real time: if one call was
+/// answered before another was made, it comes first. The history may be in any order.
 ///
 /// # Errors
-/// If there is none, or if that could not be found out within `limits`.
+/// If there is no such order, or if the check could not decide that within `limits`.
 pub fn check<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],

@@ -27,14 +27,15 @@ impl<K, V> Default for MapModel<K, V> {
     }
 }
 
-/// What a client of a map asks for. `None` as a value is a key that is not there.
+/// What a client of a map asks for. A value of `None` means that the key is absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapOperation<K, V> {
     /// Reads these keys at one instant.
     Read(Vec<K>),
     /// Writes or deletes these keys at one instant.
     Write(Vec<(K, Option<V>)>),
-    /// Writes or deletes keys if others, or the same, hold what is expected.
+    /// Compare-and-swap: writes or deletes keys if the keys of `expect`, which may be the same ones, hold the expected
+    /// values.
     Swap {
         /// The values that the keys must hold for the swap to happen.
         expect: Vec<(K, Option<V>)>,
@@ -46,7 +47,7 @@ pub enum MapOperation<K, V> {
 /// The answer to a [`MapOperation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapAnswer<V> {
-    /// What the keys of a read hold, in its order.
+    /// The values of the keys that were read, in the order of the request.
     Read(Vec<Option<V>>),
     /// The write was done.
     Written,
