@@ -26,7 +26,7 @@ const FREE_PORT: &str = "http://127.0.0.1:0";
 /// The limit of client connections. The program's limit of open files is not the member's to raise or use up.
 const MAX_CONNECTIONS: u64 = 1024;
 
-/// The settings of a [`Member`]. The default is a cluster of one, on free ports of loopback, in a temporary directory.
+/// The settings of a [`Member`]. The default is a cluster of one, on free loopback ports, in a temporary directory.
 #[derive(Clone, Default)]
 pub struct MemberConfig {
     data_dir: Option<PathBuf>,
@@ -47,8 +47,9 @@ impl MemberConfig {
         self
     }
 
-    /// Adds flags of `oarlock`, one word each, such as `--quota-backend-bytes=1000000`. Variables are not read, and
-    /// flags for the log have no effect: the member logs through the crate `log`. `--founding-delay` defaults to 0.
+    /// Adds command-line flags of `oarlock`, one argument for each item, such as `--quota-backend-bytes=1000000`.
+    /// Environment variables are not read. Logging flags have no effect, because the member logs through the crate
+    /// `log`. `--founding-delay` defaults to 0.
     #[must_use]
     pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.flags.extend(flags.into_iter().map(Into::into));
@@ -58,7 +59,7 @@ impl MemberConfig {
     /// Starts a member on threads of its own, and blocks until its ports answer. Requests wait for a leader.
     ///
     /// # Errors
-    /// What would end `oarlock` with an exit code: wrong flags, a port or directory in use, damaged data.
+    /// Any failure that would make `oarlock` exit: wrong flags, a port or directory in use, damaged data.
     pub fn start(&self) -> Result<Member, Error> {
         let (config, temporary) = self.checked().map_err(Error::new)?;
         let (listening, listens) = mpsc::channel();
@@ -116,7 +117,7 @@ impl fmt::Debug for MemberConfig {
 
 /// A running member. Dropping it stops the member, frees its ports, and removes a temporary directory.
 ///
-/// It installs no signal handler and no logger, prints nothing, and never exits the process. It takes at most 1,024
+/// It installs no signal handler and no logger, prints nothing, and never exits the process. It accepts at most 1,024
 /// client connections.
 #[derive(Debug)]
 #[must_use = "the member stops when it is dropped"]
@@ -162,7 +163,7 @@ impl Member {
     /// Stops the member, as dropping it does. A leader first transfers its leadership.
     ///
     /// # Errors
-    /// The member had ended before, as after its removal or a failure of its disk.
+    /// The member had already ended, for example because it was removed or its disk failed.
     pub fn stop(mut self) -> Result<(), Error> {
         self.end()
     }

@@ -37,8 +37,7 @@ pub(crate) fn cluster(
         let error = format_args!(
             "the other founders have begun at level {levels}, which --max-levels={max_levels} does not allow"
         );
-        let help =
-            "start without --max-levels; to found at a lower level, give the flag to every founder";
+        let help = "start without --max-levels; to bootstrap at a lower level, give the flag to every founder";
         return Err(Failure::new(Kind::Usage, error).help(help));
     }
     Ok(cluster)

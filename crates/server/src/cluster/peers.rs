@@ -73,7 +73,7 @@ pub(crate) fn join(config: &Config, network: &TcpOptions) -> Result<(Member, Clu
     if urls.is_empty() {
         return Err(Failure::new(
             Kind::Usage,
-            "--initial-cluster lists nobody who could be asked about the cluster",
+            "--initial-cluster lists no other member that could be asked about the cluster",
         )
         .help("list the members as `etcdctl member add` printed them"));
     }
@@ -91,8 +91,8 @@ pub(crate) fn join(config: &Config, network: &TcpOptions) -> Result<(Member, Clu
                 ),
             )
             .help(
-                "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be joined: \
-                 found a new cluster from its backup with `oarlock snapshot restore`",
+                "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be \
+                 joined: bootstrap a new cluster from its backup with `oarlock snapshot restore`",
             ),
             Some(cluster) => {
                 let members: Vec<Member> = cluster.members().cloned().collect();

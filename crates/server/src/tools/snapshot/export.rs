@@ -68,7 +68,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
 fn check_kinds(file: &Path, data_dir: &Path) -> Result<(), Failure> {
     let (path, error) = match (file.is_dir(), data_dir.is_file()) {
         (true, _) => (file, "is a directory, and the backup needs a file"),
-        (_, true) => (data_dir, "is a file, and no data directory"),
+        (_, true) => (data_dir, "is a file, not a data directory"),
         _ => return Ok(()),
     };
     let failure = Failure::new(Kind::Usage, format!("{} {error}", path.display()));

@@ -116,7 +116,7 @@ async fn log_in(
         Err(status) => return Err(refused(url, &status, AT_FIRST)),
     };
     let mut token = AsciiMetadataValue::try_from(token).map_err(|_| {
-        Failure::new(Kind::Io, format_args!("{url} has sent a token that is no text"))
+        Failure::new(Kind::Io, format_args!("{url} has sent a token that is not text"))
     })?;
     token.set_sensitive(true);
     Ok(Some(token))

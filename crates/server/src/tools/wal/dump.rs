@@ -29,7 +29,8 @@ pub(crate) fn dump(flags: &DumpFlags) -> Result<(), Failure> {
     if let (Some(from), Some(to)) = (flags.from, flags.to)
         && from > to
     {
-        let error = format!("--from {from} is behind --to {to}: there is nothing between them");
+        let error =
+            format!("--from {from} is greater than --to {to}: there is nothing between them");
         return Err(Failure::new(Kind::Usage, error));
     }
     let dir = LogDirs::of(&flags.location)?.log;
