@@ -3,13 +3,14 @@
 //! # Where to start
 //!
 //! [`StateMachine`] is what you implement, and [`Config`] what you tune. `NodeSetup` starts a node on disk and TCP, and
-//! [`NodeBuilder`] one on any [`LogStore`] that [`bootstrap::boot`] has prepared. You then hold a [`NodeHandle`].
-//! [`core`] is the ready loop itself, for simulators and for drivers of your own.
+//! [`NodeBuilder`] starts one on any [`LogStore`] that [`bootstrap::boot`] has prepared. You then hold a
+//! [`NodeHandle`]. [`core`] is the ready loop itself, for simulators and for drivers of your own.
 //!
 //! # Threads and callbacks
 //!
 //! [`NodeHandle`] can be used from any thread; its methods do not block, except those that say so. [`StateMachine`] is
-//! called on the apply thread, [`Observer`] on the thread that each of its methods names, queries on the transport's.
+//! called on the apply thread, and each method of [`Observer`] on the thread that its documentation names. Queries are
+//! answered on the transport's threads.
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
@@ -91,11 +92,11 @@ pub mod bootstrap {
     pub use crate::survey::{Survey, SurveyError};
 }
 
-/// A node without threads, for programs that run many: `oarlock-host` is one.
+/// A node without threads, for multi-Raft programs that run many nodes, such as `oarlock-host`.
 ///
 /// [`NodeBuilder::start_hosted`] returns the usual [`NodeHandle`], and a [`Hosted`](hosted::Hosted) that does the
-/// node's work when you call it. Your [`Runtime`](hosted::Runtime) learns which call is due. It is the code that the
-/// threads of other nodes run, so all their promises hold.
+/// node's work when you call it. Your [`Runtime`](hosted::Runtime) is told which call is due. These calls run the same
+/// code as the threads of an ordinary node, so all the same guarantees hold.
 ///
 /// | work | may block | so run it on |
 /// |---|---|---|
@@ -104,7 +105,7 @@ pub mod bootstrap {
 /// | [`apply`](hosted::Hosted::apply) | as the state machine does | a pool |
 /// | [jobs](hosted::Job) | on the disk, and as the state machine does | a pool |
 ///
-/// One thread can do all of it, as in a simulation. The handle's methods that block then have no place on that thread.
+/// One thread can do all of it, as in a simulation. Do not call the handle's blocking methods on that thread.
 pub mod hosted {
     pub use oarlock_core::util::ids::{random_id, with_seeded_ids};
     pub use oarlock_logstore::log_scope::LogScope;
@@ -127,11 +128,11 @@ pub mod core {
     };
 }
 
-/// The messages between nodes, and their validation in front of raft-rs.
+/// The messages between nodes, and their validation before they reach raft-rs.
 ///
 /// Bytes from peers are decoded by prost and by checked conversions, never by raft-rs's own codec. A Raft message is
 /// split into a small head and the data of its entries, which is sent and received without a copy.
-/// [`route`](wire::route) says which lane a message takes, and which messages a full queue drops first.
+/// [`route`](wire::route) says which lane (connection) a message takes, and which messages a full queue drops first.
 ///
 /// Decoding checks that bytes are well-formed. [`validate`](wire::validate) checks that a message is valid in the
 /// node's present state, because raft-rs panics on some that are not.

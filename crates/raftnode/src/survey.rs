@@ -27,9 +27,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks a starting member's peers until its [`Admission`] has decided. `NodeSetup` does that by itself. Use
-/// [`Admission::found`] only if the log is not [initialised](crate::bootstrap::is_initialised), because it refuses a
-/// member that has run. Bind the node's own transport afterwards.
+/// Queries a starting member's peers until its [`Admission`] has decided whether the member may start. `NodeSetup` does
+/// that by itself. Use [`Admission::found`] only if the log is not [initialised](crate::bootstrap::is_initialised),
+/// because it refuses a member that has run. Bind the node's own transport afterwards.
 ///
 /// ```no_run
 /// use oarlock_raftnode::bootstrap::{Admission, Boot, Survey};
@@ -53,7 +53,7 @@ pub struct Survey {
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum SurveyError {
-    /// The peers object.
+    /// The peers refuse this member.
     #[error(transparent)]
     Unwelcome(#[from] Unwelcome),
     /// The member's own port or certificates cannot be used.
@@ -72,21 +72,22 @@ impl Survey {
         Self { options, timeout: Duration::from_secs(10), founding_delay: Self::FOUNDING_DELAY }
     }
 
-    /// How long a founder waits for the other founders to leave another cluster. Defaults to 10 s.
+    /// How long an initial member waits for the other initial members to leave another cluster. Defaults to 10 s.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// How long a sole founder listens before it bootstraps. If it has lost its directory, and its cluster has grown,
-    /// it knows nobody to ask, but the other members dial it. Zero skips that guard.
+    /// How long the only initial member of a cluster listens before it bootstraps. If that member has lost its
+    /// directory after its cluster has grown, it knows no peer to ask, but the other members dial it. Zero skips that
+    /// guard.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
     }
 
-    /// Blocks until the member may start. `bind` makes a transport at the member's own address, for the time in which
-    /// it waits; that is closed again when this returns.
+    /// Blocks until the member may start. `bind` creates a transport at the member's own address, which is used while
+    /// the member waits. That transport is closed when this call returns.
     ///
     /// # Errors
     /// [`SurveyError`]. The member must not start.

@@ -47,9 +47,9 @@ use super::{panicked, snapshots};
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
 ///
-/// `NodeSetup` does all that for a member on disk and TCP. Without it, guard against a lost disk: run a
-/// [`Survey`](crate::bootstrap::Survey) before a founder's first boot, set [`data_dir`](Self::data_dir), and allow
-/// library level 5 with [`Config::max_levels`].
+/// `NodeSetup` does all of that for a member with a log on disk and TCP connections. If you use the builder directly,
+/// you have to guard against a lost disk yourself: run a [`Survey`](crate::bootstrap::Survey) before an initial
+/// member's first boot, set [`data_dir`](Self::data_dir), and allow library level 5 with [`Config::max_levels`].
 ///
 /// A transport needs a handler for received messages, and a node needs a transport. So [`start`](Self::start) takes a
 /// closure that gets the handler and returns the transport.
@@ -105,8 +105,8 @@ impl std::fmt::Debug for NodeBuilder {
 }
 
 impl NodeBuilder {
-    /// A node that continues from the end of the log. `recovered` must be the result of booting this `store`, with
-    /// these `snapshots`.
+    /// Sets up a node that continues from the end of the log. `recovered` must be the result of booting this `store`,
+    /// with these `snapshots`.
     #[must_use]
     pub fn new(
         config: Config,
@@ -132,7 +132,7 @@ impl NodeBuilder {
         }
     }
 
-    /// The name and the client URLs that the node publishes, and repeats until the cluster has them; see
+    /// The name and the client URLs that the node publishes. The node retries until the cluster has them; see
     /// [`NodeHandle::publish`](NodeHandle::publish). Defaults to those that the cluster knows.
     #[must_use]
     pub fn publish(mut self, name: impl Into<String>, client_urls: Vec<String>) -> Self {
@@ -143,8 +143,8 @@ impl NodeBuilder {
     /// The priority as a leader and the labels that the node publishes with its name; see
     /// [`NodeHandle::publish_profile`]. Defaults to those that the cluster knows.
     ///
-    /// The profile is published once the cluster is at library level 3. For that, give every member a profile, or
-    /// [`Config::max_levels`].
+    /// The profile is published once the cluster is at library level 3. To reach that level, give every member a
+    /// profile, or set [`Config::max_levels`].
     #[must_use]
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = Some(profile);
@@ -161,20 +161,22 @@ impl NodeBuilder {
 
     /// The peer URLs in this member's configuration. If the other members say that these URLs belong to another member,
     /// the node was started with that member's data, or with a copy of it, and ends with
-    /// [`Unwelcome::NotItsPlace`](crate::bootstrap::Unwelcome::NotItsPlace). If the cluster lists others for this
-    /// member, [`Observer::peer_urls_differ`] is told. Defaults to none, which uses the URLs that the cluster knows.
+    /// [`Unwelcome::NotItsPlace`](crate::bootstrap::Unwelcome::NotItsPlace). If the cluster lists other URLs for this
+    /// member, [`Observer::peer_urls_differ`] is called. Defaults to none, which uses the URLs that the cluster knows.
     #[must_use]
     pub fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.configured_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Tells the node where members are whose peer URLs in the log are outdated. Use it when so many have moved that no
-    /// majority is connected, and so no [`update_member`](NodeHandle::update_member) can be committed.
+    /// Gives the node the new addresses of members whose peer URLs in the log are outdated. Use it when so many members
+    /// have moved that no majority is connected, and so no [`update_member`](NodeHandle::update_member) can be
+    /// committed.
     ///
-    /// `new_urls` returns the URLs to which a member has moved, this one included, or none. The node dials these first,
-    /// and the listed ones too. Start every member with it, and then call `update_member` for each: this setting does
-    /// not change the log. It is called on threads of the node whenever the members change, and must not block.
+    /// `new_urls` returns the URLs to which a member has moved, or none if it has not moved. That includes this member.
+    /// The node dials these first, and the listed ones too. Start every member with this setting, and then call
+    /// `update_member` for each, because the setting does not change the log. `new_urls` is called on threads of the
+    /// node whenever the members change, and must not block.
     ///
     /// ```
     /// # fn moved(builder: oarlock_raftnode::NodeBuilder) -> oarlock_raftnode::NodeBuilder {
@@ -231,24 +233,25 @@ impl NodeBuilder {
         )
     }
 
-    /// The directory of this member's data, which log lines name if it differs from the other members'.
+    /// The directory of this member's data, which log lines name if the other members do not accept that data.
     ///
-    /// A sole founder that has lost its data and bootstrapped again ends when its real cluster reaches it. It then
-    /// makes the file `duplicate` here, and later starts fail with [`StartError::Duplicate`]. Defaults to none, with
-    /// which such a member accepts writes after each start until it is reached again.
+    /// If a member that bootstrapped its cluster alone loses its data and bootstraps again, it ends when its real
+    /// cluster reaches it. It then creates the file `duplicate` in this directory, and later starts fail with
+    /// [`StartError::Duplicate`]. Defaults to none. Without a directory, such a member accepts writes after each start
+    /// until it is reached again.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(dir.into());
         self
     }
 
-    /// Answers what the services of all members ask the leader with
+    /// Sets the handler for the questions that any member asks the leader with
     /// [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader). Defaults to answering nothing.
     ///
-    /// Called on a thread of its own, with one question after the other, while this node takes itself for the leader.
-    /// Another member may lead already: if the answer depends on who leads, first call
-    /// [`confirm_leadership`](crate::NodeHandle::confirm_leadership), and answer when it resolves. A question may come
-    /// more than once.
+    /// The handler is called on a thread of its own, with one question at a time, while this node believes that it is
+    /// the leader. Another member may lead already: if the answer depends on who leads, first call
+    /// [`confirm_leadership`](crate::NodeHandle::confirm_leadership), and answer when it resolves. A question may
+    /// arrive more than once.
     #[must_use]
     pub fn answer_questions(mut self, answer: impl Fn(Question) + Send + Sync + 'static) -> Self {
         self.answerer = Some(Box::new(answer));
@@ -256,7 +259,7 @@ impl NodeBuilder {
     }
 
     /// Restores the state machine from the snapshot, if there is one, connects, and starts the threads. A restore that
-    /// takes longer than an election timeout is reported to [`Observer::stalled`], here as later on.
+    /// takes longer than an election timeout is reported to [`Observer::stalled`], both during the start and later.
     ///
     /// `connect` is called once, with the handler for inbound messages; it starts the transport and returns it. Peers
     /// are added to the transport afterwards, as the log names them.
@@ -318,7 +321,7 @@ impl NodeBuilder {
     /// As [`start`](Self::start), without any thread: the caller does the node's [work](crate::hosted), and `runtime`
     /// supplies the rest.
     ///
-    /// The node asks no other member for the list of members, and [`Config::write_mode`] and
+    /// The node does not ask other members for their member lists, and [`Config::write_mode`] and
     /// [`Config::shared_passes`] have no effect. Dropping the last handle asks the node to stop, and does not wait.
     ///
     /// # Errors

@@ -49,18 +49,18 @@ pub(super) const PROPOSAL_BYTES: usize = 256;
 /// [`shutdown`](Self::shutdown) does. If the state machine or the observer keeps a clone, only `shutdown` stops the
 /// node.
 ///
-/// Requests return a [`Pending`] at once, to be waited for by a thread or awaited by any executor. Each resolves, at
-/// the latest when its deadline has passed. The methods that block the calling thread, and so have no place on an
-/// executor, are `shutdown`, [`shutdown_gracefully`](Self::shutdown_gracefully), those named `wait_*`, and, for up to a
-/// second, [`status`](Self::status). Async callers use those named `until_*`, [`request_status`](Self::request_status)
-/// and [`request_shutdown`](Self::request_shutdown) instead.
+/// Requests return a [`Pending`] at once, to be waited for by a thread or awaited by any executor. Each request
+/// resolves at the latest when its deadline has passed. Some methods block the calling thread, and must not be called
+/// on an async executor. They are `shutdown`, [`shutdown_gracefully`](Self::shutdown_gracefully), those named `wait_*`,
+/// and, for up to a second, [`status`](Self::status). Async callers use those named `until_*`,
+/// [`request_status`](Self::request_status) and [`request_shutdown`](Self::request_shutdown) instead.
 ///
 /// ```
 /// # use oarlock_raftnode::NodeHandle;
 /// use std::time::Duration;
 /// fn increment(node: &NodeHandle<u64>) -> Result<u64, Box<dyn std::error::Error>> {
 ///     let applied = match node.propose(vec![1]).wait() {
-///         Err(error) if error.is_definite() => node.propose(vec![1]).wait()?, // it had no effect: safe to repeat
+///         Err(error) if error.is_definite() => node.propose(vec![1]).wait()?, // it had no effect: safe to retry
 ///         result => result?,
 ///     };
 ///     Ok(applied.output)
@@ -125,9 +125,10 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Proposes `data`, with the deadline of [`Config::request_timeout`](crate::Config::request_timeout).
     ///
-    /// A follower forwards it to the leader. It goes to another leader only when the first attempt has certainly
-    /// failed: the leader refused it, or the log of the next leader does not contain it. Without a leader, it waits for
-    /// one until the deadline. The result is the output of this node's own state machine.
+    /// A follower forwards the proposal to the leader. The node retries it with another leader only when the first
+    /// attempt has certainly failed: the leader refused it, or the log of the next leader does not contain it. Without
+    /// a leader, the proposal waits for one until the deadline. The result is the output of this node's own state
+    /// machine.
     pub fn propose(&self, data: impl Into<Bytes>) -> Pending<Applied<R>, ProposeError> {
         self.propose_by(data, self.deadline())
     }
@@ -179,7 +180,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// The first step of a linearizable read. Resolves when this node's state machine contains everything that was
-    /// acknowledged before the call, with the index that this required. Then read the state.
+    /// acknowledged before the call. The result is the index that had to be applied for that. Then read the state.
     pub fn read_index(&self) -> Pending<u64, ReadError> {
         self.read_index_by(self.deadline())
     }
@@ -190,8 +191,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// The result of [`read_index`](Self::read_index) without a call to the node thread, if this node is the only
-    /// member, leads, and has applied an entry of its term and all committed entries. Otherwise `None`, also while a
-    /// write hangs or the node stops: call `read_index` then.
+    /// member, is the leader, and has applied an entry of its term and all committed entries. Otherwise `None`, also
+    /// while a write hangs or the node stops: call `read_index` then.
     #[must_use]
     pub fn try_read_index(&self) -> Option<u64> {
         let shared = self.shared();
@@ -236,8 +237,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Transfers leadership to the voter with the highest [priority](crate::membership::Profile) that could take over
     /// now, if that is higher than this member's. Otherwise resolves at once. Call it on the leader, for example after
-    /// a preferred member has come back: a leader never gives way unasked. [`leader`](Self::leader) then names the
-    /// result.
+    /// a preferred member has come back: a leader never transfers its leadership for that reason by itself.
+    /// [`leader`](Self::leader) then names the result.
     pub fn transfer_to_preferred(&self) -> Pending<(), TransferError> {
         self.transfer(None)
     }
@@ -253,14 +254,15 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
     }
 
-    /// Campaigns now instead of waiting for the election timeout. Does nothing on a leader or a node that cannot lead,
-    /// nor, with [lease reads](crate::Config::lease_reads), while the leader's lease may be in force.
+    /// Campaigns now instead of waiting for the election timeout. Does nothing on a leader, or on a node that cannot
+    /// lead. With [lease reads](crate::Config::lease_reads), it also does nothing while the leader's lease may be in
+    /// force.
     pub fn campaign(&self) {
         let _ = self.shared().inbox.data(Data::Campaign); // best effort: the node is busy, or has ended
     }
 
-    /// Lets `ticks` heartbeat intervals pass at once. Does nothing, with [lease reads](crate::Config::lease_reads),
-    /// while the leader's lease may be in force: an early election would break it.
+    /// Lets `ticks` heartbeat intervals pass at once. With [lease reads](crate::Config::lease_reads), this does nothing
+    /// while the leader's lease may be in force, because an early election would break the lease.
     pub fn advance_ticks(&self, ticks: u32) {
         let _ = self.shared().inbox.data(Data::AdvanceTicks(ticks)); // best effort: the node is busy, or has ended
     }
@@ -279,15 +281,15 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
     }
 
-    /// Passes a message from `from` to the node that did not arrive through its transport. It is validated like any
-    /// other, and dropped if too many are waiting.
+    /// Passes the node a message from `from` that did not arrive through the transport. The message is validated like
+    /// any other, and dropped if too many are waiting.
     pub fn step(&self, from: u64, message: Message) {
         if self.shared().inbox.data(Data::Message { from, message: Box::new(message) }).is_err() {
             self.shared().counters.messages_shed.add(1);
         }
     }
 
-    /// Term, role, leader, commit and applied index, as last published: never waits.
+    /// Term, role, leader, commit and applied index, as the node last published them. Never waits.
     #[doc(alias = "SoftState")]
     #[must_use]
     pub fn vitals(&self) -> Vitals {
@@ -377,8 +379,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// closes the log. Returns how the node ended, which may have happened earlier. Can be called repeatedly and from
     /// any thread, and takes no longer than [`Config::stop_timeout`](crate::Config::stop_timeout).
     ///
-    /// A restore or a snapshot that is under way is given up, and a state machine that hangs is left behind. Only a
-    /// disk that hangs keeps the log open beyond this call, which is logged.
+    /// A restore or a snapshot that is under way is cancelled, and a state machine that hangs is abandoned. Only a disk
+    /// that hangs keeps the log open beyond this call, which is logged.
     #[doc(alias = "stop")]
     pub fn shutdown(&self) -> NodeEnd {
         self.node.shutdown(None)
@@ -386,8 +388,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
     /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not
-    /// take over within an election timeout, the leader tries again. It stops as soon as the successor has deposed it,
-    /// which can be just before that has won.
+    /// take over within an election timeout, the leader tries again. The leader stops as soon as the successor has
+    /// deposed it, which can be just before the successor has won the election.
     pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
         self.node.shutdown(Some(self.shared().after(patience)))
     }

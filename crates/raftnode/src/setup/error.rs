@@ -25,16 +25,16 @@ pub enum SetupError {
         /// What is wrong with it.
         fault: UrlFault,
     },
-    /// The list of founders is empty, or has a URL twice.
-    #[error("the founders cannot begin a cluster: {0}")]
+    /// The list of initial members (founders) is empty, or contains a URL twice.
+    #[error("the founders cannot bootstrap a cluster: {0}")]
     Founders(#[source] InitialError),
-    /// The list of founders lacks this member's URL.
+    /// The list of initial members lacks this member's URL.
     #[error("{url} is not among the founders: list it on all of them, or join their cluster")]
     NotAFounder {
         /// This member's URL.
         url: String,
     },
-    /// The path of the data directory is empty, as from a variable that is not set.
+    /// The path of the data directory is empty, for example because an environment variable is not set.
     #[error("the path of the data directory is empty: name one")]
     NoDirectory,
     /// The log cannot be opened or created.
@@ -45,7 +45,7 @@ pub enum SetupError {
         /// The log's error.
         source: WalStoreError,
     },
-    /// The log is not one from which this member can start.
+    /// The log has failed a check, so this member cannot start from it.
     #[error("cannot start from the data directory {}: {source}", dir.display())]
     Boot {
         /// The data directory.
@@ -53,7 +53,7 @@ pub enum SetupError {
         /// The check that failed.
         source: Box<BootError>,
     },
-    /// A backup is restored only into a directory without a member.
+    /// The directory already holds a member. A backup is restored only into a directory without one.
     #[error(
         "{} holds a member: restart it with `found` or `join`, or with `start`; or restore into an empty directory",
         dir.display()
@@ -62,7 +62,7 @@ pub enum SetupError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The other founders object to this one.
+    /// The other initial members refuse this one.
     #[error("{objection}{}", advice(.0), objection = .0)]
     Unwelcome(Unwelcome),
     /// A running cluster has a member at this URL, and the directory is empty.
@@ -75,7 +75,8 @@ pub enum SetupError {
         /// This member's URL.
         url: String,
     },
-    /// The directory is that of a removed member, or of a founder that has begun again beside its cluster.
+    /// The directory belongs to a removed member, or to an initial member that has bootstrapped a second cluster beside
+    /// its real one.
     #[error(
         "{} holds a member that has left the cluster, or never was in it: move the directory away, remove the member's \
          URL on another one if it is listed there, invite it again, and let it join",
@@ -85,29 +86,30 @@ pub enum SetupError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// A joiner was given no URL but its own.
+    /// The member was told to join, but was given no URL except its own.
     #[error("a joiner needs the URL of another member")]
     NoMembers,
-    /// No member answered the joiner in time.
+    /// No member answered the joining member in time.
     #[error("no member of the cluster answers: {0}")]
     Unreachable(#[source] QueryError),
-    /// The cluster has no member with the joiner's URL. [`add_voter`](crate::NodeHandle::add_voter) invites one.
+    /// The cluster has no member with the joining member's URL. [`add_voter`](crate::NodeHandle::add_voter) invites
+    /// one.
     #[error("{url} was not invited: invite it on a running member first, with exactly this URL")]
     NotInvited {
         /// This member's URL.
         url: String,
     },
-    /// The joiner cannot read what the cluster writes. Upgrade it, or raise its `max_levels`.
+    /// The joining member cannot read what the cluster writes. Upgrade it, or raise its `max_levels`.
     #[error(
         "the cluster is at level {needed}, this member reads up to {reads}: start a newer version"
     )]
     Level {
         /// The levels of the cluster.
         needed: Levels,
-        /// The levels that the joiner reads and is allowed.
+        /// The highest levels that the joining member can read and is allowed to use.
         reads: Levels,
     },
-    /// A member could not admit the joiner in time, for example without a leader. Try again.
+    /// A member could not admit the joining member in time, for example because there is no leader. Try again.
     #[error("the member at {url} cannot admit this one now: {reason}")]
     NotAdmitted {
         /// The URL of the member that answered.
@@ -115,13 +117,14 @@ pub enum SetupError {
         /// What it answered.
         reason: String,
     },
-    /// The joiner was admitted, and no leader has reached it. The directory holds the member: correct the cause, and
-    /// start it again. To join under another URL, remove this one, and empty the directory.
+    /// The joining member was admitted, but no leader has reached it. The directory holds the member: correct the
+    /// cause, and start it again. To join under another URL, remove this member from the cluster, and empty the
+    /// directory.
     #[error("this member was admitted, but the leader does not reach it at {url}: {reason}")]
     NotReached {
         /// This member's URL.
         url: String,
-        /// The refusals of connections, or how the node has ended.
+        /// Why connections were refused, or how the node has ended.
         reason: String,
     },
     /// The port or the certificates cannot be used.
@@ -144,21 +147,21 @@ pub enum SetupError {
         url: String,
         /// The name of this program's application.
         ours: String,
-        /// The name of the peer's.
+        /// The name of the peer's application.
         theirs: String,
     },
-    /// No member has admitted this one in time, and not all peers have answered as fellow founders. The directory
-    /// still holds no member, so the call can be repeated.
+    /// No member has admitted this one in time, and not all peers have answered that they are about to bootstrap with
+    /// the same list. The directory still holds no member, so the call is safe to retry.
     #[error(
-        "no cluster was joined or founded in time: {}; to found one, start all peers together with the same list; to \
-         join one, start a majority of its members, or rescue a survivor if that is lost",
+        "no cluster was joined or bootstrapped in time: {}; to bootstrap one, start all peers together with the same \
+         list; to join one, start a majority of its members, or rescue a survivor if that is lost",
         reasons.join("; ")
     )]
     #[non_exhaustive]
     NoCluster {
         /// The URLs of the peers that did not answer.
         silent: Vec<String>,
-        /// For each peer that stands in the way, its URL and why.
+        /// The URL of each peer that prevents the start, with the reason.
         reasons: Vec<String>,
     },
     /// The directory is empty, or its member was still joining.
@@ -170,17 +173,17 @@ pub enum SetupError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The member was not rescued, because a majority of the voters answers, counting itself.
+    /// The member was not rescued, because a majority of the voters answers. This member counts towards that majority.
     #[error(
-        "no rescue is needed, because this member is a majority with {}: start it as usual, and replace the members \
-         that are lost; {RETRY}",
+        "no rescue is needed, because this member forms a majority with {}: start it as usual, and replace the \
+         members that are lost; {RETRY}",
         urls.join(", ")
     )]
     MajorityAnswers {
         /// The URLs of the members that answer.
         urls: Vec<String>,
     },
-    /// The member was not rescued, because another has a newer log, or an equal one that is being rescued.
+    /// The member was not rescued, because another survivor has a newer log, or has an equal log and is being rescued.
     #[error(
         "the survivor at {url} has a newer log, or is being rescued: rescue that one, and let this one join it with an \
          empty directory; {RETRY}"
@@ -189,7 +192,7 @@ pub enum SetupError {
         /// The URL of that survivor.
         url: String,
     },
-    /// The member was not rescued, because another has been.
+    /// The member was not rescued, because another member has already been rescued.
     #[error(
         "the member at {url} has been rescued already: move this directory away, and join it with an empty one; \
          {RETRY}"
@@ -198,18 +201,19 @@ pub enum SetupError {
         /// The URL of that member.
         url: String,
     },
-    /// The last start was a rescue too, or a refused one, and no majority answers. The others may only start late.
+    /// The previous start was also a rescue, even if a refused one, and no majority answers. The other members may just
+    /// be starting late.
     #[error(
         "no majority answers, and the last start was a rescue too, so the call may have been left in the program: \
-         start this member as usual; if the majority is lost again, delete {} and repeat the rescue",
+         start this member as usual; if the majority is lost again, delete {} and retry the rescue",
         marker.display()
     )]
     RescueRepeated {
         /// The file that records the last rescue. Every other kind of start deletes it.
         marker: PathBuf,
     },
-    /// The file that records a rescue cannot be read, made or deleted.
-    #[error("cannot use {}: {source}; correct that, and repeat the call", path.display())]
+    /// The file that records a rescue cannot be read, created or deleted.
+    #[error("cannot use {}: {source}; correct that, and retry the call", path.display())]
     Marker {
         /// The file.
         path: PathBuf,
@@ -224,7 +228,7 @@ pub enum SetupError {
         /// What is wrong with the log.
         source: Box<ReplayError>,
     },
-    /// The member was not rescued, because a process that may be a member runs, and cannot be asked.
+    /// The member was not rescued, because a process that may be a member is running, but cannot be queried.
     #[error(
         "a process runs at {url}, and cannot be asked whether a rescue is needed ({reason}): correct that, for \
          example the certificates, or stop that process; {RETRY}"
@@ -233,7 +237,7 @@ pub enum SetupError {
     SurvivorNotAsked {
         /// The URL of that process.
         url: String,
-        /// Why it cannot be asked.
+        /// Why the process cannot be queried.
         reason: String,
     },
 }

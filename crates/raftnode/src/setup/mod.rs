@@ -41,9 +41,10 @@ type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>
 
 /// Starts a member with its log in a directory, and TCP connections to the others.
 ///
-/// [`start`](Self::start) is the same call on every machine; [`found`](Self::found) and [`join`](Self::join) say how
-/// the member begins. If the directory holds a member, all three restart that one, so a program makes the same call at
-/// every start. They block.
+/// [`start`](Self::start) is the same call on every machine, and decides by itself whether to bootstrap a cluster or to
+/// join one. With [`found`](Self::found), which bootstraps, and [`join`](Self::join), you decide. If the directory
+/// already holds a member, all three restart that member, so a program can make the same call at every start. All three
+/// methods block.
 ///
 /// ```no_run
 /// # use oarlock_raftnode::{NodeSetup, SetupError, StateMachine};
@@ -78,8 +79,8 @@ impl fmt::Debug for NodeSetup {
 }
 
 impl NodeSetup {
-    /// A member whose data is in `dir`, which is created if necessary. The other members reach it at `url`, such as
-    /// `http://10.0.0.1:7001`.
+    /// Sets up a member whose data is in `dir`, which is created if necessary. The other members reach it at `url`,
+    /// such as `http://10.0.0.1:7001`.
     pub fn new(dir: impl Into<PathBuf>, url: impl Into<String>) -> Self {
         Self {
             dir: dir.into(),
@@ -97,13 +98,14 @@ impl NodeSetup {
         }
     }
 
-    /// The node's settings. Unless they name [`max_levels`](Config::max_levels), all levels are allowed.
+    /// The node's settings. Unless they set [`max_levels`](Config::max_levels), all levels are allowed.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// The settings of the connections, such as certificates for `https` URLs. A joiner asks with them too.
+    /// The settings of the connections, such as certificates for `https` URLs. A joining member also uses them for its
+    /// request to join.
     pub fn transport(mut self, options: TcpOptions) -> Self {
         self.transport = options;
         self
@@ -115,44 +117,47 @@ impl NodeSetup {
         self
     }
 
-    /// A text that is part of a new cluster's id, so that clusters with the same URLs refuse each other. All founders
-    /// need the same one; joiners need none. Defaults to `oarlock`.
+    /// A cluster token, which is part of a new cluster's id, so that clusters with the same URLs refuse each other. All
+    /// initial members need the same token, and joining members need none. Defaults to `oarlock`.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = token.into();
         self
     }
 
-    /// Names the program's application. A joiner or founder is refused before its first start if a peer that answers
-    /// has another name and the same [highest machine level](StateMachine::max_level), so a new level may bring a new
-    /// name. A peer without a name fits every program. Defaults to none.
+    /// Names the program's application. A joining or bootstrapping member is refused before its first start if a peer
+    /// that answers has another name and the same [highest machine level](StateMachine::max_level). So an application
+    /// may change its name together with its level. A peer without a name matches every program. Defaults to none.
     pub fn application(mut self, name: impl Into<String>) -> Self {
         self.application = Some(name.into());
         self
     }
 
-    /// Adds every process that asks this member to [join](Self::join): without TLS, any that reaches the port. By
-    /// default, a joiner has to be invited with [`NodeHandle::add_voter`] first.
+    /// Admits every process that asks this member for permission to [join](Self::join). Without TLS, that is any
+    /// process that reaches the port. By default, a joining member has to be invited with [`NodeHandle::add_voter`]
+    /// first.
     pub const fn open_joins(mut self) -> Self {
         self.joins.is_open = true;
         self
     }
 
-    /// How long a joiner keeps asking while no member answers, or it is not invited, and how long a founder waits
-    /// for other founders to leave another cluster. Defaults to 10 s, and to 30 s for [`start`](Self::start).
+    /// How long a joining member retries while no member answers, or while it is not invited. This is also how long an
+    /// initial member waits for the other initial members to leave another cluster. Defaults to 10 s, and to 30 s for
+    /// [`start`](Self::start).
     pub const fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = Some(timeout);
         self
     }
 
-    /// How long a sole founder listens before it founds. If it has lost its directory, and its cluster has grown, it
-    /// knows nobody to ask, but the other members dial it. Defaults to 2.5 s, since they do so at least every two
-    /// seconds. With [`start`](Self::start), every founder listens, and so does a member before its rescue.
+    /// How long the only initial member of a cluster listens before it bootstraps. If that member has lost its
+    /// directory after its cluster has grown, it knows no peer to ask, but the other members dial it. Defaults to 2.5
+    /// s, since they dial at least every two seconds. With [`start`](Self::start), every initial member listens this
+    /// long, and so does a member before its rescue.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
     }
 
-    /// Sets what only a [`NodeBuilder`] has, such as an observer, a name or a profile.
+    /// Sets the options that only a [`NodeBuilder`] has, such as an observer, a name or a profile.
     pub fn builder(
         mut self,
         customize: impl FnOnce(NodeBuilder) -> NodeBuilder + Send + 'static,
@@ -174,15 +179,17 @@ impl NodeSetup {
         self
     }
 
-    /// Restarts the member in the directory. If there is none, it joins the cluster that any of the `peers` runs, or
-    /// founds one if every peer answers as a founder with the same list, which includes this member's URL.
+    /// Restarts the member in the directory. If the directory holds none, the member joins the cluster that any of the
+    /// `peers` belongs to. If every peer answers that it is about to bootstrap with the same list, they bootstrap a new
+    /// cluster. The list must include this member's URL.
     ///
     /// While the member runs, the URLs of its list count as invited. So a cluster grows when one of its members is
     /// restarted with a longer list. A member that was removed is refused with its old directory, and joins as a new
     /// one with an empty directory.
     ///
     /// # Errors
-    /// [`SetupError`]. After the [timeout](Self::join_timeout), [`SetupError::NoCluster`] names the silent peers.
+    /// [`SetupError`]. After the [timeout](Self::join_timeout), [`SetupError::NoCluster`] names the peers that did not
+    /// answer.
     pub fn start<M: StateMachine>(
         mut self,
         peers: &[impl AsRef<str>],
@@ -200,8 +207,9 @@ impl NodeSetup {
         })
     }
 
-    /// Founds a cluster with the members at these URLs, or restarts. All founders need the same list, in any order,
-    /// which includes their own URL.
+    /// Bootstraps a new cluster whose initial members, the *founders*, are at these URLs. If the directory already
+    /// holds a member, restarts that member instead. All founders need the same list, in any order, which includes
+    /// their own URL.
     ///
     /// # Errors
     /// [`SetupError`], also if the other members know that this one has run before, and so has lost its directory.
@@ -222,11 +230,12 @@ impl NodeSetup {
         self.run(log, recovered, machine)
     }
 
-    /// Joins the cluster of the running members at these URLs, of which one is enough, or restarts. The member is a
-    /// learner until it has caught up, for which its first start waits up to 10 s.
+    /// Joins the cluster of the running members at these URLs. One URL is enough. If the directory already holds a
+    /// member, restarts that member instead. A new member is a learner until it has caught up, and its first start
+    /// waits up to 10 s for that.
     ///
     /// # Errors
-    /// [`SetupError`]. A join that fails never founds a cluster.
+    /// [`SetupError`]. A join that fails never bootstraps a cluster.
     pub fn join<M: StateMachine>(
         self,
         members: &[impl AsRef<str>],
@@ -268,8 +277,8 @@ impl NodeSetup {
         Ok(node)
     }
 
-    /// Founds a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is
-    /// [that of the backup](crate::Backup::machine_level). Restart the member with [`found`](Self::found) or
+    /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
+    /// of the backup](crate::Backup::machine_level). Restart the member with [`found`](Self::found) or
     /// [`join`](Self::join).
     ///
     /// # Errors

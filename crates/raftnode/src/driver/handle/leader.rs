@@ -13,11 +13,12 @@ use crate::driver::requests::framer::Proposal;
 impl<R: Send + 'static> NodeHandle<R> {
     /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of
     /// heartbeats that began after this call, and once this member has applied everything that was committed before
-    /// that round. So its state then shows all that earlier leaders have committed, and in that term no other member
-    /// leads.
+    /// that round. Its state then contains everything that earlier leaders have committed, and no other member leads in
+    /// that term.
     ///
-    /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: give it to
-    /// [`propose_in_term`](Self::propose_in_term), or let the receivers of orders refuse orders of an earlier term.
+    /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: pass it to
+    /// [`propose_in_term`](Self::propose_in_term), or send it to other systems as a fencing token, so that they refuse
+    /// requests of an earlier term.
     ///
     /// Fails with [`ReadError::NotLeader`] at once on a member that does not lead, and as soon as a leader loses the
     /// leadership. Calls that wait together share one round.
@@ -30,20 +31,20 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.read(deadline, ReadKind::Leadership)
     }
 
-    /// Proposes `data` for one term: it has an effect only if this member appends it as the leader of `term`. It is
-    /// never forwarded, and never proposed again in another term.
+    /// Proposes `data` for one term only. The proposal has an effect only if this member appends it as the leader of
+    /// `term`. It is never forwarded, and never retried in another term.
     ///
     /// Use it for decisions that only a leader may make, and that a later leader might make differently: a scheduler's
-    /// assignments, an allocator's next range, the end of a lease. Get the term from
-    /// [`confirm_leadership`](Self::confirm_leadership), decide by the state, and propose the decision in that term. No
-    /// other leader can have decided anything in between that the state did not show. But this member can, also by an
-    /// earlier proposal whose outcome is unknown: wait for each decision before you make the next, and let the state
-    /// machine refuse those that no longer fit.
+    /// assignments, an allocator's next range, the expiry of a lease. Get the term from
+    /// [`confirm_leadership`](Self::confirm_leadership), decide based on the state, and propose the decision in that
+    /// term. No other leader can have decided anything in between that the state did not show. But this member can have
+    /// done so, for example by an earlier proposal whose outcome is unknown. So wait for each decision before you make
+    /// the next, and let the state machine refuse decisions that no longer fit.
     ///
-    /// If this member does not lead in `term`, it fails at once with [`ProposeError::NotLeaderInTerm`]. If the
-    /// leadership is lost while the proposal waits to be committed, the next leader keeps it or not. It succeeds if it
-    /// was kept, and fails with the same error once an entry of a later term is committed without it. If the deadline
-    /// passes before that, the outcome is unknown.
+    /// If this member does not lead in `term`, the proposal fails at once with [`ProposeError::NotLeaderInTerm`]. If
+    /// the leadership is lost while the proposal waits to be committed, the next leader may or may not keep it. The
+    /// proposal succeeds if it was kept, and fails with the same error once an entry of a later term is committed
+    /// without it. If the deadline passes before that, the outcome is unknown.
     ///
     /// ```
     /// # use oarlock_raftnode::NodeHandle;
@@ -74,14 +75,15 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.propose_as(data.into(), deadline, |id, data| Proposal::in_term(id, data, term))
     }
 
-    /// Asks the service of the leader something, over the connections between the members, and resolves with its
-    /// answer. If this member leads, its own service is asked. What a question means is up to the service; it answers
-    /// in the handler that was given to [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
+    /// Sends a question to the application on the leader, over the connections between the members, and resolves with
+    /// the answer. If this member leads, its own application is asked. The application defines what a question means,
+    /// and answers in the handler that was given to
+    /// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).
     ///
     /// Without a leader, the question waits for one until the deadline of
-    /// [`Config::request_timeout`](crate::Config::request_timeout). It is sent again if no answer comes, also to the
-    /// next leader. So the services of several members may see it, and one service more than once, also after this has
-    /// resolved: a question must be one that may be repeated. For everything else there is [`propose`](Self::propose).
+    /// [`Config::request_timeout`](crate::Config::request_timeout). The question is retried if no answer comes, also
+    /// with the next leader. So several members may see it, and one member may see it more than once, even after this
+    /// call has resolved. A question must therefore be idempotent. For everything else, use [`propose`](Self::propose).
     ///
     /// ```
     /// # use oarlock_raftnode::{AskError, NodeBuilder, NodeHandle};

@@ -9,7 +9,8 @@ use oarlock_membership::Levels;
 use super::NodeHandle;
 
 impl<R: Send + 'static> NodeHandle<R> {
-    /// The levels in force on this node. Proposals may use them. They never fall.
+    /// The levels in force on this node. A level is a cluster-wide feature version. Proposals may use the levels in
+    /// force, which never decrease.
     #[must_use]
     pub fn levels(&self) -> Levels {
         self.shared().read(|published| published.cluster.levels())
@@ -27,8 +28,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.shared().level_status()
     }
 
-    /// Waits until a machine level is in force on this node, for at most `timeout`, before a request that needs it. If
-    /// a member blocks a level upgrade, the error says so at once.
+    /// Waits until a machine level is in force on this node, for at most `timeout`. Call it before a request that needs
+    /// that level. If a member blocks a level upgrade, the call fails at once with an error that says so.
     ///
     /// # Errors
     /// [`LevelError`]; nothing was proposed.

@@ -16,19 +16,20 @@ use crate::driver::requests::conditions::Condition;
 use crate::waiter::pending;
 
 impl<R: Send + 'static> NodeHandle<R> {
-    /// Takes a snapshot that covers everything that this node knows to be committed, unless there is one. Resolves
-    /// with the snapshot's index when it is durable. A state machine that keeps its own data is flushed instead.
+    /// Takes a snapshot that covers everything that this node knows to be committed, unless such a snapshot exists.
+    /// Resolves with the snapshot's index when it is durable. A state machine that keeps its own data is flushed
+    /// instead.
     pub fn snapshot_now(&self, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::Snapshot(self.vitals().commit.max(1)), timeout)
     }
 
     /// Takes a backup of the state machine as the node holds it: with its [sessions](crate::sessions), and with its own
-    /// data if it keeps any. [`found_from_backup`](crate::bootstrap::found_from_backup) begins a cluster with it.
+    /// data if it keeps any. [`found_from_backup`](crate::bootstrap::found_from_backup) bootstraps a cluster from it.
     ///
-    /// The backup covers everything that this node knows to be committed, and needs no majority. To include every
-    /// write that any member has acknowledged, call [`read_index`](Self::read_index) first. The view comes from
-    /// [`StateMachine::snapshot`](crate::StateMachine::snapshot), perhaps while that of a snapshot is still being
-    /// written. Log and snapshots stay as they are.
+    /// The backup covers everything that this node knows to be committed, and needs no majority. To include every write
+    /// that any member has acknowledged, call [`read_index`](Self::read_index) first. The view comes from
+    /// [`StateMachine::snapshot`](crate::StateMachine::snapshot), which may be called while the view of a regular
+    /// snapshot is still being written. Log and snapshots stay as they are.
     ///
     /// ```
     /// # use oarlock_raftnode::{NodeHandle, SnapshotView};
@@ -46,17 +47,19 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.ask_node(Data::Backup(request), pending.by(deadline))
     }
 
-    /// Compacts this member's log up to and including `index`, after a snapshot if none covers that index. Resolves
-    /// with the index up to which the log is compacted; the store frees its space afterwards, in whole segments.
+    /// Compacts this member's log up to and including `index`. If no snapshot covers that index, the node takes one
+    /// first. Resolves with the index up to which the log is compacted; the store frees its space afterwards, in whole
+    /// segments.
     ///
     /// This overrides [`Config::snapshot_catchup_entries`], so a follower that lacks these entries will need a
-    /// snapshot. It waits for members that are receiving or restoring one.
+    /// snapshot. The call waits for members that are receiving or restoring a snapshot.
     pub fn compact_log(&self, index: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::Compacted(index), timeout)
     }
 
-    /// Limits the bytes a second of all snapshots that this member sends, including those under way; `None` lifts the
-    /// limit. Returns whether the transport can do that. Those of `oarlock-transport` can.
+    /// Limits the total throughput, in bytes per second, of all snapshots that this member sends, including those under
+    /// way; `None` lifts the limit. Returns whether the transport can do that. The transports of `oarlock-transport`
+    /// can.
     pub fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
         self.shared()
             .transport
@@ -64,7 +67,8 @@ impl<R: Send + 'static> NodeHandle<R> {
             .is_some_and(|transport| transport.set_snapshot_bandwidth(bytes_per_second))
     }
 
-    /// The configuration in force: that of the start, or of the last [`reconfigure`](Self::reconfigure).
+    /// The configuration in force: the one that the node was started with, or that of the last
+    /// [`reconfigure`](Self::reconfigure).
     pub fn config(&self) -> Config {
         self.shared().settings.lock().clone()
     }
@@ -76,7 +80,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// | freely | `snapshot_count`, `snapshot_bytes`, `small_state_bytes`, `snapshot_catchup_entries` and `_bytes` |
     /// | freely | `restore_log_bytes`, `max_apply_bytes`, `max_apply_backlog`, `max_unsynced_bytes`, `max_learners` |
     /// | up to its value at the start | `max_request_bytes`, for proposals of this node's callers |
-    /// | never | all others; above all the timeouts, because leases rest on them |
+    /// | never | all others; in particular the timeouts, because leases depend on them |
     ///
     /// ```
     /// # fn tune(node: &oarlock_raftnode::NodeHandle<()>) -> Result<(), oarlock_raftnode::ConfigError> {

@@ -16,12 +16,12 @@ use crate::driver::requests::waiters::Waiter;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes
-    /// one lock and one wake for all, and results that are known together are delivered together.
+    /// one lock and one wake-up for all proposals, and results that become known together are delivered together.
     ///
-    /// Each proposal is one of its own, as from [`propose`](Self::propose), with the same deadline and the same errors:
-    /// some may fail while others succeed. Each has exactly one result, which `results` gets under the number that you
-    /// gave with the data. If the node is blocked by its disk, results come late: use a clock of your own to give up,
-    /// as with a future.
+    /// Each proposal is independent, like one from [`propose`](Self::propose), with the same deadline and the same
+    /// errors: some may fail while others succeed. Each has exactly one result, which is delivered to `results` with
+    /// the number that you passed with the data. If the node is blocked by its disk, results come late: use a clock of
+    /// your own to give up, as with a future.
     ///
     /// ```
     /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};

@@ -16,9 +16,10 @@ use crate::driver::requests::waiters::Waiter;
 use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {
-    /// Adds a member that becomes a voter by itself. Resolves when the member is a learner; start it then.
+    /// Adds a member as a learner that is promoted to a voter automatically. Resolves when the member has been added as
+    /// a learner. Start the member then.
     ///
-    /// The cluster records the wish with the member, and promotes the member when it has caught up, whichever member
+    /// The cluster records that the member is to be promoted, and promotes it when it has caught up, whichever member
     /// leads by then, and also after restarts. A member that never starts never counts for the majority. It does count
     /// for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you add the
     /// next member, call [`until_voter`](Self::until_voter). If the member never becomes a voter,
@@ -30,10 +31,10 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.request_change(ChangeRequest::add_future_voter(member))
     }
 
-    /// Makes a voter a learner. If that voter leads, it hands leadership over first.
+    /// Makes a voter a learner. If that voter leads, it transfers its leadership first.
     ///
-    /// This does not check that a majority of the remaining voters runs: ask [`Cluster::ready_to_remove`] first. While
-    /// the cluster has its limit of learners, it is refused with
+    /// This does not check that a majority of the remaining voters is running, so call [`Cluster::ready_to_remove`]
+    /// first. While the cluster has its limit of learners, the demotion is refused with
     /// [`TooManyLearners`](crate::membership::ChangeError::TooManyLearners).
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
@@ -43,7 +44,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Publishes this member's priority as a leader and its labels, which every member then finds in
-    /// [`Cluster::profile`]. The node repeats that until the cluster has them, whatever this call returns.
+    /// [`Cluster::profile`]. The node retries until the cluster has them, whatever this call returns.
     ///
     /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
     /// [`Levels::ALL`](crate::Levels::ALL).
@@ -53,7 +54,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
-    /// proposed. A leader that is to be removed hands leadership over first.
+    /// proposed. A leader that is to be removed transfers its leadership first.
     ///
     /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
     /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was
@@ -61,11 +62,11 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
     /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
     ///
-    /// Raft allows one change at a time, so wait for each before you request the next, or make them as one with
+    /// Raft allows one change at a time, so wait for each before you request the next, or combine them with
     /// [`change_members_jointly`](Self::change_members_jointly). While an earlier change is uncommitted, which may last
-    /// for ever, the next is refused with [`ConfChangePending`](crate::ProposeError::ConfChangePending); it has no
-    /// effect, so repeat it later. Changes wait at the leader, up to 64, only while the earlier one is committed and
-    /// not yet applied, or during a change of the leader or the levels.
+    /// for ever, the next is refused with [`ConfChangePending`](crate::ProposeError::ConfChangePending). The refused
+    /// change has no effect, so retry it later. Up to 64 changes can wait at the leader, but only while the earlier
+    /// change is committed and not yet applied, or during a change of the leader or the levels.
     #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]
     pub fn change_members(&self, change: Change) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeEntry::new(change))
@@ -164,10 +165,10 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Publishes this member's name and client URLs, and the id of its data directory, to all members.
     ///
-    /// The node repeats it until the cluster has them, whatever this call returns. If this is never called, the node
+    /// The node retries until the cluster has them, whatever this call returns. If this is never called, the node
     /// publishes the data directory id automatically. The other members then refuse connections of this member from any
     /// other directory, such as an empty one, which does not have the votes of the member. A member that has just
-    /// joined may get *outcome unknown*, if a snapshot brought it what it had published.
+    /// joined may get *outcome unknown*, if the result of its publication reached it in a snapshot.
     pub fn publish(
         &self,
         name: impl Into<String>,

@@ -20,7 +20,7 @@ use page::{Page, Reading};
 /// The metrics of a node, from [`NodeHandle::metrics`]. `to_string` gives their present values in Prometheus's text
 /// format, and a [`Registry`] takes them as a [`Collector`].
 ///
-/// They have the names of the Oarlock server's, which are etcd's where etcd has them, so its
+/// The metrics have the same names as the Oarlock server's, which uses etcd's names where they exist. So the server's
 /// [alert rules](https://github.com/oarlock-rs/oarlock/blob/main/docs/metrics.md) apply. Every series has the labels
 /// `cluster_id` and `member_id`, in hexadecimal, so one registry can hold several nodes.
 ///

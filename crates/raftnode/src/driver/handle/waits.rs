@@ -12,7 +12,7 @@ use crate::waiter::{Pending, pending};
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Subscribes to this node's events: leadership, peers, members and snapshots. The first events describe the
-    /// present, so a subscriber on a leader begins with [`LeadershipGained`](crate::NodeEvent::LeadershipGained).
+    /// current state, so a subscriber on a leader begins with [`LeadershipGained`](crate::NodeEvent::LeadershipGained).
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
         self.shared().subscribers.subscribe()
@@ -31,14 +31,15 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Resolves with `id` when this node knows that member as a voter. Works on every member, also on the new one.
     ///
     /// After [`WaitError::TimedOut`], look at [`Status::links`](crate::Status::links) on either side. It says whether
-    /// the member is connected, or why it is refused, as for too low a [`max_levels`](crate::Config::max_levels).
+    /// the member is connected, or why it is refused, for example because its [`max_levels`](crate::Config::max_levels)
+    /// is too low.
     pub fn until_voter(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::Voter(id), timeout)
     }
 
     /// Resolves when the log of member `id` holds everything that was committed before this call, and enough for a
-    /// promotion, with the last index of that log. Call it on the leader, which then accepts the promotion for as long
-    /// as it leads and the member answers, however the log grows.
+    /// promotion. The result is the last index of that log. Call this on the leader, which then accepts the promotion
+    /// for as long as it leads and the member answers, however the log grows.
     pub fn until_caught_up(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::CaughtUp { id, index: self.vitals().commit }, timeout)
     }
