@@ -69,7 +69,7 @@ pub enum Error {
     },
 
     /// The batch, or a part of it, is larger than a segment can hold. The caller's fault; nothing was written.
-    /// Write less at once, or open the log with a larger segment size.
+    /// Write less at once, or use larger segments. Metadata has at most 1 MiB, however large the segments are.
     #[error("{bytes} bytes exceed the limit of {limit} bytes: write less at once")]
     TooLarge {
         /// The size that was asked for.

@@ -1,5 +1,5 @@
 //! Compares the log with the floor, which is the least that any log has to do: `cargo bench -p oarlock-wal`. The ratios
-//! are of one run. `cargo xtask bench wal` in the repository compares other logs, too, and has the targets.
+//! are of one run. `cargo xtask bench wal` in the repository compares other logs, too.
 //!
 //! A synced write ends in a wait. On a busy machine an ordinary process then also waits for the scheduler's next tick,
 //! and every figure is 4 ms. So run the bench as `chrt -r 1 cargo bench -p oarlock-wal` where that is allowed.
