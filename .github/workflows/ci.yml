@@ -89,4 +89,4 @@ jobs:
       - run: cargo build --locked --workspace
       - name: the loopback addresses of the members in the tests of TLS
         run: sudo ifconfig lo0 alias 127.0.0.2 && sudo ifconfig lo0 alias 127.0.0.3
-      - run: cargo test --locked -p oarlock-wal -p oarlock-membership -p oarlock-transport
+      - run: cargo test --locked -p oarlock-wal -p oarlock-membership -p oarlock-tls -p oarlock-transport

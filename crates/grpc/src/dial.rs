@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, pin::Pin, sync::Arc, task::Poll};
 
 use hyper_util::rt::TokioIo;
-use oarlock_transport::tls::HandshakeFault;
+use oarlock_tls::HandshakeFault;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{
     TlsConnector,

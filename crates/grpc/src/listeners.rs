@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use oarlock_transport::{Accepts, tls::Tls};
+use oarlock_tls::{Accepts, Tls};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
@@ -76,7 +76,7 @@ impl Listeners {
 #[cfg(test)]
 mod tests {
     use axum::{Extension, Router, routing::get};
-    use oarlock_transport::tls::{Authority, Request, TlsOptions};
+    use oarlock_tls::{Authority, Request, TlsOptions};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::TcpStream,

@@ -1,4 +1,4 @@
-//! The `Debug` of errors. The crate has its own copy, because it depends on no other crate of the workspace.
+//! The `Debug` of errors. The crate has its own copy, because it does not depend on `oarlock-logstore`.
 
 use std::error::Error;
 use std::fmt;

@@ -57,6 +57,7 @@ fn is_unstable(code: &str) -> bool {
 fn facade(library: &str) -> &str {
     match library.trim_start_matches("oarlock_") {
         "core" | "linearizability" | "logstore" | "sessions" | "sim" | "wire" => "oarlock_raftnode",
+        "tls" => "oarlock_transport",
         "etcd_proto" => "oarlock_server",
         _ => library,
     }

@@ -26,7 +26,8 @@ const LAYERS: &[Layer] = &[
     Layer { brings: &["memmap2"], shuns: &["rustls"], ..layer("wal", &[]) },
     // Pure values: nothing that locks, draws numbers or makes files.
     Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("membership", &[]) },
-    layer("transport", &[]),
+    layer("tls", &[]),
+    layer("transport", &["tls"]),
     Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("auth", &[]) },
     Layer { shuns: &["fastrand", "rand", "tempfile"], ..layer("kv", &["auth"]) },
     layer("linearizability", &[]),
@@ -40,7 +41,7 @@ const LAYERS: &[Layer] = &[
     layer("host", &["raftnode", "grouplog"]),
     layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
-    Layer { brings: ASYNC, ..layer("grpc", &["transport"]) },
+    Layer { brings: ASYNC, ..layer("grpc", &["tls"]) },
     layer("etcd-api", &["raftnode", "etcd-proto", "grpc"]),
     Layer { brings: &["clap"], ..layer("etcd-config", &["membership", "transport", "wal"]) },
     layer("server", &["etcd-api", "etcd-config"]),

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use oarlock_transport::tls::Certificate;
+use oarlock_tls::Certificate;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,

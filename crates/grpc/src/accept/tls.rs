@@ -3,10 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
-use oarlock_transport::{
-    Accepts,
-    tls::{HandshakeFault, Tls},
-};
+use oarlock_tls::{Accepts, HandshakeFault, Tls};
 use tokio::{io::AsyncWriteExt, net::TcpStream, runtime::Handle, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
 

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 
+use super::Accepts;
 use super::dial::Link;
 use super::half_open::HalfOpenGuard;
 use super::inbound::{self, Connection, ConnectionSlot};
 use super::lane;
-use super::listen::Accepts;
 use super::net::{
     Reader, ReturnPath, TimedReader, close_gracefully, refuse, write_all, write_frame,
 };

@@ -3,28 +3,8 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
-use super::TcpError;
 use super::url::PeerUrl;
-
-/// Which connections a listener accepts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Accepts {
-    /// Only those without TLS, as for a URL that begins with `http`.
-    #[default]
-    PlainText,
-    /// Only those with TLS, as for a URL that begins with `https`.
-    Tls,
-    /// Both, by their first byte, as for two URLs with the same address. For the time in which the members of a cluster
-    /// move to TLS one by one.
-    Either,
-}
-
-impl Accepts {
-    const fn of(url: &PeerUrl) -> Self {
-        if url.is_secure() { Self::Tls } else { Self::PlainText }
-    }
-}
+use super::{Accepts, TcpError};
 
 /// Listens on the addresses of all URLs. Two that differ only in their scheme share a listener.
 pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, TcpError> {
@@ -36,7 +16,7 @@ pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, Tc
     for text in urls {
         let url = PeerUrl::parse(text)
             .map_err(|error| failed(text)(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
-        let accepts = Accepts::of(&url);
+        let accepts = if url.is_secure() { Accepts::Tls } else { Accepts::PlainText };
         match parsed.iter_mut().find(|(known, _)| known.target() == url.target()) {
             Some((_, known)) if *known != accepts => *known = Accepts::Either,
             _ => parsed.push((url, accepts)), // if it is listed twice, listening fails

@@ -30,7 +30,7 @@ mod url;
 pub use url::check_peer_urls;
 
 mod listen;
-pub use listen::Accepts;
+pub use oarlock_tls::Accepts;
 
 mod options;
 pub use options::TcpOptions;

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use super::listen::Accepts;
+use super::Accepts;
 use super::url::PeerUrl;
 use super::wire::{Side, TlsFailure};
 use super::{TcpError, TcpOptions};

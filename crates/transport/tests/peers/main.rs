@@ -1,7 +1,6 @@
 //! Transports and their handlers, over real sockets and over the in-memory network.
 
 mod bandwidth;
-mod certificates;
 mod changes;
 mod common;
 mod conformance;

@@ -1,11 +1,12 @@
 //! Members that check one another's certificates.
 
+use std::fs;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
+use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};
 use oarlock_transport::{
     Envelope, Identity, Lane, QueryError, Refusal, SnapshotEnvelope, TcpError, TcpOptions,
     TcpTransport, Transport, query_members, query_with,
@@ -373,4 +374,33 @@ fn a_dialler_that_gives_up_during_the_handshake_is_no_fault() {
     raw.stream.shutdown(std::net::Shutdown::Write).expect("open");
     raw.stream.read_to_end(&mut Vec::new()).expect("it is closed after the count");
     assert!(one.stats().faults.is_empty(), "{:?}", one.stats().faults);
+}
+
+/// C9. The tests of `oarlock-tls` try the other faults of a member's own certificates.
+#[test]
+fn a_member_whose_own_chain_fails_the_limits_does_not_start() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| dir.path().join(name));
+    let [ca_key, own_key] = [(); 2].map(|()| rcgen::KeyPair::generate().expect("made"));
+    let mut expired = rcgen::CertificateParams::default();
+    expired.distinguished_name.push(rcgen::DnType::CommonName, "old");
+    expired.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let own = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a host");
+    let own = own.signed_by(&own_key, &rcgen::Issuer::from_params(&expired, &ca_key));
+    fs::write(&ca, expired.self_signed(&ca_key).expect("signed").pem()).expect("written");
+    fs::write(&cert, own.expect("signed").pem()).expect("written");
+    fs::write(&key, own_key.serialize_pem()).expect("written");
+
+    let files = || TlsOptions::new(&cert, &key).trusted_ca(&ca);
+    let start = |files| {
+        TcpTransport::bind(Identity::new(1, 1), "127.0.0.1:0", options().tls(load(files))).map(drop)
+    };
+    let error = start(files()).expect_err("it starts, and is cut off");
+    let text = error.to_string();
+    assert!(text.contains("expired on 2001-") && text.contains("ignore_ca_limits"), "{text}");
+    assert!(
+        matches!(error, TcpError::OwnCertificate(TlsError::Refused { path, .. }) if path == cert)
+    );
+    start(files().ignore_ca_limits(true)).expect("as before");
 }

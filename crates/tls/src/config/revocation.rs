@@ -19,6 +19,8 @@ use super::certificate::text;
 use super::files::revocation_lists;
 use super::signed::{Signed, elements};
 
+const LOG_TARGET: &str = "oarlock_transport::tls::revocation";
+
 /// Extensions with which a list is only a part of another one, or names certificates of other CAs.
 const UNSUPPORTED: [ObjectIdentifier; 2] =
     [oid::ID_CE_DELTA_CRL_INDICATOR, oid::ID_CE_CERTIFICATE_ISSUER];
@@ -72,6 +74,7 @@ impl Revocations {
             })?;
             if !list.has_trusted_signer {
                 log::warn!(
+                    target: LOG_TARGET,
                     "{}: the revocation list of {:?} fits no trusted CA, and counts only for a CA of this name or with \
                      its key: check that it is the right list, unless it is that of an intermediate CA",
                     path.display(),

@@ -9,6 +9,8 @@ use super::constraints::Purpose;
 use super::rules::Verifier;
 use super::{Certificate, HandshakeFault, TlsError};
 
+const LOG_TARGET: &str = "oarlock_transport::tls::own";
+
 /// What this side is to the other one. See [`Tls::check_own`](super::Tls::check_own).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -85,6 +87,9 @@ pub(super) fn refusal(path: &Path, fault: &HandshakeFault, refuses_all: bool) ->
 pub(super) fn warn(faults: &[(&Path, HandshakeFault)]) {
     for (path, fault) in faults {
         let path = path.display();
-        log::warn!("{path}: peers that check as this member does will refuse it, because {fault}");
+        log::warn!(
+            target: LOG_TARGET,
+            "{path}: peers that check as this member does will refuse it, because {fault}"
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Makes certificates: for tests, and for servers that encrypt without a CA of the operator's.
 
 use std::fs::{self, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -94,7 +95,7 @@ impl Request {
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages.clone_from(&self.purposes);
-        let serial = (crate::identity::random_id() >> 1).max(1);
+        let serial = (RandomState::new().hash_one(()) >> 1).max(1);
         params.serial_number = Some(SerialNumber::from(serial));
         Ok((params, serial))
     }

@@ -1,5 +1,7 @@
 //! Why certificates cannot be used.
 
+use std::error::Error;
+use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -61,7 +63,19 @@ pub enum TlsError {
     },
 }
 
-crate::chain::debug_as_message!(TlsError);
+/// Shows the message and its causes.
+impl fmt::Debug for TlsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = self.to_string();
+        for cause in std::iter::successors(self.source(), |&cause| cause.source()) {
+            let cause = cause.to_string();
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        f.write_str(&text)
+    }
+}
 
 impl TlsError {
     pub(super) fn options(reason: impl Into<String>) -> Self {

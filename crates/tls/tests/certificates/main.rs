@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use oarlock_transport::tls::{
+use oarlock_tls::{
     Authority, Certificate, HandshakeFault, Issued, Request, Tls, TlsError, TlsOptions, TlsVersion,
 };
 use rustls::pki_types::pem::PemObject;

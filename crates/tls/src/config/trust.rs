@@ -17,6 +17,8 @@ use super::revocation::Revocations;
 use super::signed::Signed;
 use super::{Certificate, HandshakeFault, TlsError, fault};
 
+const LOG_TARGET: &str = "oarlock_transport::tls::trust";
+
 /// How many CAs above a trusted certificate are looked up: as many as webpki allows in a path.
 const MAX_CAS_ABOVE: usize = 6;
 
@@ -52,6 +54,7 @@ impl TrustStore {
         for (number, der) in (1..).zip(certificates(path, bytes)?) {
             let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
                 log::warn!(
+                    target: LOG_TARGET,
                     "{}: certificate {number} cannot be read, and is skipped",
                     path.display()
                 );
@@ -272,6 +275,6 @@ impl Entry {
             }
             Err(unfit) => format!("{unfit}, and is skipped as an issuer: renew or remove it"),
         };
-        log::warn!("{}: {:?} {advice}", path.display(), self.certificate.subject());
+        log::warn!(target: LOG_TARGET, "{}: {:?} {advice}", path.display(), self.certificate.subject());
     }
 }

@@ -1,7 +1,6 @@
 //! Chains of certificates that `Authority` does not make: limits of issuers (C8, C9), and revocations (C7).
 
-use oarlock_transport::tls::Role;
-use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
+use oarlock_tls::Role;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -308,25 +307,20 @@ fn a_serial_number_is_revoked_only_for_its_ca() {
 }
 
 #[test]
-fn a_member_whose_own_chain_fails_the_limits_does_not_start() {
+fn an_own_chain_that_fails_the_limits_is_refused() {
     let setup = Setup::new();
     let (old, good) = (ca("old", None, expired), ca("good", None, plain));
     let (of_old, of_good) = (leaf("one", Some(&old), plain), leaf("two", Some(&good), plain));
     let member = |own: &Cert| setup.showing(&[own]).trusted_ca(setup.bundle(&[&old, &good]));
-    let start = |options: TlsOptions| {
-        let options = TcpOptions::new().tls(load(options));
-        TcpTransport::bind(Identity::new(1, 1), "127.0.0.1:0", options).map(drop)
-    };
+    let start = |options: TlsOptions| load(options).check_own(Role::Member { hosts: Vec::new() });
     let error = start(member(&of_old)).expect_err("it starts, and is cut off");
     let text = error.to_string();
-    assert!(text.contains("expired on 2001-") && text.contains("ignore_ca_limits"), "{text}");
+    assert!(text.contains("expired on 2001-"), "{text}");
     start(member(&of_old).ignore_ca_limits(true)).expect("as before");
 
     let (cert, key) = (setup.bundle(&[&of_old]), setup.file(&of_old.key.serialize_pem()));
     let error = start(member(&of_good).dialler(&cert, key)).expect_err("it could not dial");
-    assert!(
-        matches!(error, TcpError::OwnCertificate(TlsError::Refused { path, .. }) if path == cert)
-    );
+    assert!(matches!(error, TlsError::Refused { path, .. } if path == cert));
     let list = setup.file(&good.list(&[&of_good], plain));
     start(member(&of_good).revoked(list)).expect_err("revoked");
     start(member(&leaf("elsewhere", None, plain))).expect("its peers may trust it");

@@ -11,6 +11,8 @@ use super::build::{self, TlsConfigs};
 use super::files::Contents;
 use super::{Role, TlsError, TlsOptions, own};
 
+const LOG_TARGET: &str = "oarlock_transport::tls::reload";
+
 /// How often the files are read while there are new connections.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection waits for another one that reads the files. A disk that hangs must not hold up all of them.
@@ -63,7 +65,7 @@ impl Tls {
     }
 
     /// Checks this side's certificates as it checks those of others. Call it at a start, before anything is
-    /// written; [`TcpTransport`](crate::TcpTransport) calls it when it is created.
+    /// written; `TcpTransport` calls it when it is created.
     ///
     /// A member's other faults are logged as warnings, once: its peers may trust other CAs. So are all faults of files
     /// that change later, which are used all the same.
@@ -107,6 +109,7 @@ impl Tls {
                 let certificate = new.own.certificate();
                 let until = certificate.expiry().unwrap_or_else(|| "an unknown time".to_owned());
                 log::info!(
+                    target: LOG_TARGET,
                     "new connections use the changed certificates; that in {} is for {certificate}, until {until}",
                     options.cert.display()
                 );
@@ -117,7 +120,7 @@ impl Tls {
                 (last_read.fingerprint, last_read.warned_at) = (fingerprint, None);
             }
             Err(error) if last_read.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
-                log::warn!("new connections still use the earlier certificates: {error}");
+                log::warn!(target: LOG_TARGET, "new connections still use the earlier certificates: {error}");
                 last_read.warned_at = Some(Instant::now());
             }
             Err(_) => {}
@@ -154,7 +157,7 @@ impl fmt::Debug for Tls {
 #[cfg(all(test, feature = "certificates"))]
 mod tests {
     use super::*;
-    use crate::tls::{Authority, Request};
+    use crate::{Authority, Request};
 
     /// C3. A connection that did not wait would use the certificates that are being replaced.
     #[test]

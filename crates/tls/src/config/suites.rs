@@ -5,6 +5,8 @@ use rustls::crypto::CryptoProvider;
 
 use super::{TlsError, TlsOptions, TlsVersion};
 
+const LOG_TARGET: &str = "oarlock_transport::tls::suites";
+
 /// The suites that Go knows and rustls does not have (`CipherSuites` and `InsecureCipherSuites` in Go's `crypto/tls`):
 /// all with CBC or RC4, or without forward secrecy.
 const UNSUPPORTED_SUITES: &[&str] = &[
@@ -48,7 +50,10 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
         if !UNSUPPORTED_SUITES.contains(&name.as_str()) {
             return Err(TlsError::options(format!("unexpected TLS cipher suite {name:?}")));
         }
-        log::warn!("the cipher suite {name} is left out, because it is outdated and not supported");
+        log::warn!(
+            target: LOG_TARGET,
+            "the cipher suite {name} is left out, because it is outdated and not supported"
+        );
     }
     let is_old = |suite: &SupportedCipherSuite| suite.tls13().is_none();
     provider.cipher_suites.retain(|suite| !is_old(suite) || is_wanted(suite));

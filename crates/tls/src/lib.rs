@@ -1,0 +1,16 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+#![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
+
+mod accepts;
+pub use accepts::Accepts;
+
+#[cfg(feature = "rustls")]
+mod config;
+#[cfg(feature = "certificates")]
+pub use config::{Authority, IssueError, Issued, Request};
+#[cfg(feature = "rustls")]
+pub use config::{
+    Certificate, HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion, anonymous_dialler,
+};
