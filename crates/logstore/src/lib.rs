@@ -23,13 +23,7 @@ pub use slog_bridge::raft_logger;
 #[doc(hidden)]
 pub mod chain;
 #[doc(hidden)]
-pub mod group_commit;
-#[doc(hidden)]
-pub mod hex;
-#[doc(hidden)]
 pub mod log_scope;
-#[doc(hidden)]
-pub mod until_stop;
 
 mod error;
 pub use error::{HeaderError, LogError, SnapshotError};

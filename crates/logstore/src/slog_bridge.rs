@@ -4,7 +4,6 @@ use std::fmt::{self, Write};
 
 use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
-use crate::hex::Hex;
 use crate::log_scope::Scoped;
 
 /// A logger for raft-rs whose records go to `log`, under target `raft`.
@@ -84,7 +83,7 @@ fn with_hex_ids(text: &str) -> String {
             && !after.starts_with(|c: char| c.is_alphanumeric() || c == '_');
         out.push_str(before);
         match digits.parse::<u64>() {
-            Ok(id) if own && digits.len() >= ID_DIGITS => out.push_str(&Hex(id).to_string()),
+            Ok(id) if own && digits.len() >= ID_DIGITS => out.push_str(&format!("{id:x}")),
             _ => out.push_str(digits),
         }
         rest = after;

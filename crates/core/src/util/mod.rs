@@ -1,7 +1,8 @@
 //! Small helpers that the crates above share with this one. No stable API.
 
-pub use oarlock_logstore::{chain, hex};
+pub use oarlock_logstore::chain;
 
 pub mod failpoint;
+pub mod hex;
 pub mod ids;
 pub mod random;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use oarlock_logstore::until_stop::UntilStop;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotSink, SnapshotStore};
 use oarlock_wire::{SnapshotHead, SnapshotHeadError};
 
+use super::until_stop::UntilStop;
 use crate::util::chain::Chain;
 use crate::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]

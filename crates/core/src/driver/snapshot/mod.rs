@@ -17,3 +17,6 @@ mod log_sizes;
 
 mod schedule;
 pub use schedule::{SnapshotNotice, SnapshotSchedule, Written};
+
+mod until_stop;
+pub use until_stop::UntilStop;

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::driver::apply::{Action, MembersEntry, Step};
-use oarlock_core::driver::snapshot::open_snapshot;
+use oarlock_core::driver::snapshot::{UntilStop, open_snapshot};
 use oarlock_core::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::{MembersApplied, NodeError, ProposeError, Restore, Unknown};
 use oarlock_logstore::SnapshotMark;
-use oarlock_logstore::until_stop::UntilStop;
 use oarlock_wire::SnapshotHead;
 use raft::eraftpb::Entry;
 

@@ -16,11 +16,11 @@ use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Persist, WriteMode};
-use oarlock_logstore::group_commit::GroupCommit;
 use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
+use super::group_commit::GroupCommit;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
 use crate::driver::state::NodeState;

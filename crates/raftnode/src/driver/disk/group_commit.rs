@@ -30,7 +30,7 @@ const MAX_HALVINGS: u32 = 16;
 
 /// Decides from the last syncs how long the next one waits. It has no clock; the caller passes the durations.
 #[derive(Debug, Default)]
-pub struct GroupCommit {
+pub(super) struct GroupCommit {
     /// Entries that were waiting or just synced when the last sync ended: as many are expected to come back.
     expected: usize,
     /// How long the last two syncs took, newest first.
@@ -43,7 +43,7 @@ pub struct GroupCommit {
 impl GroupCommit {
     /// How much longer to wait with the next sync, when `waiting` entries are waiting and the last sync ended `since`
     /// ago; `None` to start it now.
-    pub fn wait(&self, waiting: usize, since: Duration) -> Option<Duration> {
+    pub(super) fn wait(&self, waiting: usize, since: Duration) -> Option<Duration> {
         if waiting >= self.expected {
             return None;
         }
@@ -58,12 +58,12 @@ impl GroupCommit {
     }
 
     /// The maximum delay has passed before all expected entries arrived.
-    pub fn note_timeout(&mut self) {
+    pub(super) fn note_timeout(&mut self) {
         self.halved = (self.halved + 1).min(MAX_HALVINGS);
     }
 
     /// A sync of `covered` entries has ended that took this long; `behind` more arrived meanwhile.
-    pub fn ended(&mut self, covered: usize, behind: usize, took: Duration) {
+    pub(super) fn ended(&mut self, covered: usize, behind: usize, took: Duration) {
         if covered >= self.expected {
             self.halved = self.halved.saturating_sub(1);
         }
