@@ -14,3 +14,6 @@ pub use config::{Authority, IssueError, Issued, Request};
 pub use config::{
     Certificate, HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion, anonymous_dialler,
 };
+
+#[doc(hidden)]
+pub mod half_open;

@@ -1,14 +1,11 @@
-//! The accepted connections whose handshake has not ended.
-//!
-//! Any host that reaches the port can open connections and send nothing. Their number is limited, so a new connection
-//! replaces an idle one, preferably of the address that has the most.
+//! The accepted connections whose handshake has not ended. [`Limits`] chooses the one that makes room.
 
 use std::{
-    collections::HashMap,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
+use oarlock_tls::half_open::{Full, Limits};
 use tokio::task::{AbortHandle, Id};
 
 /// How long a handshake cannot be replaced by a connection from its own address. Across the world, a handshake takes
@@ -18,7 +15,7 @@ const PROTECTED_FOR: Duration = Duration::from_secs(1);
 /// The handshakes in progress at one listener, in the order of their arrival.
 #[derive(Debug)]
 pub(super) struct HalfOpen {
-    max: usize,
+    limits: Limits,
     handshakes: Vec<Handshake>,
 }
 
@@ -29,19 +26,19 @@ struct Handshake {
     handshake: AbortHandle,
 }
 
-/// There is no room for another handshake.
-#[derive(Debug)]
-pub(super) struct Full;
-
 impl HalfOpen {
     /// For at most `max` handshakes, of which one address may have half.
     pub(super) fn new(max: usize) -> Self {
-        Self { max: max.max(2), handshakes: Vec::new() }
+        let total = max.max(2);
+        let limits = Limits { total, per_address: total / 2, protected_for: PROTECTED_FOR };
+        Self { limits, handshakes: Vec::new() }
     }
 
     /// Makes room for another client. Returns the client whose handshake was aborted for that, if any.
     pub(super) fn evict_for(&mut self, client: SocketAddr) -> Result<Option<SocketAddr>, Full> {
-        let to_evict = self.to_evict(owner(client)).ok_or(Full)?;
+        let open = self.handshakes.iter().enumerate();
+        let open = open.map(|(at, entry)| (at, entry.client.ip(), entry.since));
+        let to_evict = self.limits.to_evict(client.ip(), open)?;
         Ok(to_evict.map(|to_evict| {
             let entry = self.handshakes.remove(to_evict);
             entry.handshake.abort();
@@ -56,38 +53,6 @@ impl HalfOpen {
     /// Forgets a handshake that has ended.
     pub(super) fn remove(&mut self, handshake: Id) {
         self.handshakes.retain(|entry| entry.handshake.id() != handshake);
-    }
-
-    /// The handshake that a new one from this address replaces. `Some(None)` if there is room, `None` if none may be
-    /// replaced.
-    fn to_evict(&self, from: IpAddr) -> Option<Option<usize>> {
-        let mut counts = HashMap::new();
-        for entry in &self.handshakes {
-            *counts.entry(owner(entry.client)).or_insert(0) += 1;
-        }
-        let own = counts.get(&from).copied().unwrap_or(0);
-        let most = counts.values().max().copied().unwrap_or(0);
-        let has_share = own >= self.max / 2;
-        if !has_share && self.handshakes.len() < self.max {
-            return Some(None);
-        }
-        let oldest = self.handshakes.iter().position(|entry| match has_share {
-            true => owner(entry.client) == from,
-            false => counts.get(&owner(entry.client)) == Some(&most),
-        })?;
-        // An address loses a handshake at once if it has more of them than the new client's address will have.
-        let at_once = !has_share && most > own + 1;
-        (at_once || self.handshakes[oldest].since.elapsed() >= PROTECTED_FOR)
-            .then_some(Some(oldest))
-    }
-}
-
-/// The address under which a client is counted. For IPv6 it is the /64 network, in which a machine can choose any
-/// address.
-fn owner(client: SocketAddr) -> IpAddr {
-    match client.ip().to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX)).into(),
-        v4 => v4,
     }
 }
 
@@ -147,13 +112,5 @@ mod tests {
         std::thread::sleep(PROTECTED_FOR);
         assert!(port.connect([10, 0, 0, 1]).is_some());
         assert_eq!(port.aborted().await, all[0]);
-    }
-
-    #[test]
-    fn a_network_of_ipv6_is_one_owner() {
-        let address = |text: &str| owner((text.parse::<IpAddr>().expect("an address"), 1).into());
-        assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1"));
-        assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
-        assert_eq!(address("::ffff:10.0.0.1"), address("10.0.0.1"));
     }
 }

@@ -3,13 +3,13 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
-use oarlock_tls::{Accepts, HandshakeFault, Tls};
+use oarlock_tls::{Accepts, HandshakeFault, Tls, half_open::Full};
 use tokio::{io::AsyncWriteExt, net::TcpStream, runtime::Handle, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
     RefusalCounters, Source,
-    half_open::{Full, HalfOpen},
+    half_open::HalfOpen,
     slots::ConnectionSlots,
     socket::{Socket, Stream},
 };

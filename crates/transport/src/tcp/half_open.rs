@@ -1,14 +1,11 @@
-//! The accepted connections whose handshake has not ended (C4).
-//!
-//! Their number is limited, and any process that reaches the port can open them and say nothing. So a new connection
-//! takes the slot of an idle one, first of those from the address that has the most. A member's handshake takes
-//! milliseconds, and is not interrupted by connections from elsewhere.
+//! The accepted connections whose handshake has not ended (C4). [`Limits`] chooses the one that makes room.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, Shutdown};
+use std::net::{IpAddr, Shutdown};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_tls::half_open::Limits;
 use parking_lot::Mutex;
 
 use super::wire::Wire;
@@ -43,9 +40,11 @@ impl HalfOpen {
         wire: Option<Arc<Wire>>,
         max: usize,
     ) -> Option<HalfOpenGuard> {
-        let from = address_group(from);
+        let limits =
+            Limits { total: max, per_address: max.div_ceil(2), protected_for: EVICTION_AGE };
         let mut table = self.0.lock();
-        let number = table.choose_eviction(from, max)?;
+        let open = table.slots.iter().map(|(number, slot)| (*number, slot.from, slot.since));
+        let number = limits.to_evict(from, open).ok()?;
         let evicted = number.and_then(|number| table.slots.remove(&number));
         let number = table.next;
         table.next += 1;
@@ -62,31 +61,6 @@ impl HalfOpen {
     }
 }
 
-impl Table {
-    /// The connection whose slot a new one from this address gets. `Some(None)` if a slot is free, `None` if none may
-    /// be freed.
-    fn choose_eviction(&self, from: IpAddr, max: usize) -> Option<Option<u64>> {
-        let mut counts = BTreeMap::new();
-        for slot in self.slots.values() {
-            *counts.entry(slot.from).or_insert(0) += 1;
-        }
-        let (own, share) = (counts.get(&from).copied().unwrap_or(0), max.div_ceil(2));
-        let most = match counts.values().max() {
-            _ if own >= share => own,
-            Some(most) if self.slots.len() >= max => *most,
-            _ => return Some(None),
-        };
-        let is_candidate = |slot: &Slot| match own >= share {
-            true => slot.from == from,
-            false => counts.get(&slot.from) == Some(&most),
-        };
-        let (&number, oldest) = self.slots.iter().find(|(_, slot)| is_candidate(slot))?;
-        // Evict at once if the victim's address has more connections than the new address will have.
-        let at_once = own < share && most > own + 1;
-        (at_once || oldest.since.elapsed() >= EVICTION_AGE).then_some(Some(number))
-    }
-}
-
 /// Holds a connection's slot in the table until it is dropped.
 #[derive(Debug)]
 pub(super) struct HalfOpenGuard {
@@ -97,18 +71,6 @@ pub(super) struct HalfOpenGuard {
 impl Drop for HalfOpenGuard {
     fn drop(&mut self) {
         self.half_open.0.lock().slots.remove(&self.number);
-    }
-}
-
-/// The address under which connections are counted. With IPv6 it is the /64 network, because a machine can choose any
-/// address in it.
-fn address_group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let network = u128::from(address) & !u128::from(u64::MAX);
-            IpAddr::V6(Ipv6Addr::from(network))
-        }
-        v4 => v4,
     }
 }
 
@@ -163,13 +125,5 @@ mod tests {
         assert!(enter(&half_open, [10, 0, 1, 1]).is_none());
         std::thread::sleep(EVICTION_AGE);
         assert!(enter(&half_open, [10, 0, 1, 1]).is_some());
-    }
-
-    #[test]
-    fn a_network_of_ipv6_is_one_owner() {
-        let address = |text: &str| address_group(text.parse().expect("an address"));
-        assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1"));
-        assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
-        assert_eq!(address("::ffff:10.0.0.1"), address("10.0.0.1"));
     }
 }
