@@ -11,6 +11,7 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use oarlock_etcd_proto::schema::{Field, Kind, Message};
+use prost::encoding::encode_varint;
 use serde::de::{
     DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor,
 };
@@ -229,31 +230,23 @@ impl Value<'_> {
     }
 
     fn number(self, bits: u64) -> bool {
-        varint(u64::from(self.field.number) << 3, self.out);
-        varint(bits, self.out);
+        encode_varint(u64::from(self.field.number) << 3, self.out);
+        encode_varint(bits, self.out);
         true
     }
 
     /// Writes the field with what `content` appends, and its length before it.
     fn delimited<E>(self, content: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<bool, E> {
         let out = self.out;
-        varint(u64::from(self.field.number) << 3 | 2, out);
+        encode_varint(u64::from(self.field.number) << 3 | 2, out);
         let begin = out.len();
         content(out)?;
         let end = out.len();
-        varint((end - begin) as u64, out);
+        encode_varint((end - begin) as u64, out);
         let length = out.len() - end;
         out[begin..].rotate_right(length);
         Ok(true)
     }
-}
-
-fn varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 /// Either alphabet, with or without padding. Line ends are skipped, as in Go: `base64` writes one after 76 characters.

@@ -1,6 +1,8 @@
 //! The names of etcd's buckets, and the encodings of their entries (`server/storage/schema` and
 //! `server/storage/mvcc/revision.go`).
 
+use prost::encoding::encode_varint;
+
 use crate::table::version::Version;
 
 /// Every version of every key, by revision.
@@ -77,24 +79,17 @@ impl RevisionKey {
 ///
 /// This avoids a prost message, which would clone the key and the value. They take more memory once they are shared.
 pub(super) fn encode_key_value(name: &[u8], version: &Version<'_>, out: &mut Vec<u8>) {
-    let varint = |mut number: u64, out: &mut Vec<u8>| {
-        while number >= 0x80 {
-            out.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        out.push(number as u8);
-    };
     let bytes = |tag: u8, bytes: &[u8], out: &mut Vec<u8>| {
         if !bytes.is_empty() {
             out.push(tag << 3 | 2);
-            varint(bytes.len() as u64, out);
+            encode_varint(bytes.len() as u64, out);
             out.extend_from_slice(bytes);
         }
     };
     let number = |tag: u8, number: i64, out: &mut Vec<u8>| {
         if number != 0 {
             out.push(tag << 3);
-            varint(number.cast_unsigned(), out);
+            encode_varint(number.cast_unsigned(), out);
         }
     };
     bytes(1, name, out);
