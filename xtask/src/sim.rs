@@ -1,5 +1,5 @@
 //! `cargo xtask sim`: simulated clusters under faults. The work itself is in `crates/sim`, the state machine
-//! in `crates/raftnode/tests/sim/cluster.rs`; the tests run a few seeds of it.
+//! in `crates/sim/tests/sim/cluster.rs`; the tests run a few seeds of it.
 
 use crate::sh;
 
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     }
     let options = Options::read(args)?;
     let mut command = sh::cargo(&sh::root());
-    command.args(["test", "--quiet", "--package", "oarlock-raftnode", "--profile", "checked"]);
+    command.args(["test", "--quiet", "--package", "oarlock-sim", "--profile", "checked"]);
     command.args(["--test", "sim", "--", "--nocapture", "nothing_is_lost"]);
     command.env("OARLOCK_SEEDS", options.seeds().to_string());
     command.env("OARLOCK_SEED", options.first.unwrap_or(0).to_string());

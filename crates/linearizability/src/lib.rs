@@ -288,3 +288,6 @@ pub fn check<M: SequentialModel>(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

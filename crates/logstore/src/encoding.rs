@@ -4,8 +4,9 @@
 //! where the records are kept. Their bytes are the same with both codecs of raft-rs, and later releases read them.
 //!
 //! ```
-//! use oarlock_raftnode::encoding::{decode_entry, decode_state, encode_entry, encode_state};
-//! use oarlock_raftnode::{LogBatch, LogState, convert, raft::eraftpb::EntryType};
+//! # use oarlock_logstore::encoding::{decode_entry, decode_state, encode_entry, encode_state};
+//! # use oarlock_logstore::{LogBatch, LogState, convert};
+//! # use raft::eraftpb::EntryType;
 //!
 //! let entries = [convert::entry(1, 1, EntryType::EntryNormal, "set x=1")];
 //! let state = LogState::empty().after(&LogBatch::of(&entries))?;
@@ -14,7 +15,7 @@
 //!
 //! assert_eq!(decode_state(&state_record)?.last_index, 1);
 //! assert_eq!(decode_entry(&entry_record)?, entries[0]);
-//! # Ok::<(), oarlock_raftnode::LogError>(())
+//! # Ok::<(), oarlock_logstore::LogError>(())
 //! ```
 //!
 //! # Format

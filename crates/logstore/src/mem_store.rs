@@ -18,7 +18,7 @@ use crate::{
 /// Clones share one log, so that a test can crash what a node owns.
 ///
 /// ```
-/// # use oarlock_raftnode::{LogBatch, LogStore, MemStore};
+/// # use oarlock_logstore::{LogBatch, LogStore, MemStore};
 /// let mut log = MemStore::new();
 /// log.append(&LogBatch { metadata: Some("durable".into()), ..LogBatch::default() })?;
 /// log.sync()?;
@@ -26,7 +26,7 @@ use crate::{
 /// let after_power_loss = log.crash();
 /// assert_eq!(after_power_loss.state()?.metadata, "durable");
 /// assert!(log.sync().is_err(), "the crashed one is dead");
-/// # Ok::<(), oarlock_raftnode::LogError>(())
+/// # Ok::<(), oarlock_logstore::LogError>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct MemStore {

@@ -16,9 +16,11 @@ use crate::log_scope::Scoped;
 /// search finds a member in all lines, numbers of 16 digits or more are rewritten: nearly all ids that are derived from
 /// a hash have that many (all but one in ten thousand), and no term or index ever has.
 ///
+/// The example needs raft-rs's version of `slog`, which `oarlock-raftnode` re-exports.
+///
 /// ```
-/// use oarlock_raftnode::slog; // the version that raft-rs uses
-/// let logger = oarlock_raftnode::raft_logger(slog::o!("member" => "8e9e05c52164694d"));
+/// # use oarlock_logstore::raft_logger;
+/// let logger = raft_logger(slog::o!("member" => "8e9e05c52164694d"));
 /// slog::info!(logger, "became follower"; "term" => 7); // raft: became follower, term: 7, member: 8e9e…
 /// ```
 pub fn raft_logger<T>(context: slog::OwnedKV<T>) -> Logger

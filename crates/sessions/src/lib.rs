@@ -13,3 +13,6 @@ pub use session::Session;
 
 mod table;
 pub use table::{Record, Refusal, SessionStore};
+
+#[cfg(test)]
+mod tests;

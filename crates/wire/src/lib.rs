@@ -24,3 +24,6 @@ pub mod levels;
 
 #[doc(hidden)]
 pub mod history;
+
+#[cfg(test)]
+mod golden;

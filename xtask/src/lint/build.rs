@@ -49,6 +49,11 @@ const PROST_LANE: Lane<'_> = Lane {
     name: "raftnode, prost-codec",
     args: &[
         "--package=oarlock-raftnode",
+        "--package=oarlock-logstore",
+        "--package=oarlock-wire",
+        "--package=oarlock-core",
+        "--package=oarlock-sessions",
+        "--package=oarlock-sim",
         "--package=oarlock-api",
         "--all-targets",
         "--no-default-features",

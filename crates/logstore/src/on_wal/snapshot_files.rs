@@ -16,7 +16,7 @@ use crate::{SnapshotError, SnapshotId, SnapshotSink, SnapshotSource, SnapshotSto
 /// ```
 /// # let tmp = tempfile::tempdir()?;
 /// use std::io::Write;
-/// use oarlock_raftnode::{SnapshotFiles, SnapshotId, SnapshotStore};
+/// # use oarlock_logstore::{SnapshotFiles, SnapshotId, SnapshotStore};
 ///
 /// let snapshots = SnapshotFiles::open(tmp.path().join("snap"))?;
 /// // Give the store to `boot`, and then to `NodeBuilder::new`. The node uses it like this:

@@ -27,7 +27,7 @@ const MARK_RESERVE: u64 = 4 << 10;
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
-/// use oarlock_raftnode::{LogStore, WalOptions};
+/// # use oarlock_logstore::{LogStore, WalOptions};
 /// let store = WalOptions::new(tmp.path()).segment_size(16 << 20).open_or_create()?;
 /// assert_eq!(store.state()?.last_index, 0);
 /// Box::new(store).close()?;

@@ -21,7 +21,7 @@ use crate::{
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
-/// use oarlock_raftnode::{LogStore, WalOptions, WalView};
+/// # use oarlock_logstore::{LogStore, WalOptions, WalView};
 /// # Box::new(WalOptions::new(tmp.path()).open_or_create()?).close()?;
 /// let view = WalView::open(tmp.path())?;
 /// assert_eq!(view.state()?.last_index, 0);

@@ -8,8 +8,8 @@ use crate::{LogBatch, LogError, LogReader, LogState, LogStore, convert};
 /// How the suite makes and crashes a log.
 ///
 /// ```
-/// use oarlock_raftnode::MemStore;
-/// use oarlock_raftnode::testing::{LogFixture, log_store};
+/// # use oarlock_logstore::MemStore;
+/// # use oarlock_logstore::testing::{LogFixture, log_store};
 ///
 /// struct InMemory;
 /// impl LogFixture for InMemory {

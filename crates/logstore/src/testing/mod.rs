@@ -6,7 +6,7 @@
 //! `oarlock_raftnode::testing` re-exports them, beside a suite for state machines and a simulated cluster.
 //!
 //! The suites themselves are tested as well: for each check there is an implementation that fails it
-//! (`tests/storage/conformance` of `oarlock-raftnode`).
+//! (`tests/storage/conformance`).
 
 use std::fmt;
 

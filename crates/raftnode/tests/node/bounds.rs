@@ -3,19 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::core::StepError;
-use oarlock_raftnode::membership::{Change, ChangeEntry};
-use oarlock_raftnode::raft::eraftpb::{Entry, Message, MessageType};
+use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::{
     Busy, ChangeMembersError, Config, NodeEnd, ProposeError, ReadError, Role, TransferError,
-    Unknown, WriteMode, convert,
+    Unknown, WriteMode,
 };
 
-use crate::support::sim::Sim;
 use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
-
-/// The most unconfirmed rounds of reads that a leader remembers.
-const MAX_READ_ROUNDS: usize = 1024;
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 9;
@@ -99,45 +93,6 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
         let same = cluster.nodes.values().all(|node| node.lines() == lines);
         (lines.len() >= written && same).then_some(())
     });
-}
-
-#[test]
-fn conf_changes_that_wait_are_bounded() {
-    let mut sim = Sim::new(3, 1);
-    const MAX_WAITING: u64 = 64;
-    const SURPLUS: usize = 6;
-    for n in 0..MAX_WAITING + SURPLUS as u64 {
-        sim.change(1, ChangeEntry::new(Change::AddLearner(member(10 + n)))); // there is no leader
-    }
-    let refused: Vec<&ProposeError> =
-        sim.reports(1).refused.iter().map(|(_, error)| error).collect();
-    assert_eq!(refused, [&busy(Busy::Requests); SURPLUS]);
-}
-
-/// A leader whose heartbeats are not answered remembers each round of reads that followers request.
-#[test]
-fn rounds_of_reads_that_others_ask_for_are_bounded() {
-    // Among three members, a follower's request needs no round.
-    let mut sim = Sim::new_with(5, 1, |config| config.check_quorum(false));
-    sim.elect(1);
-    sim.settle();
-    let mut taken = 0;
-    for n in 0..3_000_u32 {
-        let mut message = Message { from: 2, to: 1, ..Message::default() };
-        message.set_msg_type(MessageType::MsgReadIndex);
-        let context = n.to_be_bytes().to_vec();
-        let entry = Entry { data: convert::to_raft(context.into()), ..Entry::default() };
-        message.set_entries(convert::list_to_raft(vec![entry]));
-        match sim.core(1).handle_message(2, message) {
-            Ok(()) => taken += 1,
-            Err(error) => assert!(matches!(error, StepError::Shed), "{error}"),
-        }
-    }
-    assert_eq!(taken, MAX_READ_ROUNDS);
-    sim.settle(); // heartbeats are answered
-    sim.core(2).handle_read(1);
-    sim.settle();
-    assert_eq!(sim.reports(2).reads.len(), 1, "there is room again");
 }
 
 /// Without a majority, every request ends by its deadline, with an error that says whether its outcome is known.

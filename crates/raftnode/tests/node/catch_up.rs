@@ -166,7 +166,7 @@ impl StateMachine for Register {
 }
 
 fn lone(config: Config) -> NodeHandle<()> {
-    let cluster = support::sim::founders(1);
+    let cluster = support::founders(1);
     let (mut store, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
     let recovered = boot(&mut store, &*snapshots, &Boot::New { id: 1, cluster }).expect("it boots");
     let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));

@@ -221,7 +221,7 @@ fn what_is_applied_was_published_as_committed() {
             Err("not in this test".into())
         }
     }
-    let cluster = support::sim::founders(1);
+    let cluster = support::founders(1);
     let (mut store, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
     let how = Boot::New { id: 1, cluster };
     let recovered = boot(&mut store, &*snapshots, &how).expect("it boots");
@@ -243,7 +243,7 @@ fn what_is_applied_was_published_as_committed() {
 /// on them.
 #[test]
 fn what_a_boot_accepts_it_makes_durable_first() {
-    let cluster = support::sim::founders(1);
+    let cluster = support::founders(1);
     let mut store = MemStore::new();
     let snapshots = MemSnapshots::new();
     boot(&mut store, &snapshots, &Boot::New { id: 1, cluster }).expect("it boots");

@@ -80,7 +80,7 @@ impl Running {
     }
 
     fn founder(network: &MemNetwork, config: Config) -> Self {
-        let how = Boot::New { id: 1, cluster: support::sim::founders(1) };
+        let how = Boot::New { id: 1, cluster: support::founders(1) };
         let founder = Self::start(network, &how, config.small_state_bytes(0));
         founder.node.wait_leader(PATIENCE).expect("it leads");
         founder

@@ -3,9 +3,12 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod admission;
+mod ask;
 mod backup;
 mod batches;
 mod big_writes;
+mod boot_reads;
 mod bounds;
 mod caller_runs;
 mod catch_up;
@@ -14,10 +17,13 @@ mod comparison;
 mod contracts;
 mod deferred;
 mod examples;
+mod fetch;
 mod full_disk;
 mod handoff;
+mod inflight;
 mod large_state;
 mod learners;
+mod lease;
 mod levels;
 mod log_lines;
 mod many;
@@ -31,3 +37,4 @@ mod services;
 mod stall;
 mod start;
 mod stop;
+mod terms;

@@ -13,8 +13,7 @@ use oarlock_raftnode::{
     ApplyQueue, Config, NodeBuilder, NodeEnd, NodeHandle, SnapshotView, Step, WalOptions,
 };
 
-use crate::support::sim::founders;
-use crate::support::{PATIENCE, config, wait_for};
+use crate::support::{PATIENCE, config, founders, wait_for};
 
 fn start(dir: &Path, config: Config) -> (NodeHandle<()>, ApplyQueue<()>) {
     let mut log = WalOptions::new(dir).segment_size(64 << 10).open_or_create().expect("not locked");

@@ -21,7 +21,6 @@ use trace::{Recorder, Spy, Trace};
 
 pub(crate) mod lines;
 pub(crate) mod read_through;
-pub(crate) mod sim;
 pub(crate) mod trace;
 
 /// How long a test waits for anything at all.
@@ -398,6 +397,10 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
+}
+
+pub(crate) fn founders(count: u64) -> Cluster {
+    oarlock_sim::harness::founders(99, 1..=count).expect("the ids differ")
 }
 
 pub(crate) fn member(id: u64) -> Member {

@@ -2,7 +2,8 @@
 //! network and clock, and faults. The same seed gives the same run.
 //!
 //! ```
-//! # use oarlock_raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine};
+//! # use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView, StateMachine};
+//! # use oarlock_logstore::SnapshotId;
 //! # use std::io;
 //! # #[derive(Default)]
 //! # struct Counter(u64);
@@ -19,7 +20,7 @@
 //! # impl SnapshotView for View {
 //! #     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> { write!(to, "{}", self.0) }
 //! # }
-//! use oarlock_raftnode::testing::sim::Simulation;
+//! # use oarlock_sim::sim::Simulation;
 //!
 //! for seed in 0..5 {
 //!     // How to make your state machine, and its `n`th command.
@@ -38,8 +39,9 @@
 //!
 //! ```
 //! # use bytes::Bytes;
-//! # use oarlock_raftnode::testing::linearizability::SequentialModel;
-//! # use oarlock_raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine};
+//! # use oarlock_linearizability::SequentialModel;
+//! # use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView, StateMachine};
+//! # use oarlock_logstore::SnapshotId;
 //! # use std::io;
 //! # #[derive(Default)]
 //! # struct Counter(u64);
@@ -72,7 +74,7 @@
 //! #         answer.is_none_or(|answer| *answer == sum).then_some(sum)
 //! #     }
 //! # }
-//! use oarlock_raftnode::testing::sim::{Clients, Simulation, Turn};
+//! # use oarlock_sim::sim::{Clients, Simulation, Turn};
 //!
 //! /// `Some(n)` adds `n` to a counter, `None` reads it.
 //! /// `Sum` is the model of `testing::linearizability`'s first example.

@@ -16,8 +16,8 @@ const NAMED: usize = 10;
 /// A search for seeds that fail.
 ///
 /// ```
-/// # use oarlock_raftnode::testing::sim::{Search, Simulation};
-/// # fn search<M: oarlock_raftnode::StateMachine>(machine: fn() -> M) {
+/// # use oarlock_sim::sim::{Search, Simulation};
+/// # fn search<M: oarlock_core::StateMachine>(machine: fn() -> M) {
 /// let search = Search { seeds: 0..1_000, ..Search::default() };
 /// let summary = search.run(
 ///     |seed| Simulation::new(seed, machine, |n| format!("add {n}").into()),

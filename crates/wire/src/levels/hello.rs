@@ -12,12 +12,14 @@ use crate::peer::{Hello, WireError};
 /// Field 7 is reserved for a group's number, for several groups on one connection.
 ///
 /// ```
-/// use oarlock_raftnode::{levels::Readable, membership::Levels, wire::Hello};
+/// # use oarlock_wire::levels::Readable;
+/// # use oarlock_membership::Levels;
+/// # use oarlock_wire::Hello;
 /// let levels = Levels { library: 1, machine: 3 };
 /// let bytes = Readable::add_to(&Hello { birth: 7, ..Hello::default() }, levels);
 /// assert_eq!(Readable::of(bytes.clone())?, levels);
 /// assert_eq!(Hello::decode(bytes)?.birth, 7);
-/// # Ok::<(), oarlock_raftnode::wire::WireError>(())
+/// # Ok::<(), oarlock_wire::WireError>(())
 /// ```
 #[doc(alias = "SupportedLevels")]
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -9,10 +9,10 @@ use super::WireError;
 /// because unknown ones are skipped.
 ///
 /// ```
-/// use oarlock_raftnode::wire::Hello;
+/// # use oarlock_wire::Hello;
 /// let hello = Hello { birth: 7, last_index: 100, ..Hello::default() };
 /// assert_eq!(Hello::decode(hello.encode())?, hello);
-/// # Ok::<(), oarlock_raftnode::wire::WireError>(())
+/// # Ok::<(), oarlock_wire::WireError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Hello {
@@ -37,12 +37,12 @@ pub struct Hello {
 /// skip these fields and do not send them. A frame that needs an ability is sent only to members that name it.
 ///
 /// ```
-/// use oarlock_raftnode::wire::{Abilities, Hello};
+/// # use oarlock_wire::{Abilities, Hello};
 /// let hello = Hello { birth: 7, ..Hello::default() };
 /// let bytes = Abilities::all().add_to(&hello.encode());
 /// assert!(Abilities::of(bytes.clone())?.questions && !Abilities::of(hello.encode())?.questions);
 /// assert_eq!(Hello::decode(bytes)?, hello);
-/// # Ok::<(), oarlock_raftnode::wire::WireError>(())
+/// # Ok::<(), oarlock_wire::WireError>(())
 /// ```
 #[doc(alias = "Capabilities")]
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

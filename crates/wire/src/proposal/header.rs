@@ -32,11 +32,12 @@ const MAX_HEADER: usize = 1 + 8 + 10 + 10;
 ///
 /// ```
 /// use bytes::Bytes;
-/// use oarlock_raftnode::{Payload, membership::ProposalId};
+/// # use oarlock_wire::Payload;
+/// # use oarlock_membership::ProposalId;
 /// let id = ProposalId { origin: 1, incarnation: 2, sequence: 3 };
 /// let data = Payload::Application { id, data: Bytes::from("set x=1") }.encode();
 /// assert_eq!(Payload::decode(&data)?, Payload::Application { id, data: Bytes::from("set x=1") });
-/// # Ok::<(), oarlock_raftnode::HeaderError>(())
+/// # Ok::<(), oarlock_logstore::HeaderError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

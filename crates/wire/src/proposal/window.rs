@@ -27,7 +27,8 @@ pub enum Verdict {
 /// 2 KiB; for a removed member, after [`close`](Self::close), only a few bytes.
 ///
 /// ```
-/// use oarlock_raftnode::{Verdict, Window, membership::ProposalId};
+/// # use oarlock_wire::{Verdict, Window};
+/// # use oarlock_membership::ProposalId;
 /// let mut window = Window::new();
 /// let id = ProposalId { origin: 1, incarnation: 1, sequence: 7 };
 /// assert_eq!(window.accept(id), Verdict::First);

@@ -7,8 +7,7 @@ use oarlock_raftnode::{Levels, SnapshotView, WaitError};
 
 use crate::services::database::{Host, Service};
 use crate::services::waits::block_on;
-use crate::support::sim::founders;
-use crate::support::{PATIENCE, TestCluster, config, wait_for};
+use crate::support::{PATIENCE, TestCluster, config, founders, wait_for};
 
 #[test]
 fn a_backup_of_a_running_node_holds_state_and_sessions() {

@@ -15,8 +15,7 @@ use oarlock_raftnode::{
 };
 use parking_lot::Mutex;
 
-use crate::support::sim::founders;
-use crate::support::{member, wait_for};
+use crate::support::{founders, member, wait_for};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rows {

@@ -13,8 +13,7 @@ use oarlock_raftnode::{
 use parking_lot::Mutex;
 
 use crate::services::waits::block_on;
-use crate::support::sim::founders;
-use crate::support::{Journal, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{Journal, PATIENCE, TestCluster, config, founders, wait_for};
 
 #[track_caller]
 fn skip_to(events: &mut Subscription, wanted: &NodeEvent) {

@@ -5,7 +5,6 @@ mod database;
 mod events;
 mod members;
 mod own_data;
-mod priorities;
 mod restores;
 mod sessions;
 mod waits;

@@ -21,13 +21,13 @@ const TIME: Duration = Duration::from_secs(15);
 /// As text it is what `cargo xtask sim` takes, and what a [`Failure`](super::Failure) names:
 ///
 /// ```
-/// use oarlock_raftnode::testing::sim::{Case, Fault};
+/// # use oarlock_sim::sim::{Case, Fault};
 ///
 /// let case: Case = "--seed 8 --members 3 --faults crash,torn --without 0-2,7".parse()?;
 /// assert_eq!(case.members, Some(3));
 /// assert!(case.without.contains(&1));
 /// assert_eq!(case.to_string(), "--seed 8 --members 3 --faults crash,torn --without 0-2,7");
-/// # Ok::<(), oarlock_raftnode::testing::sim::CaseError>(())
+/// # Ok::<(), oarlock_sim::sim::CaseError>(())
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 /// Commits survive the end of the process. A power cut undoes any number of the newest commits that were not synced.
 ///
 /// ```
-/// let file = oarlock_raftnode::testing::sim::DataFile::new();
+/// # use oarlock_sim::sim::DataFile;
+/// let file = DataFile::new();
 /// file.commit("sum 7 at 12");
 /// file.sync();
 /// file.commit("sum 9 at 13");

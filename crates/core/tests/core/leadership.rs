@@ -1,0 +1,108 @@
+//! How a leader notices silent or stuck followers, and how changes of the leader are reported.
+
+use std::time::Duration;
+
+use oarlock_core::{Role, TransferError};
+use oarlock_membership::{Change, ChangeEntry};
+use raft::eraftpb::{Message, MessageType};
+
+use crate::support::sim::{Packet, Sim, elected};
+
+/// Lets an election timeout pass for these members, and delivers their messages.
+fn an_election_timeout(sim: &mut Sim, ids: &[u64]) {
+    for _ in 0..10 {
+        ids.iter().for_each(|id| sim.tick(*id));
+        sim.settle();
+    }
+}
+
+/// During a transfer a leader takes no proposals, until raft-rs gives up after an election timeout.
+#[test]
+fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
+    let mut sim = elected(3);
+    sim.cut = vec![3];
+    (0..3).for_each(|_| an_election_timeout(&mut sim, &[1, 2]));
+    assert_eq!(sim.core(1).handle_transfer(3), Err(TransferError::Unreachable { to: 3 }));
+    sim.propose(1, "a");
+    sim.settle();
+    assert_eq!(sim.lines(1), ["a"], "writes are stopped");
+    assert_eq!(sim.core(1).handle_transfer(2), Ok(()));
+    sim.settle();
+    assert_eq!(sim.node(2).core.vitals().role, Role::Leader);
+}
+
+/// Large packets to member 3 are lost and small ones arrive, as with a wrong MTU.
+#[test]
+fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
+    let mut sim = elected(3);
+    sim.propose(1, "a");
+    let timeouts = |sim: &mut Sim, count: u32, black_hole: bool| {
+        for _ in 0..count * 10 {
+            (1..=3).for_each(|id| sim.tick(id));
+            while !sim.net.is_empty() {
+                sim.net.retain(|(_, to, packet)| match packet {
+                    Packet::Raft(message) => {
+                        !black_hole || *to != 3 || message.get_msg_type() != MessageType::MsgAppend
+                    }
+                    _ => true,
+                });
+                sim.deliver_and_write();
+            }
+        }
+    };
+    timeouts(&mut sim, 4, true);
+    assert_eq!(sim.reports(1).stuck, [], "too early");
+    timeouts(&mut sim, 2, true);
+    let since = Duration::from_secs(5);
+    assert_eq!(sim.reports(1).stuck, [(3, Some(since))], "nobody is told");
+    let stuck = |sim: &Sim| -> Vec<bool> {
+        sim.node(1).core.status().peers.iter().map(|peer| peer.stuck_ms >= 5000).collect()
+    };
+    assert_eq!(stuck(&sim), [false, false, true]);
+    timeouts(&mut sim, 2, false);
+    assert_eq!(sim.reports(1).stuck, [(3, Some(since)), (3, None)]);
+    assert_eq!(stuck(&sim), [false; 3]);
+}
+
+/// As in etcd, a time without a leader makes the next leader count as new.
+#[test]
+fn the_same_leader_elected_again_is_a_change_of_leader() {
+    let mut sim = elected(3);
+    assert_eq!(sim.reports(1).leader_changes, 1);
+    sim.cut = vec![2, 3];
+    (0..3).for_each(|_| an_election_timeout(&mut sim, &[1]));
+    assert_eq!(sim.node(1).core.vitals().leader, 0, "it has no majority");
+    sim.cut.clear();
+    sim.elect(1);
+    assert_eq!(sim.reports(1).leader_changes, 2);
+}
+
+/// O7 for a member that has just stopped leading. The change was committed while it led, so its messages did not wait
+/// for the change then.
+#[test]
+fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
+    let mut sim = elected(3);
+    sim.settle();
+    sim.change(1, ChangeEntry::new(Change::Remove(3)));
+    (0..8).for_each(|_| sim.deliver_and_write()); // no member applies
+    let status = sim.node(1).core.status();
+    assert!(status.commit == status.last_index && status.applied < status.commit, "{status:?}");
+    sim.net.clear();
+    let (index, log_term) = (status.last_index, status.term);
+    let mut vote =
+        Message { from: 3, to: 1, term: status.term + 1, index, log_term, ..Message::default() };
+    vote.set_msg_type(MessageType::MsgRequestVote);
+    vote.set_context("CampaignTransfer".into());
+    sim.deliver(3, 1, Packet::Raft(Box::new(vote)));
+    sim.persist(1);
+    let votes = |sim: &Sim| {
+        let is_vote = |(from, _, packet): &&(u64, u64, Packet)| {
+            matches!(packet, Packet::Raft(message)
+                if *from == 1 && message.get_msg_type() == MessageType::MsgRequestVoteResponse)
+        };
+        sim.net.iter().filter(is_vote).count()
+    };
+    assert_eq!(votes(&sim), 0, "it votes in a configuration that is about to change");
+    while sim.apply(1) {}
+    assert!(sim.node(1).core.applied() == status.commit);
+}

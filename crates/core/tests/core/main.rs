@@ -1,0 +1,26 @@
+//! Boots, and several cores without threads, wired by hand. Each test chooses every step, so every run is the same.
+
+mod support;
+
+mod admission;
+mod apply_stall;
+mod basics;
+mod bootstrap;
+mod bounds;
+mod campaign;
+mod chosen_commands;
+mod fetch;
+mod histories;
+mod inflight;
+mod leadership;
+mod lease;
+mod members;
+mod priorities;
+mod proposals;
+mod reads;
+mod removals;
+mod restores;
+mod schedules;
+mod snapshots;
+mod synchronous;
+mod terms;

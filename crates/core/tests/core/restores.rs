@@ -1,0 +1,59 @@
+//! What a leader keeps for a member that restores or lags (O39).
+
+use crate::members::{ELECTION_TICKS, pass_ticks};
+use crate::support::sim::{Packet, Sim, elected};
+
+/// Member 1 leads with own data, and has begun to send a copy to member 3, which is cut off again.
+fn sending_a_copy() -> Sim {
+    let mut sim = elected(3);
+    sim.cut.push(3);
+    sim.propose(1, "missed");
+    sim.settle();
+    sim.core(1).handle_bare_head_ready(1);
+    sim.snapshot(1);
+    sim.core(1).handle_compact(u64::MAX).expect("compacted");
+    sim.cut.clear();
+    sim.tick(1);
+    let sent = (0..10).any(|_| {
+        sim.deliver_and_write();
+        sim.net.iter().any(|(.., packet)| matches!(packet, Packet::Snapshot(..)))
+    });
+    assert!(sent);
+    sim.net.clear();
+    sim.cut.push(3);
+    sim
+}
+
+#[test]
+fn a_copy_stays_for_a_member_that_accepted_it_and_needs_it_again() {
+    let mut sim = sending_a_copy();
+    sim.core(1).handle_snapshot_sent(3, true); // and the member crashes before its mark is durable
+    sim.core(1).handle_snapshot_sent(3, false);
+    assert_eq!(sim.core(1).withdraw_unneeded_content(), None);
+}
+
+#[test]
+fn a_copy_outlasts_a_short_outage_of_its_receiver() {
+    let mut sim = sending_a_copy();
+    sim.core(1).handle_snapshot_sent(3, false);
+    let timeouts = (1..100).find(|_| {
+        pass_ticks(&mut sim, ELECTION_TICKS);
+        sim.core(1).handle_unreachable(3);
+        sim.core(1).withdraw_unneeded_content().is_some()
+    });
+    // The leader waits for `COPY_WAITS_TIMEOUTS`, 60, after it has noticed that the member is inactive.
+    assert!(matches!(timeouts, Some(60..=63)), "withdrawn after {timeouts:?} election timeouts");
+}
+
+#[test]
+fn with_own_data_the_log_is_kept_for_a_follower_that_lags() {
+    let mut sim = elected(3);
+    let held = sim.core(3).durable_index();
+    sim.cut.push(3);
+    sim.propose(1, "missed");
+    sim.settle();
+    sim.core(1).handle_bare_head_ready(held + 1);
+    assert_eq!(sim.core(1).kept_for_restores(|_| true), Some(held));
+    pass_ticks(&mut sim, 3 * ELECTION_TICKS);
+    assert_eq!(sim.core(1).kept_for_restores(|_| true), Some(held + 1), "the follower is gone");
+}

@@ -1,0 +1,6 @@
+//! The stores of this crate, their encodings, the suites for implementers, and the bridge from slog.
+
+mod conformance;
+mod encoding;
+mod log_stores;
+mod slog_bridge;

@@ -1,0 +1,12 @@
+//! The simulated cluster, the judges of its histories, and the suite for state machines.
+
+mod cluster;
+mod conformance;
+mod judged;
+mod mistakes;
+mod services;
+
+/// How many seeds a costly test tries: `long` with `OARLOCK_LONG` (`cargo xtask prove long`), or else a third.
+fn seeds(long: u64) -> u64 {
+    if std::env::var_os("OARLOCK_LONG").is_some() { long } else { long / 3 }
+}
