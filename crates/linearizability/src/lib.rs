@@ -1,50 +1,8 @@
-//! A linearizability checker. It decides whether the answers that clients got could have come from a single copy of the
-//! state, on which each operation takes effect at one instant between its call and its answer.
+#![doc = include_str!("../README.md")]
 //!
-//! Clients record each operation and its answer as a [`Call`], with times from a single clock. A [`SequentialModel`]
-//! says what the state machine does when one client alone uses it. [`check`] looks for an order of the calls that
-//! explains every answer. If there is none, it names the fewest calls that contradict each other.
+//! # Where to start
 //!
-//! ```
-//! use std::time::Duration;
-//! use oarlock_linearizability::{
-//!     Call, CheckError, Limits, SequentialModel, check,
-//! };
-//!
-//! /// A counter: `Some(n)` adds `n`, `None` reads. Both answer the sum.
-//! struct Counter;
-//! impl SequentialModel for Counter {
-//!     type State = u64;
-//!     type Operation = Option<u64>;
-//!     type Answer = u64;
-//!     type Key = ();
-//!     fn initial(&self) -> u64 {
-//!         0
-//!     }
-//!     fn step(&self, sum: &u64, add: &Option<u64>, answer: Option<&u64>) -> Option<u64> {
-//!         let sum = sum + add.unwrap_or(0);
-//!         answer.is_none_or(|answer| *answer == sum).then_some(sum)
-//!     }
-//! }
-//!
-//! let ms = Duration::from_millis;
-//! let mut history = vec![
-//!     Call { client: 1, operation: Some(2), called: ms(0), answered: Some((ms(5), 2)) },
-//!     Call { client: 2, operation: None, called: ms(1), answered: Some((ms(3), 0)) },
-//!     // This client never got an answer. Its 5 may be added at any later time, or never.
-//!     Call { client: 3, operation: Some(5), called: ms(4), answered: None },
-//!     Call { client: 2, operation: None, called: ms(6), answered: Some((ms(7), 7)) },
-//! ];
-//! assert!(check(&Counter, &history, &Limits::default()).is_ok());
-//!
-//! // Now a read that does not know of the 2 any more, which an earlier read did.
-//! history.push(Call { client: 4, operation: None, called: ms(8), answered: Some((ms(9), 5)) });
-//! match check(&Counter, &history, &Limits::default()) {
-//!     Err(CheckError::Contradiction(found)) => assert_eq!(found.calls, [3, 4], "{found}"),
-//!     other => panic!("{other:?}"),
-//! }
-//! ```
-//!
+//! Implement [`SequentialModel`], record [`Call`]s with the times of one clock, and pass both to [`check`].
 //! [`MapModel`] is a ready-made model of a map with reads, writes, compare-and-swap and transactions over several keys.
 //!
 //! # How it searches
