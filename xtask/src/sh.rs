@@ -44,8 +44,8 @@ pub(crate) fn cargo(dir: &Path) -> Command {
 
 /// `cargo`, run in `dir`, which is outside the workspace at `root`, with that workspace's target directory.
 ///
-/// The debug information is that of the workspace's dev profile, so a dependency with the same version and features is
-/// built once. Any other build gets other file names from cargo, and so does not replace the workspace's.
+/// A dependency with the same version, features and profile is built once. Any other build gets other file names from
+/// cargo, and so does not replace the workspace's. The debug information is limited to line tables, to save disk space.
 pub(crate) fn cargo_sharing_target(root: &Path, dir: &Path) -> Command {
     let mut command = cargo(dir);
     command.env("CARGO_TARGET_DIR", target_dir(root));
