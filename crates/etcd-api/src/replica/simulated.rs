@@ -123,6 +123,11 @@ impl Clients<KvMachine> for EtcdClients {
     }
 }
 
+/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+fn is_short() -> bool {
+    std::env::var_os("OARLOCK_SHORT").is_some()
+}
+
 /// The seeds to run: those that `OARLOCK_SEEDS` names as a number or as `FIRST..END`, otherwise the first `count`.
 fn seeds(count: u64) -> Range<u64> {
     let Ok(named) = std::env::var("OARLOCK_SEEDS") else { return 0..count };
@@ -135,7 +140,7 @@ fn seeds(count: u64) -> Range<u64> {
 
 #[test]
 fn etcd_clients_are_answered_as_by_one_copy_of_the_state() {
-    for seed in 0..8 {
+    for seed in 0..if is_short() { 2 } else { 8 } {
         let outcome = Simulation::judged(seed, KvMachine::default, EtcdClients).run();
         let outcome = outcome.unwrap_or_else(|failure| panic!("{failure}"));
         assert!(outcome.acknowledged > 20 && outcome.reads > 20, "seed {seed}: {outcome:?}");

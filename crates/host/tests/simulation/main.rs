@@ -47,6 +47,11 @@ fn seeds(usual: u64) -> Range<u64> {
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
+/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+fn is_short() -> bool {
+    std::env::var_os("OARLOCK_SHORT").is_some()
+}
+
 struct Printer;
 
 impl log::Log for Printer {
@@ -62,8 +67,12 @@ impl log::Log for Printer {
     fn flush(&self) {}
 }
 
-/// Runs all seeds, and returns how often each thing was seen.
-fn run_seeds(seeds: Range<u64>, run: fn(u64) -> Seen) -> Seen {
+/// Runs the seeds until `is_enough`, and returns how often each thing was seen.
+fn run_seeds(
+    seeds: impl Iterator<Item = u64>,
+    run: fn(u64) -> Seen,
+    is_enough: impl Fn(&Seen) -> bool,
+) -> Seen {
     if std::env::var_os("OARLOCK_LOG").is_some() && log::set_logger(&Printer).is_ok() {
         log::set_max_level(log::LevelFilter::Info);
     }
@@ -73,6 +82,9 @@ fn run_seeds(seeds: Range<u64>, run: fn(u64) -> Seen) -> Seen {
             panic!("repeat it with OARLOCK_SEEDS={seed}..{}", seed + 1);
         };
         run.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
+        if is_enough(&seen) {
+            break;
+        }
     }
     #[expect(clippy::print_stdout, reason = "for whoever runs many seeds")]
     {
@@ -81,15 +93,20 @@ fn run_seeds(seeds: Range<u64>, run: fn(u64) -> Seen) -> Seen {
     seen
 }
 
-fn assert_covers(usual: u64, seen: &Seen, expected: &[&str]) {
+/// Runs the seeds, which must show all that is `expected`. The short form stops as soon as they have. It begins with
+/// the seeds `first`, which show the most; if they cease to, it only takes longer.
+fn assert_covers(usual: u64, first: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
+    let has = |seen: &Seen, what: &str| seen.get(what).is_some_and(|count| *count > 0);
+    let is_enough = |seen: &Seen| is_short() && expected.iter().all(|what| has(seen, what));
+    let first = first.iter().copied().filter(|_| is_short());
+    let seen = run_seeds(first.chain(seeds(usual)), run, is_enough);
     for what in expected.iter().filter(|_| seeds(usual).count() as u64 >= usual) {
-        assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
+        assert!(has(&seen, what), "no seed has {what}");
     }
 }
 
 #[test]
 fn hosts_lose_nothing_whatever_fails() {
-    let seen = run_seeds(seeds(FAULT_SEEDS), World::run);
     let expected = [
         "acknowledged writes",
         "answered reads",
@@ -126,7 +143,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &seen, &expected);
+    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63], World::run, &expected);
 }
 
 #[test]
@@ -139,13 +156,13 @@ fn hosts_keep_their_history_whatever_the_operator_mistakes() {
         "wiped hosts that ended",
         "wiped majorities",
     ];
-    assert_covers(MISTAKE_SEEDS, &run_seeds(seeds(MISTAKE_SEEDS), mistakes::run), &expected);
+    assert_covers(MISTAKE_SEEDS, &[], mistakes::run, &expected);
 }
 
 #[test]
 fn a_child_outlives_its_deleted_parent_and_the_host_that_has_split_first() {
     let expected = ["deletions by one call", "deletions on each host", "hosts that lack the split"];
-    assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::delete_parent), &expected);
+    assert_covers(LIFE_SEEDS, &[], lives::delete_parent, &expected);
 }
 
 /// In these seeds, both other hosts restart, and apply nothing for some seconds afterwards.
@@ -159,19 +176,19 @@ fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
 #[test]
 fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
     let expected = ["first ids that won", "live ids", "new ids that won", "tombstones"];
-    assert_covers(LIFE_SEEDS, &run_seeds(seeds(LIFE_SEEDS), lives::collide), &expected);
+    assert_covers(LIFE_SEEDS, &[], lives::collide, &expected);
 }
 
 /// Few seeds have that order of events (H9). If the planted bug for it escapes, search with it for another seed.
 #[test]
 fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
-    run_seeds(22..23, World::run);
-    run_seeds(4008..4009, World::run);
+    run_seeds(22..23, World::run, |_| false);
+    run_seeds(4008..4009, World::run, |_| false);
 }
 
 #[test]
 fn a_seed_repeats_its_run() {
-    for seed in 0..3 {
+    for seed in 0..if is_short() { 1 } else { 3 } {
         assert_eq!(World::run(seed), World::run(seed), "seed {seed}");
         assert_eq!(mistakes::run(seed), mistakes::run(seed), "seed {seed}");
     }

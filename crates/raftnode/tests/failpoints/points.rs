@@ -146,12 +146,15 @@ pub(crate) const ALL: &[&[Point]] =
     &[ROLE, SENDING, SAVING, APPLYING, OWN_SNAPSHOTS, INSTALLING, CHANGING, STOPPING, BOOTING];
 
 /// The points and places at which whole processes are killed, which takes long: each point at one of its places in
-/// turn, and at all of them with `OARLOCK_LONG`.
+/// turn, and at all of them with `OARLOCK_LONG`. `OARLOCK_SHORT` takes only every fourth point.
 pub(crate) fn for_processes() -> impl Iterator<Item = (&'static Point, Place)> {
     let is_long = std::env::var_os("OARLOCK_LONG").is_some();
-    ALL.iter().flat_map(|group| *group).enumerate().flat_map(move |(number, point)| {
-        let places = point.places;
-        let chosen = if is_long { places } else { &places[number % places.len()..][..1] };
-        chosen.iter().map(move |place| (point, *place))
-    })
+    let step = if std::env::var_os("OARLOCK_SHORT").is_some() { 4 } else { 1 };
+    ALL.iter().flat_map(|group| *group).enumerate().step_by(step).flat_map(
+        move |(number, point)| {
+            let places = point.places;
+            let chosen = if is_long { places } else { &places[number % places.len()..][..1] };
+            chosen.iter().map(move |place| (point, *place))
+        },
+    )
 }

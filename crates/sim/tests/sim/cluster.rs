@@ -95,7 +95,8 @@ fn number(name: &str, default: u64) -> u64 {
 /// What `cargo xtask sim` runs: it sets the seeds and the rest of the case.
 #[test]
 fn nothing_is_lost_whatever_fails() {
-    let (first, count) = (number("OARLOCK_SEED", 0), number("OARLOCK_SEEDS", 8));
+    let usual = if crate::is_short() { 2 } else { 8 };
+    let (first, count) = (number("OARLOCK_SEED", 0), number("OARLOCK_SEEDS", usual));
     let text = std::env::var("OARLOCK_CASE").unwrap_or_default();
     let case: Case = text.parse().unwrap_or_else(|error| panic!("{error}"));
     let simulation = |seed| {
@@ -315,6 +316,9 @@ fn a_leader_that_stood_still_answers_nothing_stale() {
         let outcome = simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
         pauses += outcome.pauses;
         leased += outcome.leased;
+        if crate::is_short() && pauses > 30 && leased > 30 {
+            break;
+        }
     }
     assert!(pauses > 30 && leased > 30, "{pauses} pauses, {leased} reads by lease");
 }
@@ -358,10 +362,18 @@ fn levels_rise_while_members_run_different_versions() {
     );
 }
 
-/// The sum of a count over eight runs with one kind of fault. It shows that runs really meet that fault.
+/// The sum of a count over eight runs with one kind of fault. It shows that runs really meet that fault. The short
+/// form stops when the sum is above eight.
 fn sum(fault: Fault, count: fn(&Outcome) -> u64) -> u64 {
     let run = |seed| simulation(seed).members(3).faults([fault]).run();
-    (0..8).map(|seed| count(&run(seed).unwrap_or_else(|failure| panic!("{failure}")))).sum()
+    let mut sum = 0;
+    for seed in 0..8 {
+        sum += count(&run(seed).unwrap_or_else(|failure| panic!("{failure}")));
+        if crate::is_short() && sum > 8 {
+            break;
+        }
+    }
+    sum
 }
 
 #[test]
@@ -388,6 +400,9 @@ fn members_without_levels_of_their_own_are_replaced() {
         let simulation = Simulation::new(seed, plain, command).members(3);
         let outcome = simulation.faults([Fault::LostDisk]).run();
         replaced += outcome.unwrap_or_else(|failure| panic!("{failure}")).replaced;
+        if crate::is_short() && replaced > 8 {
+            break;
+        }
     }
     assert!(replaced > 8, "{replaced} members were replaced");
 }

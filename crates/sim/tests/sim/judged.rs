@@ -84,7 +84,7 @@ impl AsRef<Map> for Wrong {
 #[test]
 fn a_lost_write_is_shown_with_its_read_whatever_else_fails() {
     let machine = || Wrong { bug: Bug::LostWrite, map: Map::default(), before: Map::default() };
-    for seed in 0..crate::seeds(20) {
+    for seed in 0..if crate::is_short() { 1 } else { crate::seeds(20) } {
         let simulation = Simulation::judged(seed, machine, MapClients);
         let brief = simulation.run_once().expect_err("a write in eight is lost").reason;
         assert!(brief.contains("not linearizable"), "seed {seed}: {brief}");

@@ -10,3 +10,8 @@ mod services;
 fn seeds(long: u64) -> u64 {
     if std::env::var_os("OARLOCK_LONG").is_some() { long } else { long / 3 }
 }
+
+/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+fn is_short() -> bool {
+    std::env::var_os("OARLOCK_SHORT").is_some()
+}

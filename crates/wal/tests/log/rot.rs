@@ -276,7 +276,8 @@ fn refused(error: Error) -> Verdict {
 }
 
 fn stride() -> usize {
-    std::env::var("OARLOCK_STRIDE").map_or(251, |text| text.parse().expect("a number"))
+    let usual = if std::env::var_os("OARLOCK_SHORT").is_some() { 1009 } else { 251 };
+    std::env::var("OARLOCK_STRIDE").map_or(usual, |text| text.parse().expect("a number"))
 }
 
 fn print_counts(what: &str, tried: usize, refused: usize) {

@@ -373,13 +373,19 @@ fn run_seed(seed: u64, pace: u32, counts: &Rc<Counts>) {
     simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
 }
 
+/// The seeds to run. The short form stops as soon as `is_enough`.
+fn seeds_until(is_enough: impl Fn() -> bool) -> impl Iterator<Item = u64> {
+    seeds(12).take_while(move |_| !(super::is_short() && is_enough()))
+}
+
 /// `OARLOCK_SEEDS` says which seeds to run.
 #[test]
 fn no_checkpoint_shortens_a_lease_whichever_members_fail() {
     let counts = Rc::new(Counts::default());
-    seeds(12).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
-    let counts = [&counts.recorded, &counts.renewed].map(Cell::get);
-    assert!(counts.iter().all(|count| *count > 50), "ends compared, leases renewed: {counts:?}");
+    let seen = || [&counts.recorded, &counts.renewed].map(Cell::get);
+    let is_enough = || seen().iter().all(|count| *count > 50);
+    seeds_until(is_enough).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
+    assert!(is_enough(), "ends compared, leases renewed: {:?}", seen());
 }
 
 /// Simulated runs that failed once, each with what it found.
@@ -404,11 +410,14 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
         let simulation = simulation(case.parse().expect("a case"), 1, Rc::clone(&counts));
         simulation.run().unwrap_or_else(|failure| panic!("{what}, again: {failure}"));
     }
-    seeds(12).for_each(|seed| run_seed(seed, 1, &counts));
     let Counts { taken, renewed, expired, overruled, written, jumped, .. } = &*counts;
-    let counts = [taken, renewed, expired, overruled, written, jumped].map(Cell::get);
+    let seen = || [taken, renewed, expired, overruled, written, jumped].map(Cell::get);
+    let is_enough =
+        || seen().iter().zip([15, 150, 15, 5, 15, 0]).all(|(count, least)| *count > least);
+    seeds_until(is_enough).for_each(|seed| run_seed(seed, 1, &counts));
+    let counts = seen();
     assert!(
-        counts.iter().zip([15, 150, 15, 5, 15, 0]).all(|(count, least)| *count > least),
+        is_enough(),
         "locks taken, leases renewed, leases expired, revocations refused, writes by holders, jumps: {counts:?}"
     );
 }

@@ -280,7 +280,9 @@ impl Subscribers<KvMachine> for Crowd {
 #[test]
 fn a_thousand_watchers_see_each_change_once_whatever_fails() {
     let counts = Rc::new(Counts::default());
-    let count = std::env::var("OARLOCK_SEEDS").map_or(4, |count| count.parse().expect("a number"));
+    let usual = if super::is_short() { 2 } else { 4 };
+    let count =
+        std::env::var("OARLOCK_SEEDS").map_or(usual, |count| count.parse().expect("a number"));
     for seed in 0..count {
         let [seen, counts] = [&counts, &counts].map(Rc::clone);
         let command = move |number| command(seed, number, seen.latest.get());

@@ -49,12 +49,13 @@ fn rescues_keep_all_that_a_survivor_has_whatever_crashes() {
         "survivors that rejoined",
         "uncommitted entries kept",
     ];
-    crate::assert_covers(SEEDS, &crate::run_seeds(crate::seeds(SEEDS), run), &expected);
+    crate::assert_covers(SEEDS, &[7, 11, 15], run, &expected);
 }
 
 #[test]
 fn a_seed_repeats_its_disasters() {
-    (0..2).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
+    let seeds = if crate::is_short() { 1 } else { 2 };
+    (0..seeds).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
 }
 
 fn run(seed: u64) -> Seen {
