@@ -42,8 +42,9 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, sizes, cargo-deny, tidiness
-  test [NAME]        every behaviour: unit, doc, integration, examples, clusters, short forms of what `prove` does;
-                     or the tests of one crate or example project, such as `wal` or `sql`
+  test               every test of the workspace, from one build; the costly ones try only a few seeds
+  test --rest        what that leaves out: the other seeds, raft-rs's prost codec, and the example projects
+  test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
                      etcd backups patroni kubernetes prometheus
   crash [options]    kill -9 a real server under load, count what was lost

@@ -53,10 +53,7 @@ pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -
     }
     let cargo = |mode| {
         let mut cargo = sh::cargo_sharing_target(root, dir);
-        cargo
-            .args(["test", "--quiet", mode])
-            .args(if are_all { buildable() } else { &[] })
-            .args(args);
+        cargo.args(["test", mode]).args(if are_all { buildable() } else { &[] }).args(args);
         cargo
     };
     let programs = steps.build(&name, &mut cargo("--no-run"));

@@ -1,12 +1,14 @@
-//! `cargo xtask test [NAME]`: every behaviour, or that of one package. Each test runs once, and one that fails fails
-//! the run. The end says where the time went, and how much ran and what did not.
+//! `cargo xtask test [--rest | NAME]`. Each test runs once, and one that fails fails the run. The end says where the
+//! time went, and how much ran and what did not.
 //!
-//! A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
+//! Without an argument it builds the workspace once, and runs all its tests, the costly ones with few seeds. `--rest`
+//! runs what that leaves out. A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
 
 use crate::programs::Program;
-use crate::steps::Steps;
+use crate::steps::{Seeds, Steps};
 use crate::{projects, sh};
 use std::path::Path;
+use std::process::Command;
 
 /// The features with which the workspace's tests are built. One build serves all, so failpoints are compiled in;
 /// `cargo xtask prove features` runs the node's and the server's tests without them.
@@ -17,23 +19,62 @@ pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing
 pub(crate) const PROST: [&str; 3] =
     ["--package=oarlock-raftnode", "--no-default-features", "--features=prost-codec,wal,testing"];
 
+/// Selects all tests of the workspace.
+const WORKSPACE: [&str; 3] = ["--workspace", "--features", FEATURES];
+
+/// What the run without an argument leaves to other commands.
+const LEFT: [&str; 2] = [
+    "left to `cargo xtask test --rest`, which `.ci/run` calls: the other seeds, the prost codec, the example projects",
+    "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, Patroni and Prometheus",
+];
+
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut steps = Steps::new(&root);
-    let programs = match args {
-        [] => build_all(&root, &mut steps),
-        [name] => build_one(&root, name, &mut steps)?,
-        _ => return Err("usage: cargo xtask test [NAME]; `cargo test` takes filters".to_owned()),
-    };
-    steps.run_side_by_side(&programs);
+    match args {
+        [] => {
+            let programs = build("workspace", || cargo_for_workspace(&root), &mut steps);
+            steps.run_workspace(&programs, Seeds::Few, &[]);
+            return steps.conclude_leaving(&LEFT);
+        }
+        [arg] if arg == "--rest" => run_rest(&root, &mut steps),
+        [name] => {
+            let programs = build_one(&root, name, &mut steps)?;
+            steps.run_side_by_side(&programs);
+        }
+        _ => {
+            return Err(
+                "usage: cargo xtask test [--rest | NAME]; `cargo test` takes filters".to_owned()
+            );
+        }
+    }
     steps.conclude()
 }
 
-fn build_all(root: &Path, steps: &mut Steps) -> Vec<Program> {
-    let mut programs = build(root, "workspace", &["--workspace", "--features", FEATURES], steps);
-    programs.extend(build_with_prost(root, steps));
-    programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
-    programs
+/// Runs the seeded tests with all their seeds, on the same build as before; the other codec; and the example projects.
+fn run_rest(root: &Path, steps: &mut Steps) {
+    let workspace = steps.build("workspace", cargo_for_workspace(root).arg("--no-run"));
+    let mut others = build_with_prost(root, steps);
+    others.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
+    steps.run_workspace(&workspace, Seeds::All, &others);
+}
+
+/// `cargo test` for the whole workspace. Unless the environment asks for them, it has neither incremental caches nor
+/// line tables: with so many test binaries, both cost time and disk space.
+fn cargo_for_workspace(root: &Path) -> Command {
+    let mut cargo = cargo_test(root, &WORKSPACE);
+    for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
+        if std::env::var_os(name).is_none() {
+            cargo.env(name, "0");
+        }
+    }
+    cargo
+}
+
+fn cargo_test(root: &Path, args: &[&str]) -> Command {
+    let mut cargo = sh::cargo(root);
+    cargo.arg("test").args(args);
+    cargo
 }
 
 /// Builds the tests of the crate, the package of tests or the example project in the directory called `name`.
@@ -58,11 +99,11 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
     if matches!(name, "raftnode" | "server") {
         args.extend(["--features", "failpoints"]);
     }
-    let mut programs = build(root, name, &args, steps);
+    let mut programs = build(name, || cargo_test(root, &args), steps);
     match name {
         "raftnode" => programs.extend(build_with_prost(root, steps)),
         "tests" => {
-            let servers = ["build", "--quiet", "--package=oarlock-server", "--features=failpoints"];
+            let servers = ["build", "--package=oarlock-server", "--features=failpoints"];
             programs.extend(steps.build("servers", sh::cargo(root).args(servers)));
         }
         _ => {}
@@ -70,16 +111,12 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
     Ok(programs)
 }
 
-/// Builds the tests, examples and binaries that `args` select, and runs the examples in their documentation.
-fn build(root: &Path, name: &str, args: &[&str], steps: &mut Steps) -> Vec<Program> {
-    let cargo = |mode| {
-        let mut cargo = sh::cargo(root);
-        cargo.args(["test", "--quiet", mode]).args(args);
-        cargo
-    };
-    let programs = steps.build(name, &mut cargo("--no-run"));
+/// Builds the tests, examples and binaries that `cargo` selects, and runs the examples in their documentation.
+fn build(name: &str, cargo: impl Fn() -> Command, steps: &mut Steps) -> Vec<Program> {
+    let programs = steps.build(name, cargo().arg("--no-run"));
     if name != "xtask" {
-        steps.run(&format!("documentation: {name}"), cargo("--doc").arg("--no-fail-fast"));
+        let args = ["--doc", "--no-fail-fast", "--", "--quiet"];
+        steps.run(&format!("documentation: {name}"), cargo().args(args));
     }
     programs
 }
@@ -91,9 +128,8 @@ fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
         steps.skip("protoc 3.x", NAME);
         return Vec::new();
     }
-    let mut cargo = sh::cargo(root);
-    cargo.args(["test", "--quiet", "--no-run"]).args(PROST).arg("--test=storage");
-    let mut programs = steps.build(NAME, &mut cargo);
+    let mut programs =
+        steps.build(NAME, cargo_test(root, &PROST).args(["--no-run", "--test=storage"]));
     programs.iter_mut().for_each(|program| program.name += " with prost-codec");
     programs
 }

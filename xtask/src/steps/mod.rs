@@ -1,11 +1,14 @@
 //! Runs many commands one after the other, and says at the end how many tests passed, failed and were left out.
 
 mod pool;
+mod progress;
+mod seeded;
 mod times;
 
 use crate::programs::{self, Program};
 use crate::sh;
-use pool::Verdict;
+use pool::{Test, Verdict};
+use progress::Progress;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,6 +18,7 @@ use std::time::Instant;
 use times::Times;
 
 pub(crate) use pool::side_by_side;
+pub(crate) use seeded::Seeds;
 
 /// The steps of one task, and their results.
 pub(crate) struct Steps {
@@ -23,6 +27,8 @@ pub(crate) struct Steps {
     tally: Tally,
     /// The steps that failed, and why.
     broken: Vec<String>,
+    /// The number of tests that ran in their short form, by test binary.
+    shortened: BTreeMap<String, usize>,
     times: Times,
 }
 
@@ -43,7 +49,13 @@ impl Steps {
 
     /// Steps that record skips in the file `skips`, which must not exist yet.
     pub(crate) fn at(skips: PathBuf) -> Self {
-        Self { skips, tally: Tally::default(), broken: Vec::new(), times: Times::default() }
+        Self {
+            skips,
+            tally: Tally::default(),
+            broken: Vec::new(),
+            shortened: BTreeMap::new(),
+            times: Times::default(),
+        }
     }
 
     /// Runs `command`, shows what it prints, and adds up the results of the tests in it.
@@ -83,7 +95,27 @@ impl Steps {
     /// Runs each test of `programs` once, in a process of its own and beside others, and shows the output of those that
     /// fail. An example counts as one test.
     pub(crate) fn run_side_by_side(&mut self, programs: &[Program]) {
-        let begin = Instant::now();
+        let tests = self.list(programs);
+        self.run_tests(tests, programs);
+    }
+
+    /// As [`Self::run_side_by_side`], for the tests of `workspace` that `seeds` selects, and all tests of `others`.
+    pub(crate) fn run_workspace(
+        &mut self,
+        workspace: &[Program],
+        seeds: Seeds,
+        others: &[Program],
+    ) {
+        let mut tests = self.list(workspace);
+        if !workspace.is_empty() {
+            self.broken.extend(seeded::select(seeded::TESTS, seeds, &mut tests));
+        }
+        tests.extend(self.list(others));
+        self.run_tests(tests, &[workspace, others].concat());
+    }
+
+    /// The tests of each program.
+    fn list<'a>(&mut self, programs: &'a [Program]) -> Vec<Vec<Test<'a>>> {
         let mut tests = Vec::new();
         for program in programs {
             match pool::list(program) {
@@ -91,11 +123,25 @@ impl Steps {
                 Err(why) => self.broken.push(format!("{} ({why})", program.title())),
             }
         }
+        tests
+    }
+
+    fn run_tests(&mut self, tests: Vec<Vec<Test<'_>>>, built: &[Program]) {
+        let begin = Instant::now();
         let tests = pool::interleave(tests);
         println!("step: {} tests, side by side", tests.len());
-        let results = side_by_side(&tests, |test| test.run(programs, &self.skips));
+        let results = Progress::show(tests.len(), |progress| {
+            side_by_side(&tests, |test| {
+                let (verdict, took) = test.run(built, &self.skips);
+                progress.count(matches!(verdict, Verdict::Failed(_)));
+                (verdict, took)
+            })
+        });
         for (test, (verdict, took)) in tests.iter().zip(results) {
             self.times.test(test.program.title(), test.to_string(), took);
+            if test.is_short {
+                *self.shortened.entry(test.program.title()).or_default() += 1;
+            }
             match verdict {
                 Verdict::Passed => self.tally.passed += 1,
                 Verdict::Ignored => self.tally.ignored += 1,
@@ -139,8 +185,18 @@ impl Steps {
 
     /// Prints where the time went and how much ran; an error if anything failed, or if nothing ran.
     pub(crate) fn conclude(&self) -> Result<(), String> {
+        self.conclude_leaving(&[])
+    }
+
+    /// As [`Self::conclude`], with lines that say what is `left` to other commands.
+    pub(crate) fn conclude_leaving(&self, left: &[&str]) -> Result<(), String> {
         let file = fs::read_to_string(&self.skips).unwrap_or_default();
         print!("{}", self.times);
+        if !self.shortened.is_empty() {
+            println!("the tests that tried only a few of their seeds or rounds:");
+            self.shortened.iter().for_each(|(binary, count)| println!("{count:>8}  {binary}"));
+        }
+        left.iter().for_each(|line| println!("{line}"));
         conclude(&self.tally, &skipped(&file), &self.broken)
     }
 }
@@ -244,6 +300,46 @@ mod tests {
         }
     }
 
+    /// A package whose test binary `log` is this shell script.
+    fn test_binary(name: &str, script: &str) -> (Fixture, Program) {
+        let package = Fixture::empty(name).with("script", script);
+        // Another process copies it: a file that a sibling thread's child has inherited for writing cannot be run.
+        let mut install = Command::new("install");
+        sh::run(install.current_dir(package.root()).args(["script", "tests"])).expect("a copy");
+        let program = Program {
+            name: "log".to_owned(),
+            path: package.root().join("tests"),
+            package: package.root().to_owned(),
+            kind: programs::Kind::Tests,
+        };
+        (package, program)
+    }
+
+    #[test]
+    fn exactly_the_tests_that_ran_short_run_again_with_all_seeds() {
+        let script = r#"#!/bin/sh
+case "$*" in
+*--list*) printf 'plain: test\nseeded: test\n' ;;
+*) echo "$3 ${OARLOCK_SHORT:-0}" >> ran; echo 'test result: ok. 1 passed; 0 failed' ;;
+esac"#;
+        let (package, program) = test_binary("seeds", script);
+        let (seeded, gone) = (program.title() + ": seed", program.title() + ": gone");
+        let programs = [program];
+        for (seeds, expected) in [(Seeds::Few, "plain 0|seeded 1"), (Seeds::All, "seeded 0")] {
+            let mut steps = Steps::at(package.root().join("skips"));
+            let mut tests = steps.list(&programs);
+            let faults = seeded::select(&[&seeded, &gone], seeds, &mut tests);
+            assert!(matches!(&faults[..], [fault] if fault.starts_with(&gone)), "{faults:?}");
+            steps.run_tests(tests, &programs);
+            let file = package.root().join("ran");
+            let ran = fs::read_to_string(&file).expect("a test ran");
+            fs::remove_file(&file).expect("it was just read");
+            let mut ran: Vec<_> = ran.lines().collect();
+            ran.sort_unstable();
+            assert_eq!(ran.join("|"), expected);
+        }
+    }
+
     #[test]
     fn a_test_that_fails_once_fails_the_run_and_is_not_tried_again() {
         let script = r#"#!/bin/sh
@@ -254,16 +350,7 @@ case "$*" in
 *skipped*) echo 'test result: ok. 0 passed; 0 failed; 1 ignored' ;;
 *) echo 'test result: ok. 0 passed; 0 failed; 0 ignored' ;;
 esac"#;
-        let package = Fixture::empty("pool").with("script", script);
-        // Another process copies it: a file that a sibling thread's child has inherited for writing cannot be run.
-        let mut install = Command::new("install");
-        sh::run(install.current_dir(package.root()).args(["script", "tests"])).expect("a copy");
-        let program = Program {
-            name: "log".to_owned(),
-            path: package.root().join("tests"),
-            package: package.root().to_owned(),
-            kind: programs::Kind::Tests,
-        };
+        let (package, program) = test_binary("pool", script);
         let mut steps = Steps::at(package.root().join("skips"));
         steps.run_side_by_side(&[program]);
         assert_eq!(steps.tally, Tally { passed: 1, failed: 2, ignored: 1 });

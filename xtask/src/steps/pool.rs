@@ -1,6 +1,6 @@
 //! Runs tests side by side, each in a process of its own: one that waits holds up no other, and each is timed.
 
-use super::Tally;
+use super::{Tally, seeded};
 use crate::programs::{Kind, Program};
 use crate::sh;
 use std::num::NonZero;
@@ -22,6 +22,8 @@ pub(super) struct Test<'a> {
     pub(super) program: &'a Program,
     /// `None` for an example.
     name: Option<String>,
+    /// Whether it is asked for its short form.
+    pub(super) is_short: bool,
 }
 
 pub(super) enum Verdict {
@@ -52,11 +54,12 @@ pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
 pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
     match program.kind {
         Kind::Binary => Ok(Vec::new()),
-        Kind::Example => Ok(vec![Test { program, name: None }]),
+        Kind::Example => Ok(vec![Test { program, name: None, is_short: false }]),
         Kind::Tests => {
             let listing = sh::capture(program.command(&[]).args(["--list", "--format=terse"]))?;
             let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
-            Ok(names.map(|name| Test { program, name: Some(name.to_owned()) }).collect())
+            let test = |name: &str| Test { program, name: Some(name.to_owned()), is_short: false };
+            Ok(names.map(test).collect())
         }
     }
 }
@@ -67,7 +70,10 @@ impl Test<'_> {
     pub(super) fn run(&self, built: &[Program], skips: &Path) -> (Verdict, Duration) {
         let begin = Instant::now();
         let mut command = self.program.command(built);
-        command.env("OARLOCK_SKIPS", skips);
+        command.env("OARLOCK_SKIPS", skips).env_remove(seeded::SHORT);
+        if self.is_short {
+            command.env(seeded::SHORT, "1");
+        }
         if self.name.is_none() {
             // An example may keep its data in its working directory.
             let dir = self.program.path.with_extension("data");
