@@ -8,8 +8,9 @@ use super::source::{self, Item, Support};
 use super::tidy::read;
 use std::path::Path;
 
-/// The letters with which the numbers of `docs/contracts.md` begin.
-const LETTERS: &str = "BCDEKLMOSTW";
+/// The letters with which the numbers of `docs/contracts.md` begin. V is left out: `V1` and `V2` are also the two kinds
+/// of configuration changes.
+const LETTERS: &str = "BCDEGHKLMOSTUW";
 
 /// The pages outside the crates from which a new user copies code.
 const PAGES: [&str; 2] = ["README.md", "docs/guide.md"];

@@ -69,7 +69,7 @@ impl Core {
     }
 
     /// Whether ticks may be postponed for as long as entries keep coming: the node has [support](Self::handle_support),
-    /// and nothing is under way whose timeout is counted in ticks, or that needs the answers to heartbeats (H25).
+    /// and nothing is under way whose timeout is counted in ticks, or that needs the answers to heartbeats.
     #[must_use]
     pub fn is_steady(&self) -> bool {
         let (raft, support) = (&self.raw.raft, &self.support);

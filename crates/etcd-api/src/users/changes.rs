@@ -10,7 +10,7 @@ use oarlock_kv::{
 const FIRST_BYTE: u8 = 8 << 3 | 2;
 
 /// Whether `command` changes users, roles or rights. Pass this to the node's `Config::sync_commits_of`, so that no
-/// restart goes back behind such a change (U10). It looks at one byte of other commands.
+/// restart goes back behind such a change. It looks at one byte of other commands.
 pub fn changes_users(command: &[u8]) -> bool {
     let any_term = 0;
     command.first() == Some(&FIRST_BYTE)
