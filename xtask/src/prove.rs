@@ -79,9 +79,7 @@ fn other_features(root: &Path, steps: &mut Steps) {
     steps.run("raftnode, no failpoints", &mut cargo(&[PACKAGE, "--tests"]));
     steps.run("server, no failpoints", &mut cargo(&["--package=oarlock-server", "--tests"]));
     if sh::has_protoc() {
-        let below =
-            ["-poarlock-logstore", "-poarlock-wire", "-poarlock-core", "--lib", "--test=core"];
-        steps.run("raftnode, prost-codec", cargo(&test::PROST).args(below));
+        steps.run("raftnode, prost-codec", cargo(&test::PROST).arg("--test=node"));
     } else {
         steps.skip("protoc 3.x", "raftnode, prost-codec");
     }

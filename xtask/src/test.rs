@@ -15,9 +15,15 @@ use std::process::Command;
 pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing,\
                                    oarlock-raftnode/testing,oarlock-server/failpoints";
 
-/// Selects the node with raft-rs's other codec, which needs a protoc 3.x.
-pub(crate) const PROST: [&str; 3] =
-    ["--package=oarlock-raftnode", "--no-default-features", "--features=prost-codec,wal,testing"];
+/// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc 3.x.
+pub(crate) const PROST: [&str; 6] = [
+    "--package=oarlock-raftnode",
+    "--package=oarlock-logstore",
+    "--package=oarlock-wire",
+    "--package=oarlock-core",
+    "--no-default-features",
+    "--features=prost-codec,wal,testing",
+];
 
 /// Selects all tests of the workspace.
 const WORKSPACE: [&str; 3] = ["--workspace", "--features", FEATURES];
@@ -121,15 +127,15 @@ fn build(name: &str, cargo: impl Fn() -> Command, steps: &mut Steps) -> Vec<Prog
     programs
 }
 
-/// The tests that convert and store entries and messages. `cargo xtask prove features` runs those of the core.
+/// The tests that convert, store and step entries and messages. `cargo xtask prove features` runs those with threads.
 fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     const NAME: &str = "raftnode with prost-codec";
     if !sh::has_protoc() {
         steps.skip("protoc 3.x", NAME);
         return Vec::new();
     }
-    let mut programs =
-        steps.build(NAME, cargo_test(root, &PROST).args(["--no-run", "--test=storage"]));
+    let tests = ["--no-run", "--lib", "--test=storage", "--test=core"];
+    let mut programs = steps.build(NAME, cargo_test(root, &PROST).args(tests));
     programs.iter_mut().for_each(|program| program.name += " with prost-codec");
     programs
 }
