@@ -402,6 +402,20 @@ fn a_removed_peer_gets_what_was_queued_and_is_heard_no_more() {
     assert_eq!(one.stats().dropped_unknown, 1);
 }
 
+/// The handshake is held up, so the message is certain to be in the queue at the removal.
+#[test]
+fn a_removed_peer_gets_what_was_waiting_for_the_connection() {
+    let (one, _first) = member(1, options());
+    let (two, second) = member(2, options());
+    let handshakes = second.admit.lock();
+    introduce(&one, 2, &two);
+    one.send(vec![envelope(2, Lane::Message, "you are removed")]);
+    one.remove_peer(2);
+    drop(handshakes);
+    second.wait_received(1);
+    assert_eq!(second.heads(Lane::Message), ["you are removed"]);
+}
+
 #[test]
 fn pause_drops_both_ways_and_resume_ends_it() {
     let (one, first) = member(1, options());
