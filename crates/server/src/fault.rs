@@ -231,7 +231,8 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
 pub(crate) fn removed() -> Failure {
     Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster").help(
         "its data directory is of no further use and can be deleted; to come back it has to be added again \
-         (etcdctl member add) and started with an empty --data-dir and --initial-cluster-state existing",
+         (etcdctl member add) and started with an empty --data-dir and --initial-cluster-state existing; if it has \
+         already been added again, only start it in this way",
     )
 }
 

@@ -48,7 +48,8 @@ pub enum Error {
     },
     /// The command was not proposed, because some members did not reach its version before the timeout.
     #[error(
-        "the command needs version {needed} on all members, and was not proposed: {}; upgrade, start or remove them",
+        "the command needs version {needed} on all members, and was not proposed: {}; upgrade, start or remove \
+         them, or lift a limit that holds them back",
         held_back_by.join(", ")
     )]
     Version {

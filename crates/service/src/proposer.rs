@@ -150,9 +150,9 @@ impl<O: Send + 'static> Proposer<O> {
             others.chain([(self.handle.id(), Some(status.reads))]).filter_map(|(id, reads)| {
                 let url = cluster.member(id)?.peer_urls.join(",");
                 match reads {
-                    Some(Levels { machine, .. }) if machine < needed => {
-                        Some(format!("{url} has version {machine}, or that `max_version`"))
-                    }
+                    Some(Levels { machine, .. }) if machine < needed => Some(format!(
+                        "{url} has version {machine} or is held at it by `max_version`"
+                    )),
                     Some(Levels { library, .. }) => (has_migration && library < SERVICE_MIGRATIONS)
                         .then(|| {
                             format!("{url} has a release or a `max_levels` without migrations")
