@@ -207,7 +207,9 @@ impl World {
                 break;
             }
             assert!(Instant::now() < deadline, "the point is not reached");
-            if let Err(error) = self.trigger(run.point.trigger) {
+            if self.has_left_place(run) {
+                self.move_leadership();
+            } else if let Err(error) = self.trigger(run.point.trigger) {
                 failed = Some(error);
             }
         }
@@ -219,6 +221,14 @@ impl World {
             self.restore_power();
         }
         self.restart_if_ended();
+    }
+
+    /// Whether the target has lost the role in which it can reach the point. A busy machine causes elections, and a
+    /// leader whose disk is slow hands over.
+    fn has_left_place(&self, run: &Run<'_>) -> bool {
+        let changes_roles = matches!(run.point.trigger, Trigger::Election | Trigger::Restart);
+        let is_other_role = |leader| (leader == self.target) == (run.place == Place::Follower);
+        !changes_roles && !self.is_dead() && self.leader().is_some_and(is_other_role)
     }
 
     /// A callback that cuts the target's power when one of its threads reaches the point.
