@@ -28,7 +28,7 @@ const PARTS: &[Part] = &[
     ("prometheus", alert_rules),
 ];
 
-/// Random schedules of several cores; the tests try 40.
+/// Schedules under which cores are compared with raft-rs; the tests try 16.
 const SCHEDULES: &str = "2000";
 
 /// Seeds of the simulated hosts; the tests try 100.
@@ -98,7 +98,7 @@ fn long_schedules(root: &Path, steps: &mut Steps) {
     let mut command = sh::cargo(root);
     // Optimized, and with every assertion.
     command.args(["test", "-p", "oarlock-tests", "--profile", "checked", "--test", "scenarios"]);
-    command.args(["--", "random_schedules_keep_every_promise", "--nocapture"]);
+    command.args(["--", "cores_agree_with_raft_rs", "--nocapture"]);
     steps.run("long schedules", command.env("OARLOCK_SEEDS", SCHEDULES));
 }
 

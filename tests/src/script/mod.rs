@@ -1,4 +1,4 @@
-//! Scripted and random schedules of several cores in one thread.
+//! Scripted schedules of several cores in one thread.
 //!
 //! A scenario is a file of commands, each followed by its output (the format is described in
 //! `tests/scenarios/README.md`). The nodes are those of `oarlock_sim::harness`, on stores in memory. A script says
@@ -35,8 +35,6 @@ pub use run::Script;
 mod file;
 pub use file::check_file;
 
-mod heal;
-mod shrink;
-
-mod random;
-pub use random::{Simulated, simulate};
+mod differential;
+pub use differential::compare_with_twins;
+pub use twin::Comparisons;

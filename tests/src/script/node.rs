@@ -24,8 +24,6 @@ pub(super) struct Env {
     pub(super) net: Net,
     pub(super) twins: Twins,
     pub(super) trace: Trace,
-    /// Reads of the log wait until a schedule makes them.
-    pub(super) slow_reads: bool,
     /// The index at which each proposal took effect, however long ago.
     pub(super) effects: BTreeMap<ProposalId, u64>,
 }
@@ -143,8 +141,8 @@ impl Process for ScriptProcess {
         Ok(node.machine.state.digest)
     }
 
-    fn defers_fetches(env: &Env) -> bool {
-        env.slow_reads
+    fn defers_fetches(_: &Env) -> bool {
+        false
     }
 }
 

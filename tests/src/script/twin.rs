@@ -4,8 +4,8 @@
 //! A twin gets the messages, proposals, campaigns, transfers and applied entries of its core in the same order, and its
 //! writes are durable at once. Under any schedule of acknowledgements, losses and crashes, the core must have the
 //! twin's term, role, log and progress of followers. A follower has the twin's commit index. A leader's is never
-//! higher, and is equal once all its writes are acknowledged. In the end the cluster must have every entry that a twin
-//! committed.
+//! higher, and is equal once all its writes are acknowledged. The cluster never commits another entry at an index that
+//! a twin has committed.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use oarlock_raftnode::raft::eraftpb::{
 };
 use oarlock_raftnode::raft::storage::MemStorage;
 use oarlock_raftnode::raft::{Config, RawNode, StateRole};
+use oarlock_raftnode::testing::witness::Witness;
 use oarlock_raftnode::{Role, Vitals, convert};
 
 use super::node::Node;
@@ -35,9 +36,16 @@ pub(super) struct Twins {
     twins: BTreeMap<u64, Twin>,
     /// For each twin, the index and term of the entries that it has committed.
     committed: BTreeMap<u64, BTreeMap<u64, u64>>,
-    /// Counters for `Simulated::equal` and `Simulated::behind`.
-    pub(super) equal: u64,
-    pub(super) behind: u64,
+    pub(super) comparisons: Comparisons,
+}
+
+/// How often a leader's commit index was compared with its twin's.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Comparisons {
+    /// The leader had all its writes acknowledged, and the same commit index as its twin.
+    pub equal: u64,
+    /// The leader had committed less than its twin, because its disk was behind.
+    pub behind: u64,
 }
 
 impl Twin {
@@ -267,15 +275,21 @@ impl Twins {
         if ours > theirs || (must_be_equal && ours != theirs) {
             return Err(format!("has committed {ours}, a synchronous loop {theirs}"));
         }
-        self.equal += u64::from(leads && must_be_equal);
-        self.behind += u64::from(ours < theirs);
+        self.comparisons.equal += u64::from(leads && must_be_equal);
+        self.comparisons.behind += u64::from(ours < theirs);
         Ok(())
     }
 
-    /// The entries that the twins of running cores have committed: node, index and term.
-    pub(super) fn committed(&self) -> impl Iterator<Item = (u64, u64, u64)> {
-        self.committed
-            .iter()
-            .flat_map(|(id, entries)| entries.iter().map(|(index, term)| (*id, *index, *term)))
+    /// Compares the entries that the twins of running cores have committed with those of the cluster.
+    pub(super) fn check_committed(&self, witness: &mut Witness) {
+        for (id, entries) in &self.committed {
+            for (&index, &term) in entries {
+                if let Some(other) = witness.committed_term(index).filter(|other| *other != term) {
+                    witness.violation(format!(
+                        "beside {id} a synchronous loop committed {term}/{index}, and the cluster {other}/{index}"
+                    ));
+                }
+            }
+        }
     }
 }

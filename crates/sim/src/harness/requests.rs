@@ -91,10 +91,6 @@ impl<P: Process> Node<P> {
         true
     }
 
-    pub fn has_pending_reads(&self) -> bool {
-        !self.reads.is_empty()
-    }
-
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_, P>) {
         let (applied, leads_in) = (self.core.applied(), self.core.leads_in());
         for (token, read) in std::mem::take(&mut self.reads) {

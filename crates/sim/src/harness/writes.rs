@@ -36,7 +36,7 @@ impl Write {
     }
 
     /// Whether the write replaces the log by a leader's snapshot.
-    pub fn installs(&self) -> bool {
+    fn installs(&self) -> bool {
         matches!(self, Self::Stage(persist) if persist.install.is_some())
     }
 
