@@ -142,8 +142,9 @@ impl<T, E> Future for Pending<T, E> {
 }
 
 impl<T, E: Abandoned> Resolver<T, E> {
-    /// Whether the [`Pending`] still exists.
-    pub(crate) fn is_awaited(&self) -> bool {
+    /// Whether the [`Pending`] still exists. If it does not, nobody can see the result.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| Arc::strong_count(slot) > 1)
     }
 
