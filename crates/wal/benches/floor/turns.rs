@@ -28,6 +28,8 @@ pub struct Summary {
     pub p10: f64,
     pub p99: f64,
     pub samples: usize,
+    /// The median of each block, in order. Blocks without samples are not a number.
+    pub blocks: [f64; BLOCKS],
 }
 
 /// Lets the contenders take turns until the budget is used up. The first round warms up and does not count. Every
@@ -69,6 +71,7 @@ pub fn summary(samples: &[f64]) -> Summary {
         p10: quantile(samples, 0.1),
         p99: quantile(samples, 0.99),
         samples: samples.len(),
+        blocks: std::array::from_fn(|at| medians.get(at).copied().unwrap_or(f64::NAN)),
     }
 }
 

@@ -118,6 +118,15 @@ impl Row {
         self.figures.push(Figure { what: what.into(), measured, spread });
     }
 
+    /// Adds the contender `one` as a multiple of `other`, with the blocks of their samples as rounds.
+    pub fn ratio_of_cells(&mut self, what: &str, one: &str, other: &str) {
+        let blocks = |name: &str| -> Vec<f64> {
+            let cells = self.cells.iter().filter(|cell| cell.name == name);
+            cells.flat_map(|cell| cell.summary.blocks).filter(|median| !median.is_nan()).collect()
+        };
+        self.ratio(what, &blocks(one), &blocks(other));
+    }
+
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }

@@ -1,6 +1,6 @@
 //! One caller appends, synced and unsynced.
 
-use super::{Noise, Setting, Work, size, speed};
+use super::{Noise, Setting, Work, add_speed, size};
 use crate::peers::{Batch, Who};
 use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns, timed};
@@ -68,12 +68,12 @@ pub(super) const CPU: Work = Work {
 };
 
 fn against_floor(row: &mut Row) {
-    row.figure("time vs floor", row.p50(Who::Oarlock.name()) / row.p50(Who::Floor.name()));
+    row.ratio_of_cells("time vs floor", Who::Oarlock.name(), Who::Floor.name());
 }
 
 fn against(row: &mut Row, others: [Who; 2]) {
     for other in others {
-        row.figure(format!("speed vs {}", other.name()), speed(row, other));
+        add_speed(row, other);
     }
 }
 

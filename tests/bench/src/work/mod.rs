@@ -52,7 +52,7 @@ fn size(bytes: usize) -> String {
     }
 }
 
-/// How many times as fast as another contender oarlock-wal is.
-fn speed(row: &crate::report::Row, other: Who) -> f64 {
-    row.p50(other.name()) / row.p50(Who::Oarlock.name())
+/// Adds how many times as fast as another contender oarlock-wal is.
+fn add_speed(row: &mut crate::report::Row, other: Who) {
+    row.ratio_of_cells(&format!("speed vs {}", other.name()), other.name(), Who::Oarlock.name());
 }

@@ -1,6 +1,6 @@
 //! Opening an existing log.
 
-use super::{Noise, Work, fill, speed};
+use super::{Noise, Work, fill};
 use crate::Error;
 use crate::limit::Records;
 use crate::peers::{Oarlock, Who};
@@ -50,10 +50,8 @@ pub(super) const OPEN: Work = Work {
         for (name, samples) in names.chain([VERIFIED]).zip(&samples) {
             row.cell(name, summary(samples));
         }
-        let share = 1.0 / speed(&row, Who::RaftEngine);
-        row.figure("time vs raft-engine", share);
-        let verified = row.p50(Who::Floor.name()) / row.p50(VERIFIED);
-        row.figure("verified: speed vs floor", verified);
+        row.ratio_of_cells("verified: time vs raft-engine", VERIFIED, Who::RaftEngine.name());
+        row.ratio_of_cells("verified: time vs floor", VERIFIED, Who::Floor.name());
         report.rows.push(row);
         Ok(())
     },

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use super::{Noise, Scratch, Setting, Work, fill, size, speed};
+use super::{Noise, Scratch, Setting, Work, add_speed, fill, size};
 use crate::limit::Records;
 use crate::peers::Who;
 use crate::report::{Row, Unit};
@@ -24,8 +24,7 @@ pub(super) const GET: Work = Work {
             let mut row = measure(setting, GET.name, len, 1, 500)?;
             let beyond = row.p50(Who::Oarlock.name()) - row.p50(Who::Floor.name());
             row.figure("ns beyond floor", beyond);
-            let speed = speed(&row, Who::RaftEngine);
-            row.figure("speed vs raft-engine", speed);
+            add_speed(&mut row, Who::RaftEngine);
             report.rows.push(row);
         }
         Ok(())
@@ -39,7 +38,7 @@ pub(super) const RANGE: Work = Work {
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, RANGE.name, len, SPAN, 16)?;
-            row.figure("speed vs floor", speed(&row, Who::Floor));
+            add_speed(&mut row, Who::Floor);
             report.rows.push(row);
         }
         Ok(())

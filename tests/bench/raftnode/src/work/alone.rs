@@ -23,8 +23,7 @@ pub(super) const ONE: Work = Work {
     notes: "From the call to the answer.",
     run: |setting, report| {
         let mut row = measure(setting, ONE.name, 1)?;
-        let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.figure("time vs floor", ratio);
+        row.ratio_of_cells("time vs floor", OURS, FLOOR);
         report.rows.push(row);
         Ok(())
     },
@@ -36,8 +35,7 @@ pub(super) const MANY: Work = Work {
     notes: "oarlock-wal appends the entries one by one, or as one batch, and syncs once.",
     run: |setting: &Setting<'_>, report: &mut Report| {
         let mut row = measure(setting, MANY.name, 1024)?;
-        let ratio = row.p50(OURS) / row.p50(LOG);
-        row.figure("time vs oarlock-wal", ratio);
+        row.ratio_of_cells("time vs oarlock-wal", OURS, LOG);
         report.rows.push(row);
         Ok(())
     },

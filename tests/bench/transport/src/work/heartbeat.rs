@@ -34,24 +34,21 @@ pub(super) const HEARTBEAT: Work = Work {
             for (name, samples) in [FLOOR, OURS].iter().zip(&samples) {
                 row.cell(*name, summary(samples));
             }
-            let ratio = row.p50(OURS) / row.p50(FLOOR);
-            Ok::<_, Error>((row, ratio))
+            row.ratio_of_cells("time vs floor", OURS, FLOOR);
+            Ok::<_, Error>(row)
         };
 
-        let (mut row, ratio) = measure("idle")?;
-        row.figure("time vs floor", ratio);
-        report.rows.push(row);
+        report.rows.push(measure("idle")?);
 
         let (begun, snapshot) = (Instant::now(), pair.snapshot());
-        let (mut row, ratio) = measure("beside a snapshot")?;
+        let mut row = measure("beside a snapshot")?;
         let rate = snapshot.bytes() as f64 / begun.elapsed().as_nanos() as f64;
         snapshot.end();
         row.note(format!("the snapshot went at {} GB/s", digits(rate)));
-        row.figure("time vs floor", ratio);
         report.rows.push(row);
 
         let stop = std::sync::atomic::AtomicBool::new(false);
-        let (mut row, ratio) = std::thread::scope(|scope| {
+        let row = std::thread::scope(|scope| {
             let appending = scope.spawn(|| {
                 while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                     pair.appends(&bulk, 64, 16)?;
@@ -63,7 +60,6 @@ pub(super) const HEARTBEAT: Work = Work {
             appending.join().map_err(|_| "the appends panicked")??;
             measured
         })?;
-        row.figure("time vs floor", ratio);
         report.rows.push(row);
         Ok(())
     },

@@ -41,8 +41,7 @@ pub(super) const MESSAGES: Work = Work {
         for (name, samples) in [TOGETHER, EACH, OURS, SECURE].iter().zip(&samples) {
             row.cell(*name, summary(samples));
         }
-        let ratio = row.p50(OURS) / row.p50(EACH);
-        row.figure("time vs a write each", ratio);
+        row.ratio_of_cells("time vs a write each", OURS, EACH);
         row.note(format!("{OURS}: {} million messages a second", digits(1e3 / row.p50(OURS))));
         report.rows.push(row);
         Ok(())
@@ -74,12 +73,9 @@ pub(super) const APPENDS: Work = Work {
             let rate = LEN as f64 / row.p50(name);
             row.note(format!("{name}: {} GB/s", digits(rate)));
         }
-        let ratio = row.p50(OURS) / row.p50(FLOOR);
-        row.figure("time vs floor", ratio);
-        let ratio = row.p50(SECURE) / row.p50(OURS);
-        row.figure("TLS: time vs plain", ratio);
-        let ratio = row.p50(SECURE) / row.p50(SECURE_FLOOR);
-        row.figure("TLS: time vs floor", ratio);
+        row.ratio_of_cells("time vs floor", OURS, FLOOR);
+        row.ratio_of_cells("TLS: time vs plain", SECURE, OURS);
+        row.ratio_of_cells("TLS: time vs floor", SECURE, SECURE_FLOOR);
         report.rows.push(row);
         Ok(())
     },
