@@ -242,8 +242,8 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Removed { .. } => return removed(),
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it is lost, remove the member (etcdctl member \
-             remove), add it again and start it with --initial-cluster-state existing. If this member has served alone \
-             since then, those writes are only in this directory: `oarlock snapshot export` saves them"
+             remove), add it again and start it with --initial-cluster-state existing. If the directory holds writes \
+             that this member has served alone, save them first with `oarlock snapshot export`"
         }
         Unwelcome::ListedElsewhere { .. } => {
             "give all founders the same --initial-cluster and --initial-cluster-token; if that cluster has added this \

@@ -68,8 +68,9 @@ pub enum SetupError {
     /// A running cluster has a member at this URL, and the directory is empty.
     #[error(
         "a running cluster has a member at {url}, and this directory is empty: use that member's directory; if it is \
-         lost, remove the member on another one, invite it again, and let it join, or let all members replace \
-         lost ones; for a new cluster, stop the old one; for a restore, give all founders the same backup"
+         lost, remove the member on another one, invite it again, and let it join, or start all members with \
+         `replace_if_lost` (`StartMode::Replace`); for a new cluster, stop the old one; for a restore, give all \
+         founders the same backup"
     )]
     InUse {
         /// This member's URL.
