@@ -154,14 +154,8 @@ fn number(field: &Field, bits: u64, out: &mut String) -> Result<(), Malformed> {
 
 /// Reads a varint at `at`, and advances `at`.
 fn varint(message: &[u8], at: &mut usize) -> Result<u64, Malformed> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *message.get(*at).ok_or(Malformed)?;
-        *at += 1;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(Malformed)
+    let mut rest = message.get(*at..).ok_or(Malformed)?;
+    let value = prost::encoding::decode_varint(&mut rest).map_err(|_| Malformed)?;
+    *at = message.len() - rest.len();
+    Ok(value)
 }

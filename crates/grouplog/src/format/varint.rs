@@ -1,17 +1,15 @@
 //! Numbers as LEB128, as in protobuf, and bytes behind their length.
 
+use prost::encoding::{decode_varint, encode_varint};
+
 /// What is wrong with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
 const CUT_OFF: Malformed = Malformed("it ends too early");
 
-pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
+    encode_varint(number, out);
 }
 
 pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -43,15 +41,9 @@ impl<'a> Input<'a> {
     }
 
     fn long_number(&mut self) -> Result<u64, Malformed> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 && (shift < 63 || byte < 2) {
-                return Ok(number);
-            }
-        }
-        Err(Malformed("a number has more than 64 bits"))
+        let is_cut_off = self.0.len() < 10;
+        let error = if is_cut_off { CUT_OFF } else { Malformed("a number has more than 64 bits") };
+        decode_varint(&mut self.0).map_err(|_| error)
     }
 
     /// The length of a list, which cannot have more items than there are bytes left.

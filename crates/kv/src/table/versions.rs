@@ -5,6 +5,7 @@
 //! value, which is not in the record. Records never leave the memory.
 
 use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use crate::{
     id::{Id, Slab},
@@ -96,26 +97,13 @@ impl Versions {
 }
 
 /// Writes a varint to the beginning of `to`, and returns its length.
-fn put_number(to: &mut [u8], number: i64) -> usize {
-    let (mut rest, mut len) = (number.cast_unsigned(), 0);
-    while rest >= 0x80 {
-        to[len] = rest as u8 | 0x80;
-        (rest, len) = (rest >> 7, len + 1);
-    }
-    to[len] = rest as u8;
-    len + 1
+fn put_number(mut to: &mut [u8], number: i64) -> usize {
+    encode_varint(number.cast_unsigned(), &mut to);
+    encoded_len_varint(number.cast_unsigned())
 }
 
 fn take_number(record: &mut &[u8]) -> i64 {
-    let (mut number, mut shift) = (0, 0);
-    while let Some(byte) = record.split_off_first() {
-        number |= i64::from(byte & 0x7f) << shift;
-        shift += 7;
-        if *byte < 0x80 {
-            break;
-        }
-    }
-    number
+    decode_varint(record).expect("the record was written by `put_number`").cast_signed()
 }
 
 #[cfg(test)]

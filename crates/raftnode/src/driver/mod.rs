@@ -59,7 +59,6 @@ pub(crate) use handle::WeakHandle;
 pub(crate) mod hosted;
 mod inbox;
 mod node;
-mod padded;
 mod peers;
 
 mod requests;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use crossbeam_utils::CachePadded;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
@@ -20,7 +21,6 @@ use parking_lot::{Condvar, Mutex};
 
 use super::inbox::input::Control;
 use super::inbox::{EventLoop, Inbox};
-use super::padded::Padded;
 use super::runtime::{JobKind, OwnThreads, Runtime, Work};
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
@@ -78,7 +78,7 @@ pub(crate) struct NodeState {
     /// A random number for each start: see
     /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     pub(crate) start_nonce: u64,
-    pub(crate) inbox: Padded<Inbox>,
+    pub(crate) inbox: CachePadded<Inbox>,
     pub(crate) counters: Counters,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
     pub(crate) observer: Arc<dyn Observer>,
@@ -88,7 +88,7 @@ pub(crate) struct NodeState {
     /// The size of the log in bytes, as the writer last reported it.
     pub(crate) log_bytes: AtomicU64,
     /// The number of steps that the apply loop has taken. The node thread uses it to detect a stall.
-    pub(crate) apply_steps: Padded<AtomicU64>,
+    pub(crate) apply_steps: CachePadded<AtomicU64>,
     /// Whether the apply loop still has to restore the snapshot from the start.
     pub(crate) begins_with_restore: AtomicBool,
     /// A write in progress on the node thread, for the thread that watches it.
@@ -116,7 +116,7 @@ pub(crate) struct NodeState {
     pub(super) questions: OutgoingQuestions,
     /// Questions to this node's service.
     pub(super) answers: IncomingQuestions,
-    sequence: Padded<AtomicU64>,
+    sequence: CachePadded<AtomicU64>,
     published: Mutex<Published>,
     changed: Condvar,
     /// Wakes the threads that wait only for the end of the node, so that other changes do not wake them.
@@ -190,7 +190,7 @@ impl NodeState {
             hosted_loop: OnceLock::new(),
             shared_apply: OnceLock::new(),
             max_pending_bytes: AtomicU64::new(config.max_uncommitted_bytes),
-            inbox: Padded(inbox),
+            inbox: CachePadded::new(inbox),
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
@@ -209,7 +209,7 @@ impl NodeState {
             observer,
             #[cfg(feature = "metrics")]
             histograms: OnceLock::new(),
-            apply_steps: Padded::default(),
+            apply_steps: CachePadded::default(),
             begins_with_restore: AtomicBool::new(false),
             inline_write: InlineWrite::default(),
             writes_inline: AtomicBool::new(!is_hosted),
@@ -225,7 +225,7 @@ impl NodeState {
             profile: Mutex::default(),
             questions: OutgoingQuestions::default(),
             answers: IncomingQuestions::default(),
-            sequence: Padded::default(),
+            sequence: CachePadded::default(),
             published: Mutex::new(Published {
                 vitals,
                 applied_by_loop: 0,

@@ -5,10 +5,11 @@
 
 use bytes::Bytes;
 use oarlock_logstore::convert;
+use prost::encoding::{encode_varint, encoded_len_varint};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::{MAX_ENTRIES, MAX_HEAD, WireError, limit, route};
-use crate::proposal::header::{put_varint, varint, varint_len};
+use crate::proposal::header::varint;
 
 /// A `Message` without the data of its entries. Numbers of fields shared with `eraftpb.Message` are the same.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -162,10 +163,11 @@ fn column(entries: &[Entry], field: impl Fn(&Entry) -> u64) -> Bytes {
         && let value = field(entry)
         && let Some(short) = usize::try_from(value).ok().and_then(|at| SHORT.get(at))
     {
-        return Bytes::from_static(&short[..varint_len(value)]);
+        return Bytes::from_static(&short[..encoded_len_varint(value)]);
     }
-    let mut column = Vec::with_capacity(entries.iter().map(|it| varint_len(field(it))).sum());
-    entries.iter().for_each(|entry| put_varint(&mut column, field(entry)));
+    let mut column =
+        Vec::with_capacity(entries.iter().map(|it| encoded_len_varint(field(it))).sum());
+    entries.iter().for_each(|entry| encode_varint(field(entry), &mut column));
     column.into()
 }
 

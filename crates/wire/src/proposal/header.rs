@@ -15,6 +15,7 @@ use bytes::{Buf, Bytes};
 use oarlock_logstore::{HeaderError, convert};
 use oarlock_membership::{ChangeError, Cluster, Levels, Profile, ProposalId};
 use prost::Message as _;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::levels;
@@ -311,45 +312,26 @@ fn framed(kind: u8, id: ProposalId, body: &[u8]) -> Bytes {
 
 /// The length of `body` with its header.
 pub const fn framed_len(id: ProposalId, body: &[u8]) -> usize {
-    1 + size_of::<u64>() + varint_len(id.incarnation) + varint_len(id.sequence) + body.len()
+    1 + size_of::<u64>()
+        + encoded_len_varint(id.incarnation)
+        + encoded_len_varint(id.sequence)
+        + body.len()
 }
 
 /// Appends `body` with its header.
 pub fn put_framed(data: &mut Vec<u8>, kind: u8, id: ProposalId, body: &[u8]) {
     data.push(kind);
     data.extend_from_slice(&id.origin.to_le_bytes());
-    put_varint(data, id.incarnation);
-    put_varint(data, id.sequence);
+    encode_varint(id.incarnation, data);
+    encode_varint(id.sequence, data);
     data.extend_from_slice(body);
-}
-
-/// Appends a LEB128 number, as in protobuf.
-pub(crate) fn put_varint(data: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        data.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    data.push(value as u8);
-}
-
-pub(crate) const fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 /// Accepts only the shortest form, so that each id has one encoding.
 pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut value = 0;
-    for (place, &byte) in bytes.iter().enumerate().take(10) {
-        let bits = u64::from(byte & 0x7f);
-        if place == 9 && bits > 1 {
-            return None;
-        }
-        value |= bits << (7 * place);
-        if byte & 0x80 == 0 {
-            return (byte != 0 || place == 0).then(|| (value, &bytes[place + 1..]));
-        }
-    }
-    None
+    let mut rest = bytes;
+    let value = decode_varint(&mut rest).ok()?;
+    (bytes.len() - rest.len() == encoded_len_varint(value)).then_some((value, rest))
 }
 
 impl From<&AttributeUpdate> for Attributes {

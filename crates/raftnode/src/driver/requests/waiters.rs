@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crossbeam_utils::CachePadded;
 use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
 use oarlock_membership::{Cluster, ProposalId};
 use parking_lot::Mutex;
 
 use super::results::{Numbered, deliver};
 use super::timing::Timing;
-use crate::driver::padded::Padded;
 use crate::waiter::Resolver;
 
 /// The number of outdated deadlines that may be kept, in addition to one for each waiting proposal.
@@ -34,11 +34,11 @@ const MAX_EXPIRED_AT_ONCE: usize = 4096;
 pub(crate) struct Waiters<R> {
     origin: u64,
     incarnation: u64,
-    table: Padded<Mutex<ProposalTable<R>>>,
-    buffered: Padded<Mutex<BufferedResults<R>>>,
+    table: CachePadded<Mutex<ProposalTable<R>>>,
+    buffered: CachePadded<Mutex<BufferedResults<R>>>,
     /// Nanoseconds from `epoch` to the next deadline, or to an earlier time; `u64::MAX` for none. Written with the
     /// table's lock held, and read without it.
-    earliest: Padded<AtomicU64>,
+    earliest: CachePadded<AtomicU64>,
     pub(crate) epoch: Instant,
     /// Set if proposals are timed.
     pub(crate) timing: Option<Timing>,
@@ -232,12 +232,12 @@ impl<R> Waiters<R> {
         Self {
             origin,
             incarnation,
-            table: Padded(Mutex::new(table)),
-            buffered: Padded(Mutex::new(BufferedResults {
+            table: CachePadded::new(Mutex::new(table)),
+            buffered: CachePadded::new(Mutex::new(BufferedResults {
                 answers: Vec::new(),
                 since: Instant::now(),
             })),
-            earliest: Padded(AtomicU64::new(u64::MAX)),
+            earliest: CachePadded::new(AtomicU64::new(u64::MAX)),
             epoch: Instant::now(),
             timing: None,
         }
