@@ -25,8 +25,6 @@ use crate::{
 const OURS: &str = "oarlock-host";
 const LOOP: &str = "the loop";
 const NODE: &str = "one node";
-/// dragonboat's README: 9 million writes a second on three machines of 22 cores.
-const DRAGONBOAT_PER_CORE: f64 = 136_000.0;
 /// From so many groups on, an idle contender's heartbeats would take a noticeable part of the other's cores.
 const MANY: u64 = 500;
 
@@ -129,9 +127,7 @@ pub(crate) const OVERLOAD: Work = Work {
 pub(crate) const SATURATED: Work = Work {
     name: "host-saturated",
     title: "48 groups, writes of 16 B",
-    notes: "The cores are all of this machine's, which run the three hosts and the callers. dragonboat publishes 9 \
-            million such writes a second on three machines of 22 cores with Optane disks, or 136,000 for each core; \
-            it does not run here.",
+    notes: "The cores are all of this machine's, which run the three hosts and the callers.",
     run: |setting, report| {
         let case = Case {
             work: SATURATED.name,
@@ -142,7 +138,6 @@ pub(crate) const SATURATED: Work = Work {
         let mut row = case.row(&case.beside_loop(setting)?, "speed vs loop");
         let per_core = 1e9 / row.p50(OURS) / machine::cores() as f64;
         row.figure("ours for each core", per_core);
-        row.figure("vs dragonboat's figure", per_core / DRAGONBOAT_PER_CORE);
         report.rows.push(row);
         Ok(())
     },

@@ -89,7 +89,7 @@ pub(super) const HAND_OVER: Work = Work {
             nodes.disks[slow].delay(DELAY);
             let begun = Instant::now();
             while nodes.leader().unwrap_or(slow) == slow && begun.elapsed() < PATIENCE {
-                write(slow)?;
+                let _ = write(slow); // refused while the leadership is being transferred
             }
             until.push(begun.elapsed().as_nanos() as f64);
             afterwards.push(median(nodes.leader()?)?);
@@ -178,7 +178,8 @@ impl<S: Service + Sync> Side<'_, S> {
         let seen = self.heartbeats[self.leader].gaps();
         gaps.extend(seen.iter().map(|gap| gap.as_nanos() as f64));
         self.disks[slow].delay(Duration::ZERO);
-        Ok(())
+        // Fast writes end the series of slow ones, for which a leader would hand over in its next turn (O51).
+        Caller { in_flight: 1, ..caller }.run_for(&one, 2 * DELAY).map(drop)
     }
 }
 
