@@ -115,11 +115,18 @@ impl Walk<'_> {
         Some(false)
     }
 
+    /// Not prost's function, which refuses some tenth bytes: the verdict on an entry must never change.
     fn varint(&mut self, end: usize) -> Option<u64> {
-        let mut rest = self.data.get(self.at..end)?;
-        let value = prost::encoding::decode_varint(&mut rest).ok()?;
-        self.at = end - rest.len();
-        Some(value)
+        let mut value = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.data.get(self.at..end)?.first()?;
+            self.at += 1;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return Some(value);
+            }
+        }
+        None
     }
 }
 
