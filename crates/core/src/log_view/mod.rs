@@ -38,7 +38,8 @@ impl SnapshotWish {
 /// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::Core), by a thread that may wait
 ///   for a disk: see [`Fetch`]. The core does not give committed entries to raft-rs, only their last index.
 /// * Whether a range has conf changes is known without reading it, because raft-rs searches all committed entries that
-///   are not applied for them before each election.
+///   are not applied for them before each election. `Storage::entries` without a size limit answers only that search,
+///   and returns entries without their data. To read entries yourself, call [`read`](Self::read).
 /// * The term of the entry before the first is always known (the *dummy* of etcd's `MemoryStorage`).
 /// * A snapshot is offered only if it helps the follower. Otherwise the request is recorded for
 ///   [`take_snapshot_wish`](Self::take_snapshot_wish).
