@@ -145,7 +145,13 @@ impl<O: Send + 'static> Proposer<O> {
     pub(crate) fn lacks_version(&self, needed: u32) -> Error {
         let (status, cluster) = (self.handle.level_status(), self.handle.cluster());
         let has_migration = self.versions.next_migration().is_some_and(|version| version <= needed);
-        let others = status.held_back_by.iter().map(|member| (member.id, member.reads));
+        // The status names those that are below this member's own levels. If it is held, that may be nobody.
+        let below = (status.reads.machine < needed)
+            .then(|| self.handle.wait_machine_level(needed, Duration::ZERO).err())
+            .flatten()
+            .map_or(status.held_back_by, |error| error.held_back_by);
+        let others = below.iter().filter(|member| member.id != self.handle.id());
+        let others = others.map(|member| (member.id, member.reads));
         let lacking =
             others.chain([(self.handle.id(), Some(status.reads))]).filter_map(|(id, reads)| {
                 let url = cluster.member(id)?.peer_urls.join(",");

@@ -103,6 +103,17 @@ fn a_joiner_of_an_older_version_is_told_so_and_not_added() {
 }
 
 #[test]
+fn a_held_member_also_names_the_others_that_lack_the_version() {
+    let sites = Sites::new(2);
+    let mut old = sites.found::<Old>(2);
+    old.pop();
+    let held = started(sites.at::<New>(1).max_version(0).found(&sites.urls));
+    held.read(|_| ()).wait().expect("both members are connected");
+    let error = fails(hasty(&held).propose(NewCommand::Reset).wait(), &sites.urls[1]);
+    assert!(error.to_string().contains(&format!("{} has version 0", sites.urls[0])), "{error}");
+}
+
+#[test]
 fn a_held_version_keeps_the_way_back_open_also_through_a_snapshot() {
     let sites = Sites::new(1);
     let new = started(sites.at::<New>(0).max_version(0).found(&sites.urls));
