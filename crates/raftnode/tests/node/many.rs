@@ -71,6 +71,8 @@ fn some_of_many_proposals_fail_and_the_others_do_not() {
     let cluster = TestCluster::new(1, config);
     let id = cluster.ids()[0];
     cluster.elect(id);
+    // The request to campaign may still take one of the inbox's three places.
+    cluster.handle(id).read_index().wait().expect("the inbox is emptied");
     let gate = Arc::clone(&cluster.nodes[&id].journal.gate);
     let held = gate.lock();
     let long = "x".repeat(101);
