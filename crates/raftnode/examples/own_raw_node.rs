@@ -3,8 +3,9 @@
 //! `WalStore` writes the log, and `LogView` is the `Storage` through which raft-rs reads it. The group has one member,
 //! and comments mark what a group of several adds.
 //!
-//! The example takes no snapshots. Once a snapshot of yours is durable, append and sync its mark as `LogBatch::compact`.
-//! Then call `LogView::set_snapshot`, so that followers can get it, `LogView::compact_to` and `LogStore::release`.
+//! The example takes no snapshots. Once a snapshot of yours is durable, append and sync its mark as
+//! `LogBatch::compact`. Then offer it to the followers with `LogView::set_snapshot`, and free the entries with
+//! `LogView::compact_to` and `LogStore::release`.
 //!
 //! The log differs from raft-rs's `MemStorage` in three ways:
 //!

@@ -9,7 +9,7 @@
 mod concurrent;
 #[expect(unreachable_pub, reason = "the repository's bench harness exports this module")]
 mod limit;
-#[expect(unreachable_pub, reason = "the repository's bench harness exports this module")]
+#[expect(unreachable_pub, dead_code, reason = "the repository's bench harness exports this module")]
 mod turns;
 
 use std::error::Error;
