@@ -36,7 +36,7 @@ use std::process::ExitCode;
 
 /// The commits of the releases, oldest first. Their data, their peers and programs written against them work with every
 /// later version.
-const RELEASES: [&str; 3] = ["33947b4", "cebf256", "6f79430"];
+const RELEASES: [&str; 4] = ["33947b4", "cebf256", "6f79430", "4c74778"];
 
 const USAGE: &str = "\
 usage: cargo xtask <task>

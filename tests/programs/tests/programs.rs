@@ -78,6 +78,7 @@ fn is_long() -> bool {
 fn host_shards_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_host-shards"), (43601..=43617).step_by(2));
     check(binary, ports.clone(), "host-6f79430");
+    check(binary, ports.clone(), "host-4c74778");
     if is_long() {
         run(binary, ports);
         run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
@@ -115,6 +116,7 @@ fn server_embedded_runs() {
 fn service_inventory_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_service-inventory"), (43201..=43227).step_by(2));
     check(binary, ports.clone(), "service-6f79430");
+    check(binary, ports.clone(), "service-4c74778");
     if is_long() {
         run(binary, ports);
     }

@@ -149,10 +149,12 @@ mod tests {
 
     use super::*;
 
-    /// The segments that etcdctl 3.4.23 and etcdutl 3.5.30 wrote for `b` of three, without the zeros at their ends.
-    const GOLDEN: [&[u8]; 2] = [
+    /// The segments that etcdctl 3.4.23, and etcdutl 3.5.30 and 3.7.1, wrote for `b` of three, without the zeros at
+    /// their ends.
+    const GOLDEN: [&[u8]; 3] = [
         include_bytes!("../../tests/golden/restored-by-3.4.wal"),
         include_bytes!("../../tests/golden/restored-by-3.5.wal"),
+        include_bytes!("../../tests/golden/restored-by-3.7.wal"),
     ];
 
     fn read_bytes(bytes: &[u8]) -> Option<(u64, Cluster)> {
@@ -161,7 +163,7 @@ mod tests {
         read(file.path()).expect("readable")
     }
 
-    /// So members that were restored by either tool can be mixed.
+    /// So members that were restored by different tools can be mixed.
     #[test]
     fn the_founders_are_those_of_the_flags_of_the_restore() {
         let list = [("a", 1), ("b", 2), ("c", 3)];

@@ -54,7 +54,7 @@ fn data_of_the_first_version_holds_what_it_held() {
     });
 }
 
-/// The revision at which the data of cebf256 was compacted.
+/// The revision at which the data of cebf256 and 4c74778 was compacted.
 const COMPACTED: i64 = 400;
 
 /// An entry as the JSON API gives it and Python's `json.dumps` writes it: with sorted names, and without defaults.
@@ -111,14 +111,13 @@ async fn history_and_leases(url: String) -> Outcome<String> {
     Ok(format!("{last} {} {} {hash}", latest.kvs.len(), ids.len()))
 }
 
-/// A lone member with a snapshot, history, a compaction, leases and a `kill -9`, written by cebf256.
-#[test]
-fn data_of_the_second_release_keeps_its_history_and_leases() {
-    scenario("data of the second release", |scratch| {
+/// Checks a lone member with a snapshot, history, a compaction, leases and a `kill -9`, written by `release`.
+fn keeps_history_and_leases(release: &str) {
+    scenario(&format!("data of {release}"), |scratch| {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-        let expected = fs::read_to_string(golden.join("data-cebf256.expected"))?;
+        let expected = fs::read_to_string(golden.join(format!("data-{release}.expected")))?;
         let flags = Flags::new(scratch.path(), "c1")?;
-        unpack(&golden.join("data-cebf256"), &flags.data_dir)?;
+        unpack(&golden.join(format!("data-{release}")), &flags.data_dir)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut member = Member::new(scratch, flags)?;
         for _ in 0..2 {
@@ -129,6 +128,16 @@ fn data_of_the_second_release_keeps_its_history_and_leases() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn data_of_the_second_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("cebf256");
+}
+
+#[test]
+fn data_of_the_fourth_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("4c74778");
 }
 
 /// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
