@@ -9,6 +9,7 @@
 use crate::cluster::{CALL_TIMEOUT, Cluster, START_TIMEOUT};
 use crate::scratch::on_disk;
 use crate::{Churn, Failure, Ledger, Outcome, Sharers, Watched, Watchers, Writers};
+use crate::{Scratch, server_binary};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -55,6 +56,31 @@ impl CrashReport {
     pub fn is_good(&self) -> bool {
         self.lost.is_empty() && self.wrong.is_empty() && self.missed.is_empty()
     }
+}
+
+/// Runs [`crash_loop`] as a test, with a random seed and eight writers.
+///
+/// # Errors
+/// If the cluster does not come back. The message has the command that repeats the run.
+///
+/// # Panics
+/// If a write was lost, an answer was wrong, or a watcher missed a change.
+pub fn short_crash_loop(scratch: &Scratch, members: usize, rounds: u32) -> Outcome {
+    let seed = fastrand::u64(..);
+    let again = format!(
+        "cargo xtask crash --members {members} --rounds {rounds} --writers 8 --seed {seed}"
+    );
+    let options = CrashOptions { server: server_binary()?, rounds, members, writers: 8, seed };
+    let report = crash_loop(scratch.path(), &options, &mut |line| eprintln!("{line}"))
+        .map_err(|failure| Failure::new(format!("{again}: {failure}")))?;
+    assert!(report.lost.is_empty(), "{again}\n{}", report.lost.join("\n"));
+    assert!(report.wrong.is_empty(), "{again}\n{}", report.wrong.join("\n"));
+    assert!(report.missed.is_empty(), "{again}\n{}", report.missed.join("\n"));
+    assert!(report.watched.events > report.acked, "{again}: {:?}", report.watched);
+    assert!(report.acked > 0, "{again}: nothing was acknowledged");
+    let (acked, unknown, judged) = (report.acked, report.unknown, report.judged);
+    eprintln!("acked {acked}, unknown {unknown}, lost 0, judged {judged}, wrong 0");
+    Ok(())
 }
 
 /// Rounds of one loop, with its cluster.

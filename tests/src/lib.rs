@@ -36,7 +36,7 @@ mod cluster;
 pub use cluster::{Cluster, Member};
 
 mod crash;
-pub use crash::{CrashOptions, CrashReport, crash_loop};
+pub use crash::{CrashOptions, CrashReport, crash_loop, short_crash_loop};
 
 mod failure;
 pub use failure::{Failure, Outcome};
@@ -66,8 +66,7 @@ pub use patroni::{Connections, PatroniPrograms, patroni};
 
 mod pb;
 
-mod ports;
-pub use ports::free_port;
+pub use oarlock_ports::free_port;
 
 mod process;
 pub use process::Process;

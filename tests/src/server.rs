@@ -37,7 +37,16 @@ fn built(binary: &str) -> Outcome<PathBuf> {
 fn build() -> Result<(), String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env_remove("PROTOC");
-    cargo.args(["build", "--quiet", "--package", "oarlock-server", "--features", "failpoints"]);
+    // ring's build script watches the variables that describe this package, and would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&name);
+        }
+    }
+    // With a test among the targets, the servers get the features of `cargo test`, which may have built them already.
+    cargo.args(["build", "--quiet", "--workspace", "--test=smoke"]);
+    cargo.args(["--bin=oarlock", "--bin=oarlock-failpoints"]);
     match cargo.output() {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => {

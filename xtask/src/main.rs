@@ -42,8 +42,9 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, sizes, cargo-deny, tidiness
-  test               every test of the workspace, from one build; the costly ones try only a few seeds
-  test --rest        what that leaves out: the other seeds, raft-rs's prost codec, and the example projects
+  test               the first tier: the log, membership, the transport, the node, the README's program, three servers
+  test --rest        the second tier: all other tests, the other seeds, raft-rs's prost codec, the example projects
+  test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
                      etcd backups patroni kubernetes prometheus

@@ -1,7 +1,7 @@
 //! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
 //! that keeps a promise. CI runs them every night.
 
-use crate::steps::Steps;
+use crate::steps::{FULL, Steps};
 use crate::{RELEASES, crash, planted, projects, sh, states, test, upgrade};
 use std::path::Path;
 use std::process::Command;
@@ -72,7 +72,7 @@ fn every_bug_is_caught(_: &Path, steps: &mut Steps) {
 fn other_features(root: &Path, steps: &mut Steps) {
     let cargo = |args: &[&str]| {
         let mut cargo = sh::cargo(root);
-        cargo.args(["test", "--no-fail-fast"]).args(args);
+        cargo.args(["test", "--no-fail-fast"]).args(args).env(FULL, "1");
         cargo
     };
     const PACKAGE: &str = "--package=oarlock-raftnode";
@@ -90,8 +90,8 @@ fn other_features(root: &Path, steps: &mut Steps) {
 /// Runs the workspace's tests with `OARLOCK_LONG`: more seeds, longer loads, and each failpoint in every place.
 fn long_forms(root: &Path, steps: &mut Steps) {
     let mut cargo = sh::cargo(root);
-    cargo.args(["test", "--no-fail-fast", "--workspace", "--tests", "--features", test::FEATURES]);
-    steps.run("long forms", cargo.env("OARLOCK_LONG", "1"));
+    cargo.args(["test", "--no-fail-fast", "--workspace", "--tests"]);
+    steps.run("long forms", cargo.env("OARLOCK_LONG", "1").env(FULL, "1"));
 }
 
 fn long_schedules(root: &Path, steps: &mut Steps) {

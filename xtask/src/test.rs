@@ -1,19 +1,38 @@
-//! `cargo xtask test [--rest | NAME]`. Each test runs once, and one that fails fails the run. The end says where the
-//! time went, and how much ran and what did not.
+//! `cargo xtask test [--all | --rest | NAME]`. Each test runs once, and one that fails fails the run. The end says
+//! where the time went, and how much ran and what did not.
 //!
-//! Without an argument it builds the workspace once, and runs all its tests, the costly ones with few seeds. `--rest`
-//! runs what that leaves out. A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
+//! Without an argument it runs the first tier, `--rest` runs the second, and `--all` both. The tiers share one build.
+//! A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
 
-use crate::programs::Program;
-use crate::steps::{Seeds, Steps};
+use crate::programs::{Kind, Program};
+use crate::steps::Steps;
 use crate::{projects, sh};
 use std::path::Path;
 use std::process::Command;
 
-/// The features with which the workspace's tests are built. One build serves all, so failpoints are compiled in;
-/// `cargo xtask prove features` runs the node's and the server's tests without them.
-pub(crate) const FEATURES: &str = "oarlock-wal/testing,oarlock-transport/testing,\
-                                   oarlock-raftnode/testing,oarlock-server/failpoints";
+/// The packages of the first tier, without the prefix `oarlock-`: the four libraries with their inner crates, except
+/// the simulator, and [`SMOKE`].
+const FIRST_TIER: [&str; 11] = [
+    "wal",
+    "membership",
+    "tls",
+    "transport",
+    "linearizability",
+    "logstore",
+    "wire",
+    "core",
+    "sessions",
+    "raftnode",
+    SMOKE,
+];
+
+/// The package that runs three real servers. It also switches on the features with which all tests are built, so every
+/// selection includes it. One build serves all, so failpoints are compiled in; `cargo xtask prove features` runs the
+/// node's and the server's tests without them.
+const SMOKE: &str = "smoke";
+
+/// The README's program, an example of `oarlock-service`, which belongs to the first tier.
+const README_PROGRAM: &str = "two_members";
 
 /// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc 3.x.
 pub(crate) const PROST: [&str; 6] = [
@@ -25,50 +44,100 @@ pub(crate) const PROST: [&str; 6] = [
     "--features=prost-codec,wal,testing",
 ];
 
-/// Selects all tests of the workspace.
-const WORKSPACE: [&str; 3] = ["--workspace", "--features", FEATURES];
+/// Ends the names of the programs that were built with [`PROST`].
+const WITH_PROST: &str = " with prost-codec";
 
-/// What the run without an argument leaves to other commands.
-const LEFT: [&str; 2] = [
-    "left to `cargo xtask test --rest`, which `.ci/run` calls: the other seeds, the prost codec, the example projects",
-    "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, Patroni and Prometheus",
-];
+const DOCTESTS: [&str; 4] = ["--doc", "--no-fail-fast", "--", "--quiet"];
+
+const LEFT_TO_REST: &str = "left to `cargo xtask test --rest`, which `--all` and `.ci/run` include: the tests of \
+                            the simulator, the service, the host and the server, the released programs, the \
+                            example projects, the prost codec, and the other seeds";
+const LEFT_TO_FIRST: &str = "left to `cargo xtask test`: the log, membership, the transport and the node with few \
+                             seeds, the README's program, and three servers under `kill -9`";
+const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, Patroni and Prometheus";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut steps = Steps::new(&root);
-    match args {
+    let args: Vec<_> = args.iter().map(String::as_str).collect();
+    let left: &[&str] = match args[..] {
         [] => {
-            let programs = build("workspace", || cargo_for_workspace(&root), &mut steps);
-            steps.run_workspace(&programs, Seeds::Few, &[]);
-            return steps.conclude_leaving(&LEFT);
+            let programs = build_first_tier(&root, &mut steps);
+            steps.run_with_few_seeds(&programs);
+            &[LEFT_TO_REST, LEFT_TO_PROVE]
         }
-        [arg] if arg == "--rest" => run_rest(&root, &mut steps),
-        [name] => {
+        ["--rest"] => {
+            let programs = build_all(&root, &second_tier(), &mut steps);
+            steps.run_remaining(&programs, is_in_first_tier);
+            &[LEFT_TO_FIRST, LEFT_TO_PROVE]
+        }
+        ["--all"] => {
+            let programs = build_all(&root, &workspace(), &mut steps);
+            steps.run_remaining(&programs, |_| false);
+            &[LEFT_TO_PROVE]
+        }
+        [name] if !name.starts_with('-') => {
             let programs = build_one(&root, name, &mut steps)?;
             steps.run_side_by_side(&programs);
+            &[]
         }
         _ => {
-            return Err(
-                "usage: cargo xtask test [--rest | NAME]; `cargo test` takes filters".to_owned()
-            );
+            let usage =
+                "usage: cargo xtask test [--all | --rest | NAME]; `cargo test` takes filters";
+            return Err(usage.to_owned());
         }
-    }
-    steps.conclude()
+    };
+    steps.conclude_leaving(left)
 }
 
-/// Runs the seeded tests with all their seeds, on the same build as before; the other codec; and the example projects.
-fn run_rest(root: &Path, steps: &mut Steps) {
-    let workspace = steps.build("workspace", cargo_for_workspace(root).arg("--no-run"));
-    let mut others = build_with_prost(root, steps);
-    others.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
-    steps.run_workspace(&workspace, Seeds::All, &others);
+/// Cargo's arguments for the packages of the first tier.
+pub(crate) fn first_tier() -> Vec<String> {
+    FIRST_TIER.map(|name| format!("--package=oarlock-{name}")).into()
 }
 
-/// `cargo test` for the whole workspace. Unless the environment asks for them, it has neither incremental caches nor
+/// Cargo's arguments for the other packages, and for [`SMOKE`].
+pub(crate) fn second_tier() -> Vec<String> {
+    let excluded = FIRST_TIER.iter().filter(|name| **name != SMOKE);
+    workspace()
+        .into_iter()
+        .chain(excluded.map(|name| format!("--exclude=oarlock-{name}")))
+        .collect()
+}
+
+fn workspace() -> Vec<String> {
+    vec!["--workspace".to_owned()]
+}
+
+fn is_in_first_tier(program: &Program) -> bool {
+    let is_selected = FIRST_TIER.iter().any(|name| program.package.ends_with(name));
+    let is_readme = program.kind == Kind::Example && program.name == README_PROGRAM;
+    is_readme || is_selected && !program.name.ends_with(WITH_PROST)
+}
+
+/// Builds the first tier, and runs the examples in its documentation.
+fn build_first_tier(root: &Path, steps: &mut Steps) -> Vec<Program> {
+    let mut programs = build("first tier", || lean_cargo(root, "test", &first_tier()), steps);
+    let mut others = lean_cargo(root, "build", &workspace());
+    others.args(["--bin=oarlock", "--example", README_PROGRAM]);
+    programs.extend(steps.build("the server and the README's program", &mut others));
+    programs
+}
+
+/// Builds both tiers, and runs the examples in the documentation of the example projects and of `documented`.
+fn build_all(root: &Path, documented: &[String], steps: &mut Steps) -> Vec<Program> {
+    let mut programs =
+        steps.build("workspace", lean_cargo(root, "test", &workspace()).arg("--no-run"));
+    steps.run("documentation: workspace", lean_cargo(root, "test", documented).args(DOCTESTS));
+    programs.extend(build_with_prost(root, steps));
+    programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
+    programs
+}
+
+/// A `command` of cargo for `packages`. Unless the environment asks for them, it has neither incremental caches nor
 /// line tables: with so many test binaries, both cost time and disk space.
-fn cargo_for_workspace(root: &Path) -> Command {
-    let mut cargo = cargo_test(root, &WORKSPACE);
+fn lean_cargo(root: &Path, command: &str, packages: &[String]) -> Command {
+    let mut cargo = sh::cargo(root);
+    cargo.arg(command).args(packages);
     for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
         if std::env::var_os(name).is_none() {
             cargo.env(name, "0");
@@ -108,7 +177,7 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
     let mut programs = build(name, || cargo_test(root, &args), steps);
     match name {
         "raftnode" => programs.extend(build_with_prost(root, steps)),
-        "tests" => {
+        "tests" | SMOKE => {
             let servers = ["build", "--package=oarlock-server", "--features=failpoints"];
             programs.extend(steps.build("servers", sh::cargo(root).args(servers)));
         }
@@ -120,9 +189,8 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
 /// Builds the tests, examples and binaries that `cargo` selects, and runs the examples in their documentation.
 fn build(name: &str, cargo: impl Fn() -> Command, steps: &mut Steps) -> Vec<Program> {
     let programs = steps.build(name, cargo().arg("--no-run"));
-    if name != "xtask" {
-        let args = ["--doc", "--no-fail-fast", "--", "--quiet"];
-        steps.run(&format!("documentation: {name}"), cargo().args(args));
+    if !matches!(name, "xtask" | SMOKE) {
+        steps.run(&format!("documentation: {name}"), cargo().args(DOCTESTS));
     }
     programs
 }
@@ -136,13 +204,26 @@ fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     }
     let tests = ["--no-run", "--lib", "--test=storage", "--test=core"];
     let mut programs = steps.build(NAME, cargo_test(root, &PROST).args(tests));
-    programs.iter_mut().for_each(|program| program.name += " with prost-codec");
+    programs.iter_mut().for_each(|program| program.name += WITH_PROST);
     programs
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_second_tier_skips_only_what_the_first_has_run() {
+        let is_first = |package: &str, name: &str, kind| {
+            let (name, package) = (name.to_owned(), sh::root().join(package));
+            is_in_first_tier(&Program { name, path: "unused".into(), package, kind })
+        };
+        assert!(is_first("crates/core", "core", Kind::Tests));
+        assert!(is_first("crates/service", README_PROGRAM, Kind::Example));
+        assert!(!is_first("crates/core", &format!("core{WITH_PROST}"), Kind::Tests));
+        assert!(!is_first("crates/service", "service", Kind::Tests));
+        assert!(!is_first("crates/sim", "sim", Kind::Tests));
+    }
 
     #[test]
     fn a_name_that_is_no_package_is_refused() {

@@ -86,7 +86,7 @@ fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
 #[test]
 fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let port = || oarlock_tests::free_port().expect("a port");
+    let port = || oarlock_ports::free_port().expect("a port");
     let urls = [1, 2, 3].map(|host: u32| (host, format!("http://127.0.0.1:{}", port())));
     let config = group_config().heartbeat_interval(Duration::from_millis(50));
     let hosts = [1, 2, 3].map(|host| {

@@ -62,25 +62,6 @@ fn etcdctl_transactions_branch() {
 }
 
 #[test]
-fn reads_and_conditional_writes_agree_on_every_member() {
-    scenario("agree", |scratch| {
-        let cluster = Cluster::start(scratch, 3)?;
-        let clients = [cluster.client(0)?, cluster.client(1)?, cluster.client(2)?];
-        let revision = clients[0].put("k", "first")?;
-        for client in &clients {
-            let found = client.get("k")?.expect("linearizable: it was acknowledged");
-            assert_eq!((found.value.as_str(), found.mod_revision), ("first", revision));
-        }
-        assert!(clients[1].put_if("k", revision, "second")?);
-        assert!(!clients[2].put_if("k", revision, "third")?, "somebody wrote since");
-        assert_eq!(clients[0].get("k")?.expect("there").value, "second");
-        assert!(clients[2].delete("k")?);
-        assert_eq!(clients[0].get("k")?, None);
-        Ok(())
-    });
-}
-
-#[test]
 fn writes_go_on_within_three_election_timeouts_of_the_leaders_death() {
     scenario("leader-killed", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;

@@ -5,7 +5,8 @@
 //! the last line of its log. Then it starts again; the cluster takes writes, everything that was acknowledged is read
 //! back, and all members have the same state at the same index.
 //!
-//! Without `OARLOCK_LONG` each point is tried in only one of these places.
+//! Every fourth point is tried in one of these places. `OARLOCK_FULL` tries every point, and `OARLOCK_LONG` also every
+//! place.
 //!
 //! The node's own tests use the same list of points on simulated machines, which lose unsynced writes. Here only the
 //! instant of the crash is artificial.

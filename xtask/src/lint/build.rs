@@ -1,7 +1,7 @@
 //! The checks that rustfmt, clippy, rustdoc and the code generator make, over a matrix of features.
 
 use super::Report;
-use crate::{projects, sh, test};
+use crate::{projects, sh};
 use std::path::Path;
 
 /// One configuration of the workspace that must build without a warning.
@@ -12,10 +12,7 @@ struct Lane<'a> {
 
 /// No `--all-features`: raft-rs's two codecs exclude each other. The workspace's lane has the features of the tests.
 const MATRIX: &[Lane<'_>] = &[
-    Lane {
-        name: "workspace",
-        args: &["--workspace", "--all-targets", "--features", test::FEATURES],
-    },
+    Lane { name: "workspace", args: &["--workspace", "--all-targets"] },
     Lane { name: "xtask, generators", args: &["-p", "xtask", "--features", "api,codegen"] },
 ];
 
@@ -39,7 +36,7 @@ const ALONE: &[&str] = &[
     "grouplog-protobuf-codec",
     "host,service",
     "host-tls",
-    "host-metrics",
+    "host-metrics,service-metrics",
     "service-testing,service-tls",
     "server",
 ];

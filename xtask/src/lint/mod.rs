@@ -15,6 +15,7 @@ mod purity;
 mod size;
 mod source;
 mod tidy;
+mod tiers;
 
 use crate::sh;
 use std::path::Path;
@@ -68,6 +69,7 @@ const CHECKS: &[Check] = &[
     ("log-targets", log_targets::log_targets),
     ("published", published::published),
     ("boundaries", boundaries::boundaries),
+    ("tiers", tiers::tiers),
     ("deny", deny::deny),
     ("clippy", build::clippy),
     ("projects", build::clippy_of_projects),

@@ -3,7 +3,7 @@
 use super::SWITCH;
 use super::list::{self, Bug, Catch, Target};
 use crate::programs::{self, Kind, Program};
-use crate::{sh, test};
+use crate::{sh, steps};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::OnceLock;
@@ -44,7 +44,7 @@ impl<'a> Trials<'a> {
         // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build. With the
         // packages and features of `cargo xtask test`, both then share all that they depend on.
         cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
-        cargo.args(["test", "--no-run", "--workspace", "--features", test::FEATURES]);
+        cargo.args(["test", "--no-run", "--workspace"]);
         for name in catches().map(|catch| &catch.target.test).collect::<BTreeSet<_>>() {
             cargo.arg(name.as_ref().map_or("--lib".to_owned(), |name| format!("--test={name}")));
         }
@@ -98,7 +98,7 @@ impl<'a> Trials<'a> {
         let mut command =
             self.program(&catch.target).map_err(Outcome::Failed)?.command(&self.built);
         command.args(["--exact", "--nocapture", &catch.test]);
-        command.env_remove(SWITCH).env("RUST_BACKTRACE", "0");
+        command.env_remove(SWITCH).env("RUST_BACKTRACE", "0").env(steps::FULL, "1");
         command.env("OARLOCK_SKIPS", self.copy.with_file_name("skipped.txt"));
         if let Some(bug) = bug {
             command.env(SWITCH, &bug.name);

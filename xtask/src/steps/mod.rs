@@ -18,7 +18,7 @@ use std::time::Instant;
 use times::Times;
 
 pub(crate) use pool::side_by_side;
-pub(crate) use seeded::Seeds;
+pub(crate) use seeded::FULL;
 
 /// The steps of one task, and their results.
 pub(crate) struct Steps {
@@ -92,26 +92,53 @@ impl Steps {
         })
     }
 
-    /// Runs each test of `programs` once, in a process of its own and beside others, and shows the output of those that
-    /// fail. An example counts as one test.
+    /// Runs each test of `programs` once with all its seeds, in a process of its own and beside others, and shows the
+    /// output of those that fail. An example counts as one test.
     pub(crate) fn run_side_by_side(&mut self, programs: &[Program]) {
-        let tests = self.list(programs);
+        let mut tests = self.list(programs);
+        tests.iter_mut().flatten().for_each(|test| test.is_full = true);
         self.run_tests(tests, programs);
     }
 
-    /// As [`Self::run_side_by_side`], for the tests of `workspace` that `seeds` selects, and all tests of `others`.
-    pub(crate) fn run_workspace(
-        &mut self,
-        workspace: &[Program],
-        seeds: Seeds,
-        others: &[Program],
-    ) {
-        let mut tests = self.list(workspace);
-        if !workspace.is_empty() {
-            self.broken.extend(seeded::select(seeded::TESTS, seeds, &mut tests));
+    /// As [`Self::run_side_by_side`], but the costly tests try only a few seeds.
+    pub(crate) fn run_with_few_seeds(&mut self, programs: &[Program]) {
+        let tests = self.list(programs);
+        for test in tests.iter().flatten() {
+            if seeded::is_listed(seeded::TESTS, &test.to_string()) {
+                *self.shortened.entry(test.program.title()).or_default() += 1;
+            }
         }
-        tests.extend(self.list(others));
-        self.run_tests(tests, &[workspace, others].concat());
+        self.run_tests(tests, programs);
+    }
+
+    /// Runs the tests of the programs that have not run yet with a few seeds, and all costly tests of `programs` with
+    /// all their seeds. So both forms of each test run once.
+    pub(crate) fn run_remaining(
+        &mut self,
+        programs: &[Program],
+        has_run: impl Fn(&Program) -> bool,
+    ) {
+        let tests = self.remaining(seeded::TESTS, programs, has_run);
+        self.run_tests(tests, programs);
+    }
+
+    fn remaining<'a>(
+        &mut self,
+        listed: &[&str],
+        programs: &'a [Program],
+        has_run: impl Fn(&Program) -> bool,
+    ) -> Vec<Vec<Test<'a>>> {
+        let mut tests = self.list(programs);
+        let names: Vec<_> = tests.iter().flatten().map(Test::to_string).collect();
+        self.broken.extend(seeded::stale(listed, &names));
+        for tests in &mut tests {
+            let mut full = tests.clone();
+            full.retain(|test| seeded::is_listed(listed, &test.to_string()));
+            full.iter_mut().for_each(|test| test.is_full = true);
+            tests.retain(|test| !has_run(test.program));
+            tests.splice(..0, full);
+        }
+        tests
     }
 
     /// The tests of each program.
@@ -138,16 +165,14 @@ impl Steps {
             })
         });
         for (test, (verdict, took)) in tests.iter().zip(results) {
-            self.times.test(test.program.title(), test.to_string(), took);
-            if test.is_short {
-                *self.shortened.entry(test.program.title()).or_default() += 1;
-            }
+            let form = if test.is_full { ", all seeds" } else { "" };
+            self.times.test(test.program.title(), format!("{test}{form}"), took);
             match verdict {
                 Verdict::Passed => self.tally.passed += 1,
                 Verdict::Ignored => self.tally.ignored += 1,
                 Verdict::Failed(why) => {
                     self.tally.failed += 1;
-                    self.broken.push(format!("{test} ({why})"));
+                    self.broken.push(format!("{test}{form} ({why})"));
                 }
             }
         }
@@ -316,19 +341,19 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_tests_that_ran_short_run_again_with_all_seeds() {
+    fn each_test_runs_once_with_few_seeds_and_each_listed_one_again_with_all() {
         let script = r#"#!/bin/sh
 case "$*" in
 *--list*) printf 'plain: test\nseeded: test\n' ;;
-*) echo "$3 ${OARLOCK_SHORT:-0}" >> ran; echo 'test result: ok. 1 passed; 0 failed' ;;
+*) echo "$3 ${OARLOCK_FULL:-0}" >> ran; echo 'test result: ok. 1 passed; 0 failed' ;;
 esac"#;
         let (package, program) = test_binary("seeds", script);
         let (seeded, gone) = (program.title() + ": seed", program.title() + ": gone");
         let programs = [program];
-        for (seeds, expected) in [(Seeds::Few, "plain 0|seeded 1"), (Seeds::All, "seeded 0")] {
+        for (has_run, expected) in [(false, "plain 0|seeded 0|seeded 1"), (true, "seeded 1")] {
             let mut steps = Steps::at(package.root().join("skips"));
-            let mut tests = steps.list(&programs);
-            let faults = seeded::select(&[&seeded, &gone], seeds, &mut tests);
+            let tests = steps.remaining(&[&seeded, &gone], &programs, |_| has_run);
+            let faults = &steps.broken;
             assert!(matches!(&faults[..], [fault] if fault.starts_with(&gone)), "{faults:?}");
             steps.run_tests(tests, &programs);
             let file = package.root().join("ran");

@@ -18,12 +18,13 @@ const LIMIT: Duration = Duration::from_secs(300);
 const MAX_PER_PROCESSOR: usize = 6;
 
 /// One test of a test binary, or an example.
+#[derive(Clone)]
 pub(super) struct Test<'a> {
     pub(super) program: &'a Program,
     /// `None` for an example.
     name: Option<String>,
-    /// Whether it is asked for its short form.
-    pub(super) is_short: bool,
+    /// Whether it is asked for all its seeds.
+    pub(super) is_full: bool,
 }
 
 pub(super) enum Verdict {
@@ -33,7 +34,7 @@ pub(super) enum Verdict {
 }
 
 /// The packages with tests that run for long, as those of real processes do.
-const LONGEST: [&str; 5] = ["tests", "server", "programs", "services", "sql"];
+const LONGEST: [&str; 6] = ["tests", "smoke", "server", "programs", "services", "sql"];
 
 /// Spreads each program's tests over the whole run, so that those that compute fill the time in which others wait. The
 /// longest all begin in its first half, so that none runs alone at the end.
@@ -54,11 +55,11 @@ pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
 pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
     match program.kind {
         Kind::Binary => Ok(Vec::new()),
-        Kind::Example => Ok(vec![Test { program, name: None, is_short: false }]),
+        Kind::Example => Ok(vec![Test { program, name: None, is_full: false }]),
         Kind::Tests => {
             let listing = sh::capture(program.command(&[]).args(["--list", "--format=terse"]))?;
             let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
-            let test = |name: &str| Test { program, name: Some(name.to_owned()), is_short: false };
+            let test = |name: &str| Test { program, name: Some(name.to_owned()), is_full: false };
             Ok(names.map(test).collect())
         }
     }
@@ -70,9 +71,9 @@ impl Test<'_> {
     pub(super) fn run(&self, built: &[Program], skips: &Path) -> (Verdict, Duration) {
         let begin = Instant::now();
         let mut command = self.program.command(built);
-        command.env("OARLOCK_SKIPS", skips).env_remove(seeded::SHORT);
-        if self.is_short {
-            command.env(seeded::SHORT, "1");
+        command.env("OARLOCK_SKIPS", skips).env_remove(seeded::FULL);
+        if self.is_full {
+            command.env(seeded::FULL, "1");
         }
         if self.name.is_none() {
             // An example may keep its data in its working directory.

@@ -1,12 +1,9 @@
-//! The tests that have a short form. One list says which tests are asked for it, and which run again with all their
-//! seeds, so no seed is left out of both runs.
+//! The tests that try only a few seeds unless they are asked for all.
 
-use super::pool::Test;
+/// The variable that asks a test for all its usual seeds.
+pub(crate) const FULL: &str = "OARLOCK_FULL";
 
-/// The variable that asks a test for its short form.
-pub(super) const SHORT: &str = "OARLOCK_SHORT";
-
-/// The tests that read [`SHORT`], by the beginnings of the names under which a run reports them.
+/// The tests that read [`FULL`], by the beginnings of the names under which a run reports them.
 pub(super) const TESTS: &[&str] = &[
     "etcd-api, oarlock_etcd_api: replica::simulated::etcd_clients_are_answered",
     "etcd-api, oarlock_etcd_api: replica::simulated::locks::no_checkpoint_shortens",
@@ -34,26 +31,13 @@ pub(super) const TESTS: &[&str] = &[
     "wal, log: states::",
 ];
 
-/// Which seeds of the listed tests are tried.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seeds {
-    /// All tests run, and the listed ones in their short form.
-    Few,
-    /// Only the listed tests run, with all their seeds.
-    All,
+/// Whether the test that is reported as `name` is listed.
+pub(super) fn is_listed(listed: &[&str], name: &str) -> bool {
+    listed.iter().any(|entry| name.starts_with(entry))
 }
 
-/// Marks or removes the tests of each program as `seeds` asks. Returns a fault for each entry that matches no test.
-pub(super) fn select(listed: &[&str], seeds: Seeds, programs: &mut [Vec<Test<'_>>]) -> Vec<String> {
-    let mut unused = listed.to_vec();
-    for tests in programs {
-        tests.retain_mut(|test| {
-            let name = test.to_string();
-            let is_listed = listed.iter().any(|entry| name.starts_with(entry));
-            unused.retain(|entry| !name.starts_with(entry));
-            test.is_short = is_listed && seeds == Seeds::Few;
-            is_listed || seeds == Seeds::Few
-        });
-    }
-    unused.iter().map(|entry| format!("{entry} (listed in {}, but is no test)", file!())).collect()
+/// A fault for each entry that matches none of the tests called `names`.
+pub(super) fn stale(listed: &[&str], names: &[String]) -> Vec<String> {
+    let unused = listed.iter().filter(|entry| !names.iter().any(|name| name.starts_with(*entry)));
+    unused.map(|entry| format!("{entry} (listed in {}, but is no test)", file!())).collect()
 }

@@ -123,9 +123,11 @@ impl Clients<KvMachine> for EtcdClients {
     }
 }
 
-/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+/// Whether a test is to try only a few seeds. It does unless a variable asks for more.
 fn is_short() -> bool {
-    std::env::var_os("OARLOCK_SHORT").is_some()
+    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none())
 }
 
 /// The seeds to run: those that `OARLOCK_SEEDS` names as a number or as `FIRST..END`, otherwise the first `count`.

@@ -223,7 +223,7 @@ pub(crate) struct Sites {
 impl Sites {
     pub(crate) fn new(count: u32) -> Self {
         let url = |host| {
-            (host, format!("http://127.0.0.1:{}", oarlock_tests::free_port().expect("a port")))
+            (host, format!("http://127.0.0.1:{}", oarlock_ports::free_port().expect("a port")))
         };
         let (urls, lists) = (1..=count).map(|host| (url(host), Lists::default())).unzip();
         Self { dir: tempfile::tempdir().expect("a directory"), urls, lists }

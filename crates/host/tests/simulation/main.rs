@@ -47,9 +47,11 @@ fn seeds(usual: u64) -> Range<u64> {
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
-/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+/// Whether a test is to try only a few seeds. It does unless a variable asks for more.
 fn is_short() -> bool {
-    std::env::var_os("OARLOCK_SHORT").is_some()
+    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none())
 }
 
 struct Printer;

@@ -145,11 +145,11 @@ pub(crate) const BOOTING: &[Point] = &[
 pub(crate) const ALL: &[&[Point]] =
     &[ROLE, SENDING, SAVING, APPLYING, OWN_SNAPSHOTS, INSTALLING, CHANGING, STOPPING, BOOTING];
 
-/// The points and places at which whole processes are killed, which takes long: each point at one of its places in
-/// turn, and at all of them with `OARLOCK_LONG`. `OARLOCK_SHORT` takes only every fourth point.
+/// The points and places at which whole processes are killed, which takes long: every fourth point, at one of its
+/// places in turn. `OARLOCK_FULL` takes every point, and `OARLOCK_LONG` also every place.
 pub(crate) fn for_processes() -> impl Iterator<Item = (&'static Point, Place)> {
     let is_long = std::env::var_os("OARLOCK_LONG").is_some();
-    let step = if std::env::var_os("OARLOCK_SHORT").is_some() { 4 } else { 1 };
+    let step = if is_long || std::env::var_os("OARLOCK_FULL").is_some() { 1 } else { 4 };
     ALL.iter().flat_map(|group| *group).enumerate().step_by(step).flat_map(
         move |(number, point)| {
             let places = point.places;

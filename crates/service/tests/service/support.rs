@@ -36,7 +36,7 @@ pub(crate) struct Sites {
 
 impl Sites {
     pub(crate) fn new(count: usize) -> Self {
-        let url = |_| format!("http://127.0.0.1:{}", oarlock_tests::free_port().expect("a port"));
+        let url = |_| format!("http://127.0.0.1:{}", oarlock_ports::free_port().expect("a port"));
         Self {
             root: tempfile::tempdir().expect("a directory"),
             urls: (0..count).map(url).collect(),

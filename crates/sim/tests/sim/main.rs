@@ -11,7 +11,9 @@ fn seeds(long: u64) -> u64 {
     if std::env::var_os("OARLOCK_LONG").is_some() { long } else { long / 3 }
 }
 
-/// Whether a test is to try only a few seeds, as `cargo xtask test` asks.
+/// Whether a test is to try only a few seeds. It does unless a variable asks for more.
 fn is_short() -> bool {
-    std::env::var_os("OARLOCK_SHORT").is_some()
+    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none())
 }

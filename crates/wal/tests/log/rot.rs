@@ -276,7 +276,7 @@ fn refused(error: Error) -> Verdict {
 }
 
 fn stride() -> usize {
-    let usual = if std::env::var_os("OARLOCK_SHORT").is_some() { 1009 } else { 251 };
+    let usual = if std::env::var_os("OARLOCK_FULL").is_some() { 251 } else { 1009 };
     std::env::var("OARLOCK_STRIDE").map_or(usual, |text| text.parse().expect("a number"))
 }
 

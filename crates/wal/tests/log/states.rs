@@ -36,7 +36,7 @@ fn replay() -> Option<(String, u64, Vec<Crash>)> {
 fn enumerate(workload: &str) {
     let &(name, play) =
         workloads::ALL.iter().find(|(name, _)| *name == workload).expect("a workload");
-    let usual = if std::env::var_os("OARLOCK_SHORT").is_some() { STATES / 5 } else { STATES };
+    let usual = if std::env::var_os("OARLOCK_FULL").is_some() { STATES } else { STATES / 5 };
     let share = env_number("OARLOCK_STATES", usual).div_ceil(workloads::ALL.len() as u64);
     let play = |seed: u64| {
         let mut player = Player::new(seed, workloads::first_segment(name));

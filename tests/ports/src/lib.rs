@@ -1,9 +1,10 @@
 //! Ports that belong to one test process, also while the server that listens on them is down.
+#![forbid(unsafe_code)]
 
-use crate::{Failure, Outcome};
-use parking_lot::Mutex;
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 /// Below the range that the system gives to outgoing connections, so that none of those takes a port.
 const PORTS: Range<u16> = 15_000..30_000;
@@ -42,10 +43,10 @@ impl Reservation {
 ///
 /// # Errors
 /// If all ports are taken.
-pub fn free_port() -> Outcome<u16> {
+pub fn free_port() -> io::Result<u16> {
     static OURS: Mutex<Option<Reservation>> = Mutex::new(None);
-    let port = OURS.lock().get_or_insert_default().take();
-    port.ok_or_else(|| Failure::new("no free port on 127.0.0.1"))
+    let port = OURS.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().take();
+    port.ok_or_else(|| io::Error::other("no free port on 127.0.0.1"))
 }
 
 #[cfg(test)]
