@@ -25,9 +25,9 @@ const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-transport", &["testing", "tls", "certificates"]),
     ("oarlock-grouplog", &["protobuf-codec"]),
     ("oarlock-host", &[]),
-    ("oarlock-host", &["tls"]),
+    ("oarlock-host", &["tls", "metrics"]),
     ("oarlock-service", &[]),
-    ("oarlock-service", &["testing", "tls"]),
+    ("oarlock-service", &["testing", "tls", "metrics"]),
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {

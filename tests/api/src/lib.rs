@@ -34,6 +34,9 @@ const fn any<T>() -> T {
 #[cfg(feature = "auth")]
 #[rustfmt::skip]
 mod auth;
+#[cfg(feature = "raftnode")]
+#[rustfmt::skip]
+mod by_hand;
 #[cfg(feature = "grouplog")]
 #[rustfmt::skip]
 mod grouplog;

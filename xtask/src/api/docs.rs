@@ -10,6 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// Public items that are defined in hidden modules, which rustdoc's JSON leaves out. The generated checks hold their
+/// paths, and `tests/api/src/by_hand.rs` their signatures.
+const BY_HAND: [&str; 3] = ["LogScope", "random_id", "with_seeded_ids"];
+
 /// Where an item is defined, private modules included. Unlike an [`Id`], it is the same in the JSON of every crate.
 pub(super) type Definition = (Vec<String>, ItemKind);
 
@@ -115,7 +119,10 @@ impl Docs {
                     let path = format!("{prefix}::{}", identifier(name));
                     if let (ItemKind::Module, Some((krate, module))) = (defined.1, target) {
                         self.walk(krate, module, &path, paths);
-                    } else if target.is_none() && self.crates.contains_key(&defined.0[0]) {
+                    } else if target.is_none()
+                        && self.crates.contains_key(&defined.0[0])
+                        && !BY_HAND.contains(&name.as_str())
+                    {
                         self.fault((&path, "is not in the JSON of its crate"));
                     }
                     paths.entry(defined).or_default().push(path);

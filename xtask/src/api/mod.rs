@@ -32,13 +32,14 @@ const CRATES: &[(&str, &[Features])] = &[
             &[PROTOBUF, "testing"],
             &[PROTOBUF, "wal", "testing"],
             &[PROTOBUF, "tls"],
-            &[PROTOBUF, "wal", "testing", "tls", "failpoints"],
+            &[PROTOBUF, "metrics"],
+            &[PROTOBUF, "wal", "testing", "tls", "metrics", "failpoints"],
             &[PROST, "wal", "testing", "tls"],
         ],
     ),
     ("grouplog", &[&[PROTOBUF], &[PROST]]),
-    ("host", &[&[], &["tls"]]),
-    ("service", &[&[], &["tls"], &["testing"], &["tls", "testing"]]),
+    ("host", &[&[], &["tls"], &["metrics"]]),
+    ("service", &[&[], &["tls"], &["testing"], &["metrics"], &["tls", "testing", "metrics"]]),
     ("server", &[&[], &["failpoints"]]),
 ];
 

@@ -1,0 +1,16 @@
+//! The released items that the generator cannot read, because they are defined in hidden modules.
+
+use oarlock_raftnode::hosted::{LogScope, random_id, with_seeded_ids};
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use crate::{any, is};
+
+hold! {
+    fn f() { is::<u64>(random_id()); }
+    fn f<T>(simulation: impl FnOnce() -> T) { is::<T>(with_seeded_ids(simulation)); }
+    const F: LogScope = LogScope::new(1_u64, 2_u64);
+    fn f() { is::<Option<LogScope>>(LogScope::current()); }
+    fn f() -> impl Drop { any::<LogScope>().enter() }
+    fn f() where LogScope: Copy + Debug + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
+}
