@@ -1337,7 +1337,7 @@ use oarlock_host::raftnode::wire::validate as _;
 #[cfg(feature = "host-metrics")]
 hold! {
 fn f<M>() -> fn(&oarlock_host::Host<M>) -> oarlock_host::Metrics where M: oarlock_host::Machines { <oarlock_host::Host<M>>::metrics }
-fn f() { trait H: Clone + Send + Sync + Unpin + prometheus::Collector + std::fmt::Debug + std::fmt::Display {} impl H for oarlock_host::Metrics {} }
+fn f() { trait H: Clone + Send + Sync + Unpin + prometheus::core::Collector + std::fmt::Debug + std::fmt::Display {} impl H for oarlock_host::Metrics {} }
 use oarlock_host::Metrics as _;
 fn f(x: *mut oarlock_host::raftnode::Metrics) -> *mut oarlock_raftnode::Metrics { x }
 use oarlock_host::raftnode::Metrics as _;

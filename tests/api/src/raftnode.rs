@@ -3259,7 +3259,7 @@ fn f() { trait H<S>: oarlock_raftnode::SnapshotStore where S: oarlock_raftnode::
 
 #[cfg(all(feature = "raftnode-metrics", feature = "raftnode-protobuf-codec"))]
 hold! {
-fn f() { trait H: Clone + Send + Sync + Unpin + prometheus::Collector + std::fmt::Debug + std::fmt::Display {} impl H for oarlock_raftnode::Metrics {} }
+fn f() { trait H: Clone + Send + Sync + Unpin + prometheus::core::Collector + std::fmt::Debug + std::fmt::Display {} impl H for oarlock_raftnode::Metrics {} }
 use oarlock_raftnode::Metrics as _;
 fn f<R>() -> fn(&oarlock_raftnode::NodeHandle<R>) -> oarlock_raftnode::Metrics where R: Send + 'static { <oarlock_raftnode::NodeHandle<R>>::metrics }
 use oarlock_raftnode::prometheus as _;

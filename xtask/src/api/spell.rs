@@ -18,6 +18,7 @@ const PRELUDE: &str = "AsMut AsRef Box Clone Copy Default DoubleEndedIterator Eq
 /// wrong path does not compile.
 const FOREIGN: &[(&str, &str)] = &[
     ("prost::encoding", "prost::encoding"),
+    ("prometheus::metrics", "prometheus::core"),
     ("raft_proto", "raft::eraftpb"),
     ("serde_core::de", "serde::de"),
     ("serde_core", "serde"),
