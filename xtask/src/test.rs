@@ -54,7 +54,8 @@ const LEFT_TO_REST: &str = "left to `cargo xtask test --rest`, which `--all` and
                             example projects, the prost codec, and the other seeds";
 const LEFT_TO_FIRST: &str = "left to `cargo xtask test`: the log, membership, the transport and the node with few \
                              seeds, the README's program, and three servers under `kill -9`";
-const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, Patroni and Prometheus";
+const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, \
+                             Patroni and Prometheus";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
