@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::format::Position;
-use crate::segment::Segment;
+use crate::segment::{DirLock, Segment};
 use crate::stats::{Counters, Observer};
 use crate::{Error, Lsn};
 
@@ -93,8 +93,8 @@ impl Commit {
         let first = self.poisoned.get_or_init(|| Arc::clone(&error));
         if Arc::ptr_eq(first, &error) {
             let system = std::error::Error::source(&*error).map(ToString::to_string);
-            let system = system.unwrap_or_default();
-            log::error!("the log refuses writes until it is opened again: {error}: {system}");
+            let system = system.map(|text| format!(": {text}")).unwrap_or_default();
+            log::error!("the log refuses writes until it is opened again: {error}{system}");
         }
         // Under the lock, so that no caller can have checked for poison without having joined the queue.
         let waiting = self.progress.lock().queue.fail();
@@ -108,6 +108,7 @@ impl Commit {
                 );
                 Error::Io { op, path: path.clone(), source }
             }
+            Error::Displaced { path } => Error::Displaced { path: path.clone() },
             Error::Poisoned { cause } => Error::Poisoned { cause: Arc::clone(cause) },
             _ => Error::Poisoned { cause: error },
         }
@@ -134,6 +135,7 @@ impl Commit {
     pub(crate) fn wait(
         &self,
         lsn: Lsn,
+        lock: &DirLock,
         observer: Option<&dyn Observer>,
         counters: &Counters,
     ) -> Result<(), Error> {
@@ -148,7 +150,7 @@ impl Commit {
             }
             self.check()?;
             let deadline = match progress.queue.role(Instant::now) {
-                Role::Lead => return self.lead(progress, observer, counters),
+                Role::Lead => return self.lead(progress, lock, observer, counters),
                 Role::Follow => None,
                 Role::Watch(until) => Some(until),
             };
@@ -168,6 +170,7 @@ impl Commit {
     fn lead(
         &self,
         mut progress: MutexGuard<'_, Progress>,
+        lock: &DirLock,
         observer: Option<&dyn Observer>,
         counters: &Counters,
     ) -> Result<(), Error> {
@@ -176,6 +179,8 @@ impl Commit {
         let dirty = std::mem::take(&mut progress.dirty);
         drop(progress);
         let (took, synced) = self.sync_all(&dirty);
+        let in_place = || dirty.last().map_or(Ok(()), |newest| lock.check_after_sync(newest));
+        let synced = synced.and_then(|()| in_place());
         counters.syncs.fetch_add(took.len() as u64, Ordering::Relaxed);
         let mut progress = self.progress.lock();
         match synced {

@@ -9,8 +9,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 
 use crate::format::{FRAMES_START, Fault, FooterState, HeaderSearch, Trailer, is_zero, read_frame};
-use crate::segment::{Listing, Segment, open};
-use crate::vfs::{Access, Vfs};
+use crate::segment::{Files, Listing, Segment, open};
 use crate::{Damage, Error, SegmentId};
 
 mod follow;
@@ -28,7 +27,7 @@ pub use record::{Content, MarkSlot, Record};
 /// [`Options::open_read_only`](crate::Options::open_read_only) can, because it reads the whole log.
 #[derive(Debug)]
 pub struct Dump {
-    vfs: Arc<dyn Vfs>,
+    files: Arc<Files>,
     dir: PathBuf,
     segments: Peekable<IntoIter<SegmentId>>,
     current: Option<SegmentRecords>,
@@ -37,18 +36,19 @@ pub struct Dump {
 }
 
 impl Dump {
-    pub(crate) fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Self, Error> {
-        let listing = Listing::read(&*vfs, dir)?.filter(|listing| !listing.segments.is_empty());
+    pub(crate) fn open(files: Arc<Files>, dir: &Path) -> Result<Self, Error> {
+        let listing =
+            Listing::read(&*files.vfs, dir)?.filter(|listing| !listing.segments.is_empty());
         let segments = listing.ok_or_else(|| Error::NotFound { dir: dir.into() })?.segments;
         let segments = segments.into_iter().peekable();
-        Ok(Self { vfs, dir: dir.into(), segments, current: None, begun: false })
+        Ok(Self { files, dir: dir.into(), segments, current: None, begun: false })
     }
 
     /// Opens the next segment and returns its header; `None` after the last segment.
     fn open_next_segment(&mut self) -> Option<Result<Record, Error>> {
         loop {
             let id = self.segments.next()?;
-            let surveyed = match open(&*self.vfs, &self.dir, id, Access::Read) {
+            let surveyed = match open(&self.files, &self.dir, id) {
                 // A live writer released it since the directory was listed.
                 Err(Error::Io { source, .. })
                     if source.kind() == io::ErrorKind::NotFound && !self.begun =>

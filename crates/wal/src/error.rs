@@ -194,6 +194,38 @@ pub enum Error {
     /// Every segment number has been used, after 2^32 segments.
     #[error("the log has used every segment number")]
     Exhausted,
+
+    /// A truncation reaches into the newest snapshot, or to index 0. The caller's fault; nothing was written.
+    #[error(
+        "the log cannot be truncated from index {index}: only entries from {lowest} on may be removed"
+    )]
+    Covered {
+        /// The index given to `truncate`.
+        index: u64,
+        /// The lowest index allowed: the one after the newest snapshot mark.
+        lowest: u64,
+    },
+
+    /// Another thread replaced entries that this read had already passed, so the rest would belong to another log.
+    /// Read again.
+    #[error("entries before {index} were replaced while they were read: read again")]
+    Overwritten {
+        /// The first entry that was not read.
+        index: u64,
+    },
+
+    /// The log's directory, its lock file or the segment being written was deleted, moved or replaced while the log was
+    /// open. This poisons the log. Writes that were acknowledged until then are only in the old files: if those were
+    /// moved, open them at their new place. Otherwise the member has lost its data, and must not return under its id.
+    #[error(
+        "{} was deleted, moved or replaced while the log was open, so a restart would not find further writes: \
+         put the directory back and restart, or else treat this member's data as lost",
+        path.display()
+    )]
+    Displaced {
+        /// The name that no longer leads to the log's file.
+        path: PathBuf,
+    },
 }
 
 crate::chain::debug_as_message!(Error);

@@ -8,14 +8,15 @@ mod checkpoint;
 pub(crate) use checkpoint::Checkpoint;
 
 mod encode;
-pub(crate) use encode::{Encoder, Staging, batch_len, checkpoint_len};
+pub(crate) use encode::{Encoder, Staging, TRUNCATION_LEN, batch_len, checkpoint_len};
 
 mod footer;
 pub(crate) use footer::{Footer, FooterCounts, FooterState, Trailer};
 
 mod frame;
 pub(crate) use frame::{
-    Fault, Frame, Kind, MAX_TERM, first_frame, read_entry, read_frame, read_frame_from,
+    ENTRY_HEADER, FRAME_HEADER, Fault, Frame, Kind, MAX_TERM, entry_len, first_frame, frame_len,
+    read_entry, read_frame, read_frame_from,
 };
 
 mod header;

@@ -10,9 +10,12 @@ use crate::format::{FooterCounts, Trailer};
 use crate::segment::Segment;
 use crate::{EntryId, Error, SegmentId};
 
+mod piece;
+pub(crate) use piece::Piece;
+
 mod run;
 use run::Run;
-pub(crate) use run::{Piece, Sealed};
+pub(crate) use run::Sealed;
 
 /// The live entries, one run for every segment on disk, oldest first.
 ///
@@ -235,7 +238,7 @@ impl Index {
     }
 
     /// The entries of `lo..hi` that are in the same segment as `lo`, at most `entry_offsets.len() - 1` of them.
-    /// `entry_offsets` receives their offsets, here or in [`Piece::locate`]. `None` if the log has no entry `lo`.
+    /// `entry_offsets` receives their offsets, here or in [`Piece::load`]. `None` if the log has no entry `lo`.
     pub(crate) fn piece(
         &self,
         lo: u64,

@@ -10,12 +10,11 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::commit::{Commit, Ticket};
 use crate::format::{FRAMES_START, Position, checkpoint_len};
-use crate::index::{Piece, Sealed};
+use crate::index::Sealed;
 use crate::recover::Recovery;
 use crate::segment::{Pool, Segment};
 use crate::state::State;
 use crate::stats::Counters;
-use crate::vfs::Lock;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
 
 pub(crate) mod wakeup;
@@ -27,13 +26,16 @@ use writer::Writer;
 /// The bytes that [`Wal::batch_limit`] sets aside for a header of each kind of frame, the hard state and the trailer.
 const BATCH_OVERHEAD: u64 = 512;
 
+/// How often [`Wal::entries`] begins a read whose entries are replaced meanwhile.
+const READ_ATTEMPTS: usize = 4;
+
 /// An open log. Clones are handles to the same log; any number of threads may use them.
 ///
-/// A lock serializes appends. It is held while the batch is encoded and written, never during a sync. Reads take a lock
-/// only while they look entries up in the index.
+/// A lock serializes appends. It is held while the batch is encoded and written, and during a sync only if
+/// no caller has waited for 16 segments. Reads take a lock only while they look entries up in the index.
 ///
 /// Dropping the last handle closes the log, and only logs an error that occurs. Call [`close`](Self::close) to get that
-/// error.
+/// error. Either way the log can be opened again at once, even if a [`Maintainer`](crate::Maintainer) still exists.
 ///
 /// # Order of calls
 ///
@@ -44,10 +46,21 @@ const BATCH_OVERHEAD: u64 = 512;
 /// 4. To free space, make a snapshot durable, append its [`Batch::compact`] mark, and [`release`](Self::release).
 /// 5. [`close`](Self::close) the log.
 ///
-/// There is no separate call to truncate the log. A batch replaces the existing entries from its first index on.
+/// A batch replaces the existing entries from its first index on. To remove entries without appending any, call
+/// [`truncate`](Self::truncate).
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub(crate) inner: Arc<Inner>,
+    _closer: Arc<Closer>,
+}
+
+/// Closes the log when the last handle is dropped. A maintainer may hold the log's [`Inner`] for longer.
+struct Closer(Arc<Inner>);
+
+impl std::fmt::Debug for Closer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Closer")
+    }
 }
 
 /// The files that a release freed.
@@ -79,7 +92,6 @@ pub(crate) struct Inner {
     /// Held shared by maintenance and releases. `close` takes it exclusively, so that the directory's lock is not given
     /// back while they change files.
     maintenance: RwLock<()>,
-    lock: Mutex<Option<Box<dyn Lock>>>,
 }
 
 /// The parts of a log that was created or opened.
@@ -90,15 +102,13 @@ pub(crate) struct Parts {
     pub(crate) active: Arc<Segment>,
     pub(crate) pool: Pool,
     pub(crate) unfinished: Vec<Sealed>,
-    pub(crate) lock: Box<dyn Lock>,
     pub(crate) recovery: Recovery,
     pub(crate) observer: Option<Arc<dyn Observer>>,
 }
 
 impl Wal {
     pub(crate) fn assemble(parts: Parts) -> Self {
-        let Parts { state, end, proven, active, pool, unfinished, lock, recovery, observer } =
-            parts;
+        let Parts { state, end, proven, active, pool, unfinished, recovery, observer } = parts;
         let commit = Commit::new(end, proven, pool.layout.sync);
         let inner = Inner {
             writer: Mutex::new(Writer::new(active, end, state.index.footer_counts())),
@@ -113,9 +123,9 @@ impl Wal {
             recovery,
             closed: AtomicBool::new(false),
             maintenance: RwLock::new(()),
-            lock: Mutex::new(Some(lock)),
         };
-        Self { inner: Arc::new(inner) }
+        let inner = Arc::new(inner);
+        Self { _closer: Arc::new(Closer(inner.clone())), inner }
     }
 
     /// Writes a batch at the end of the log. The batch can be read as soon as this returns, and is durable once
@@ -148,6 +158,36 @@ impl Wal {
         Ok(Ticket(end))
     }
 
+    /// Removes the entries from `index` on. They are gone for readers as soon as this returns, and for good once
+    /// [`wait`](Self::wait) has returned for the ticket. A crash before that keeps all of them or none.
+    ///
+    /// The removal is a record in the log, so entries that a reader holds stay valid. If the log ends before `index`,
+    /// nothing is written. A version of this crate without this method may refuse a log that has such a record.
+    ///
+    /// ```
+    /// # let tmp = tempfile::tempdir()?;
+    /// # use oarlock_wal::{Batch, Entry, Options};
+    /// # let log = Options::new().create(tmp.path(), b"")?;
+    /// let _ = log.append(&Batch::of(&[Entry::new(1, 1, 0, "a"), Entry::new(2, 1, 0, "b")]))?;
+    /// log.wait(log.truncate(2)?)?;
+    /// assert_eq!(log.last_index(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Covered`] if the newest snapshot mark covers `index`. Otherwise as [`append`](Self::append).
+    pub fn truncate(&self, index: u64) -> Result<Ticket, Error> {
+        let inner = &*self.inner;
+        let mut writer = inner.writer.lock();
+        inner.check()?;
+        let Some(last) = inner.state.read().check_truncation(index)? else {
+            return Ok(Ticket(inner.commit.written().lsn));
+        };
+        let (bytes, end) = writer.truncate(inner, last)?;
+        inner.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(Ticket(end))
+    }
+
     /// Returns once the ticket's batch and everything before it survives power loss.
     ///
     /// Callers that wait at the same time share one fdatasync (group commit). Batches that are appended meanwhile are
@@ -157,7 +197,8 @@ impl Wal {
     ///
     /// # Errors
     /// [`Error::Io`] for the caller whose sync failed, [`Error::Poisoned`] for every later call, because a failed sync
-    /// is never retried.
+    /// is never retried. [`Error::Displaced`], which also poisons the log, at most a second after its directory was
+    /// deleted or replaced.
     pub fn wait(&self, ticket: Ticket) -> Result<(), Error> {
         self.inner.wait(ticket.0)
     }
@@ -208,24 +249,34 @@ impl Wal {
         self.inner.state.read().term(index)
     }
 
-    /// One entry, with its checksum verified. Its payload is a slice of the segment's memory map, and stays valid while
-    /// it is held, even if the segment is released.
+    /// One entry, with its checksum verified. Its payload stays valid while it is held, even if the segment is
+    /// released. In the newest 32 segments it is a slice of the [memory map](crate::Options::mmap), and keeps that
+    /// file open.
     ///
     /// # Errors
     /// [`Error::OutOfRange`], [`Error::Corrupt`], [`Error::Io`].
     pub fn entry(&self, index: u64) -> Result<Entry, Error> {
-        read::entry(index, |range, entry_offsets| self.inner.piece(range, entry_offsets))
+        read::entry(index, self.inner.finder())
     }
 
-    /// The entries of `range`, in order, up to `max_bytes` of payload: at least one, if the range is not empty.
+    /// The entries of `range`, in order, up to `max_bytes` of payload: at least one, if the range is not empty. All of
+    /// them were in the log at the same time, also if another thread replaces entries meanwhile.
     ///
     /// # Errors
-    /// [`Error::OutOfRange`] if the log lacks any entry of the range, [`Error::Corrupt`], [`Error::Io`].
+    /// [`Error::OutOfRange`] if the log lacks any entry of the range, [`Error::Corrupt`], [`Error::Io`];
+    /// [`Error::Overwritten`] if the entries were replaced during each of several attempts.
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
-        self.inner.state.read().check_range(&range)?;
-        read::entries(range, max_bytes, |range, entry_offsets| {
-            self.inner.piece(range, entry_offsets)
-        })
+        let read = || {
+            self.inner.state.read().check_range(&range)?;
+            read::entries(range.clone(), max_bytes, self.inner.finder())
+        };
+        for _ in 1..READ_ATTEMPTS {
+            match read() {
+                Err(Error::Overwritten { .. }) => {}
+                done => return done,
+            }
+        }
+        read()
     }
 
     /// Calls `visit` for the entries of `range`, in order and checked as by [`entries`](Self::entries), until it
@@ -249,14 +300,15 @@ impl Wal {
     /// ```
     ///
     /// # Errors
-    /// As [`entries`](Self::entries). The entries before the faulty one have already been visited.
+    /// As [`entries`](Self::entries), without further attempts. The entries before the faulty one have already been
+    /// visited, and were in the log at the same time.
     pub fn visit<B>(
         &self,
         range: Range<u64>,
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, Error> {
         self.inner.state.read().check_range(&range)?;
-        read::visit(range, |range, entry_offsets| self.inner.piece(range, entry_offsets), visit)
+        read::visit(range, self.inner.finder(), visit)
     }
 
     /// Removes the oldest segments that hold only entries before `before`. It removes whole files, so some entries
@@ -280,7 +332,10 @@ impl Wal {
         let segments = {
             let _writer = inner.writer.lock();
             let durable = inner.commit.durable().lsn.segment();
-            inner.state.write().index.release(before, durable)
+            let State { index, rewrites, .. } = &mut *inner.state.write();
+            let segments = index.release(before, durable);
+            rewrites.forget_before(index.first());
+            segments
         };
         let mut released = Released::default();
         for segment in segments {
@@ -338,7 +393,7 @@ impl Wal {
     /// [`prepare`](Self::prepare) fails with [`Error::NoSpace`], a leader should step down.
     #[must_use]
     pub fn space_left(&self) -> u64 {
-        self.inner.writer.lock().free_bytes() + self.inner.pool.totals().frame_bytes
+        self.inner.space_left()
     }
 
     /// Approximately [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed with
@@ -370,9 +425,9 @@ impl Wal {
         &self.inner.recovery
     }
 
-    /// Syncs, writes the marks, and releases the lock on the directory. Other handles can only read afterwards; the
-    /// next owner never overwrites the files that they have open. If another handle is closing the log, this waits for
-    /// it.
+    /// Syncs, writes the marks, and releases the lock on the directory. Other handles can only read afterwards: the
+    /// next owner never overwrites the files that they have open, but may release older ones. If another handle is
+    /// closing the log, this waits for it.
     ///
     /// # Errors
     /// Any error of [`sync`](Self::sync). The lock is released all the same.
@@ -394,50 +449,64 @@ impl Inner {
     }
 
     pub(crate) fn wait(&self, lsn: Lsn) -> Result<(), Error> {
-        self.commit.wait(lsn, self.observer.as_deref(), &self.counters)
+        self.commit.wait(lsn, &self.pool.lock, self.observer.as_deref(), &self.counters)
+    }
+
+    pub(crate) fn space_left(&self) -> u64 {
+        self.writer.lock().free_bytes() + self.pool.totals().frame_bytes
     }
 
     /// Poisons the log if a write or a sync of it failed (O13). A failed preparation does not poison it.
     pub(crate) fn or_poison<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         result.map_err(|error| match error {
-            Error::NoSpace { .. } | Error::NotPrepared { .. } => error,
+            Error::NoSpace { .. } | Error::NotPrepared { .. } | Error::Closed => error,
             error => self.commit.poison(error),
         })
     }
 
-    fn piece(&self, range: Range<u64>, entry_offsets: &mut [u32]) -> Result<Piece, Error> {
-        let state = self.state.read();
-        let piece = state.index.piece(range.start, range.end, entry_offsets)?;
-        piece.ok_or_else(|| state.out_of_range(range.start))
+    /// Looks up the pieces of one read. It fails if entries before a piece were removed since the previous one (W12).
+    #[inline]
+    fn finder(&self) -> impl read::Find {
+        let mut seen = None;
+        move |range: Range<u64>, entry_offsets: &mut [u32]| {
+            let state = self.state.read();
+            let since = seen.replace(state.rewrites.count());
+            if since.is_some_and(|count| state.rewrites.reach_before(range.start, count)) {
+                return Err(Error::Overwritten { index: range.start });
+            }
+            let piece = state.index.piece(range.start, range.end, entry_offsets)?;
+            piece.ok_or_else(|| state.out_of_range(range.start))
+        }
     }
 
     fn close(&self) -> Result<(), Error> {
+        self.pool.stop_filling();
         // Waits for maintenance, releases and a concurrent `close`, and excludes later ones.
         let _alone = self.maintenance.write();
-        let lock = {
+        {
             let _writer = self.writer.lock(); // waits for an append that is under way, and excludes later ones
             if self.closed.swap(true, Ordering::AcqRel) {
                 return self.commit.check();
             }
-            self.lock.lock().take()
-        };
+        }
         let closed = self.wait(self.commit.written().lsn).and_then(|()| self.write_marks());
-        drop(lock);
+        self.pool.lock.release();
         self.wakeup.notify();
         closed
     }
 }
 
-impl Drop for Inner {
+impl Drop for Closer {
     fn drop(&mut self) {
-        if self.commit.check().is_ok()
-            && let Err(error) = self.close()
+        // A poisoned log has reported its failure, and only gives the lock back.
+        let was_poisoned = self.0.commit.check().is_err();
+        if let Err(error) = self.0.close()
+            && !was_poisoned
         {
             log::warn!(
                 "the log in {} could not be closed, and is recovered at the next start: {error}",
-                self.pool.layout.dir.display()
+                self.0.pool.layout.dir.display()
             );
         }
-        self.wakeup.notify();
     }
 }

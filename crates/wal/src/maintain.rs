@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::index::Sealed;
 use crate::log::Inner;
 use crate::log::wakeup::Wakeup;
+use crate::segment::{CHECK_PERIOD, Segment};
 use crate::{Error, Lsn, Wal};
 
 impl Wal {
@@ -21,8 +22,7 @@ impl Wal {
     /// ([`space_left`](Self::space_left)); try again later. [`Error::Io`], if the directory could not be synced,
     /// poisons the log.
     pub fn prepare(&self) -> Result<usize, Error> {
-        let _open = self.inner.keep_open()?;
-        self.inner.or_poison(self.inner.pool.fill())
+        self.inner.prepare()
     }
 
     /// Writes a footer and a last mark to every sealed segment whose successor holds durable frames. Afterwards the log
@@ -30,10 +30,10 @@ impl Wal {
     /// segment is noticed. Costs one sync for each segment; returns their number.
     ///
     /// # Errors
-    /// [`Error::Io`], which poisons the log.
+    /// [`Error::NotPrepared`] if an old segment cannot be opened; try again later. [`Error::Io`], which poisons the
+    /// log.
     pub fn finish_segment(&self) -> Result<usize, Error> {
-        let _open = self.inner.keep_open()?;
-        self.inner.finish()
+        self.inner.while_open(Inner::finish)
     }
 
     /// Writes a mark that records how far the log is durable, if the last mark is older. Recovery can then distinguish
@@ -44,12 +44,28 @@ impl Wal {
     /// # Errors
     /// [`Error::Io`], which poisons the log.
     pub fn idle(&self) -> Result<bool, Error> {
-        let _open = self.inner.keep_open()?;
-        self.inner.mark_idle(false)
+        self.inner.idle()
     }
 }
 
 impl Inner {
+    fn while_open<T>(&self, work: impl FnOnce(&Self) -> Result<T, Error>) -> Result<T, Error> {
+        let _open = self.keep_open()?;
+        work(self)
+    }
+
+    fn prepare(&self) -> Result<usize, Error> {
+        self.while_open(|log| log.or_poison(log.pool.fill()))
+    }
+
+    fn idle(&self) -> Result<bool, Error> {
+        self.while_open(|log| log.mark_idle(false))
+    }
+
+    fn check_directory(&self) -> Result<(), Error> {
+        self.while_open(|log| log.or_poison(log.pool.lock.check()))
+    }
+
     /// Writes the missing footers and the clean mark, when the log is closed.
     pub(crate) fn write_marks(&self) -> Result<(), Error> {
         self.finish()?;
@@ -71,6 +87,18 @@ impl Inner {
         // The list is not locked during a sync, because a roll adds to it. Segments go in order, each synced before the
         // next.
         while let Some(Sealed { segment, footer }) = next() {
+            let opened = segment.open_file();
+            self.or_poison(self.pool.lock.check())?; // an old segment may just have been opened by its name
+            let _open = match opened {
+                Err(_) if self.is_released(&segment) => {
+                    self.unfinished.lock().retain(|other| other.segment.id != segment.id);
+                    continue;
+                }
+                Err(Error::Io { path, source, .. }) => {
+                    return Err(Error::NotPrepared { path, source });
+                }
+                opened => opened?,
+            };
             let wrote = self.or_poison(segment.finish(footer.as_deref(), durable))?;
             self.state.write().index.footer_written(segment.id);
             self.counters.marks.fetch_add(wrote.into(), Ordering::Relaxed);
@@ -78,6 +106,10 @@ impl Inner {
             self.unfinished.lock().retain(|other| other.segment.id != segment.id);
         }
         Ok(finished)
+    }
+
+    fn is_released(&self, segment: &Segment) -> bool {
+        self.state.read().index.segments().next().is_some_and(|oldest| oldest.id > segment.id)
     }
 
     /// Writes a mark slot to the active segment. With `closing`, the slot says that nothing is written after it.
@@ -103,8 +135,8 @@ const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A thread that prepares segments and writes marks. It wakes when a segment is begun, checks for an idle log every 50
-/// ms, and marks one that is never idle every 500 ms. The log does not start this thread by itself, because its owner
-/// may want to make these calls on a thread of its own.
+/// ms, and marks one that is never idle every 500 ms. Once a second it checks that the log's directory is still there.
+/// The log does not start this thread by itself, because its owner may want to make these calls on a thread of its own.
 ///
 /// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
 /// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. The thread retries
@@ -148,12 +180,17 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
     let mut last_durable = Lsn::default();
     let mut wakeups_seen = 0;
     let mut warned = false;
-    let mut marked = Instant::now();
+    let (mut marked, mut checked) = (Instant::now(), Instant::now());
     while !stop.load(Ordering::Acquire) {
-        let Some(inner) = log.upgrade() else { return };
-        let wal = Wal { inner };
+        let Some(wal) = log.upgrade() else { return };
+        if checked.elapsed() >= CHECK_PERIOD {
+            checked = Instant::now();
+            let _ = wal.check_directory(); // a failure poisons the log, which the next call reports
+        }
         // Prepare first, because an append may be waiting for a segment.
-        let prepared = match wal.prepare() {
+        let prepared = wal.prepare();
+        let finished = wal.while_open(Inner::finish);
+        let done = match prepared.and(finished) {
             Err(error @ (Error::NoSpace { .. } | Error::NotPrepared { .. })) => {
                 if !warned {
                     let space = wal.space_left();
@@ -166,12 +203,11 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
                 warned = true;
                 Ok(())
             }
-            prepared => {
+            done => {
                 warned = false;
-                prepared.map(drop)
+                done.map(drop)
             }
         };
-        let done = prepared.and_then(|()| wal.finish_segment());
         drop(wal);
         if must_stop(done) {
             return;
@@ -182,9 +218,8 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
             continue;
         }
         // If no segment was begun for a while, the log may be idle.
-        let Some(inner) = log.upgrade() else { return };
-        let wal = Wal { inner };
-        let now = wal.inner.commit.durable().lsn;
+        let Some(wal) = log.upgrade() else { return };
+        let now = wal.commit.durable().lsn;
         let idle = now == std::mem::replace(&mut last_durable, now);
         if idle || due {
             marked = Instant::now();
@@ -199,7 +234,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
 fn must_stop<T>(done: Result<T, Error>) -> bool {
     match done {
         Ok(_) => false,
-        Err(Error::Closed | Error::Poisoned { .. }) => true,
+        Err(Error::Closed | Error::Poisoned { .. } | Error::Displaced { .. }) => true,
         Err(error) => {
             log::error!("the log's maintenance has ended, and the log refuses writes: {error}");
             true

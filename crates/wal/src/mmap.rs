@@ -19,7 +19,7 @@ impl AsRef<[u8]> for Mapped {
 }
 
 /// Maps the first `len` bytes of `file` for reading. The map, and `file` with its lock, live as long as any slice of
-/// the returned bytes.
+/// the returned bytes. Fails with `Unsupported` if the file system or the limits of the process allow no map.
 pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     let len = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
     // SAFETY: `map` asks that the mapped bytes do not change while they are borrowed. Nothing borrows the map as a
@@ -30,6 +30,8 @@ pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     // shared lock on the file for every other handle, in this process or another. `PacedVfs` shortens no file that has
     // this lock. The log's own lock excludes a second writer. One case remains: if another program writes to the file
     // or truncates it, bytes under a checksum change, or a read raises SIGBUS.
-    let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file)? };
+    let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file) };
+    // The arguments are right, so any error is a refusal. File systems choose ENODEV, EINVAL, EACCES or others for it.
+    let map = map.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
     Ok(Bytes::from_owner(Mapped { map, _file: file.clone() }))
 }

@@ -1,19 +1,20 @@
 //! How to create, open and inspect a log.
 
 use std::hash::{BuildHasher, Hasher};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::format::{BLOCK, Checkpoint, ChecksumKey, Encoder, Position, Staging, first_frame};
 use crate::log::Parts;
 use crate::recover::{Recovery, repair, resync_newest_footer};
 use crate::scan::{ScanMode, scan};
-use crate::segment::{LOCK, Layout, Listing, Pool, Segment, survey};
-use crate::vfs::{Access, Lock, RealVfs, Vfs};
+use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment, survey};
+use crate::vfs::{Access, RealVfs, Vfs};
 use crate::{Dump, EntryId, Error, Follow, HardState, Lsn, Observer, ReadOnly, SegmentId, Wal};
 
 /// How to create or open a log. Set the options, then call [`open`](Self::open) if the log [`exists`](Self::exists),
-/// and [`create`](Self::create) if not.
+/// and [`create`](Self::create) if not. A relative path is resolved once, so the log stays in its directory when the
+/// process changes its working directory.
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;
@@ -34,6 +35,7 @@ pub struct Options {
     segment_size: u64,
     sync: bool,
     verify: bool,
+    mmap: bool,
     log_id: Option<u64>,
     vfs: Arc<dyn Vfs>,
     observer: Option<Arc<dyn Observer>>,
@@ -58,6 +60,7 @@ impl Options {
             segment_size: 64 << 20,
             sync: true,
             verify: false,
+            mmap: true,
             log_id: None,
             vfs: Arc::new(RealVfs),
             observer: None,
@@ -108,6 +111,17 @@ impl Options {
         self
     }
 
+    /// Whether entries are read through memory maps, without a copy. On by default.
+    ///
+    /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads by calls,
+    /// which is slower, and such a block is an [`Error::Io`]. Where the file system refuses maps, the log reads by
+    /// calls whatever this option says.
+    #[must_use]
+    pub fn mmap(mut self, on: bool) -> Self {
+        self.mmap = on;
+        self
+    }
+
     /// Skips every sync: [`Wal::wait`] returns at once, and a crash can lose everything. For tests and throw-away data;
     /// opening such a log logs a warning. Off by default.
     #[must_use]
@@ -154,7 +168,7 @@ impl Options {
     /// [`Error::AlreadyExists`], [`Error::Locked`], [`Error::NoSpace`], [`Error::Io`], or [`Error::TooLarge`] if the
     /// metadata takes more than a quarter of the first segment.
     pub fn create(&self, dir: impl AsRef<Path>, metadata: &[u8]) -> Result<Wal, Error> {
-        let dir = dir.as_ref();
+        let dir = &self.absolute(dir.as_ref())?;
         if self.exists(dir)? {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
@@ -164,7 +178,11 @@ impl Options {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
         let random = || std::hash::RandomState::new().build_hasher().finish();
-        let layout = self.layout(dir, self.log_id.unwrap_or_else(random));
+        let layout = self.layout(
+            self.segment_files(Access::ReadWrite),
+            dir,
+            self.log_id.unwrap_or_else(random),
+        );
         let first = SegmentId(1);
         let (bytes, limit) = (metadata.len() as u64, u64::from(layout.size(first) / 4));
         if bytes > limit {
@@ -179,7 +197,7 @@ impl Options {
         let checkpoint = Checkpoint::new(metadata, HardState::default(), EntryId::default(), None);
         encoder.checkpoint(&checkpoint);
         let (end, chain) = encoder.end();
-        let segment = Arc::new(layout.make(first, frames.whole().unwrap_or_default(), || true)?);
+        let segment = Arc::new(layout.make_first(first, frames.whole().unwrap_or_default())?);
 
         let mut state = crate::state::State::default();
         state.begin(&checkpoint);
@@ -194,9 +212,8 @@ impl Options {
             end,
             proven,
             active: segment,
-            pool: Pool::new(layout, first, Vec::new()),
+            pool: Pool::new(layout, lock, first, Vec::new()),
             unfinished: Vec::new(),
-            lock,
             recovery: Recovery::default(),
             observer: self.observer.clone(),
         }))
@@ -216,6 +233,7 @@ impl Options {
     /// # Errors
     /// As for [`open`](Self::open) and [`create`](Self::create).
     pub fn open_or_create(&self, dir: impl AsRef<Path>, metadata: &[u8]) -> Result<Wal, Error> {
+        let dir = self.absolute(dir.as_ref())?;
         if self.exists(&dir)? { self.open(dir) } else { self.create(dir, metadata) }
     }
 
@@ -226,15 +244,16 @@ impl Options {
     /// [`Error::NotFound`], [`Error::Locked`], [`Error::Corrupt`] and [`Error::UnknownVersion`] (nothing was changed),
     /// [`Error::NoSpace`] if recovery from a crash needs more space (free some and open again), [`Error::Io`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<Wal, Error> {
-        let dir = dir.as_ref();
+        let dir = &self.absolute(dir.as_ref())?;
         if !self.exists(dir)? {
             return Err(Error::NotFound { dir: dir.into() });
         }
         let lock = self.lock(dir)?;
         let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
+        let files = self.segment_files(Access::ReadWrite);
         let read = || {
             let listing = Listing::read(&*self.vfs, dir)?.unwrap_or_default();
-            let surveyed = survey(&*self.vfs, dir, &listing.segments, Access::ReadWrite)?;
+            let surveyed = survey(&files, dir, &listing.segments)?;
             let scan = scan(&surveyed, mode)?;
             let recovery = Recovery::of(&surveyed, &listing, &scan);
             Ok((scan, recovery, listing.spares, surveyed))
@@ -268,17 +287,18 @@ impl Options {
             return Err(Error::NotFound { dir: dir.into() });
         };
         let active = active.clone();
-        let layout = self.layout(dir, active.key.0);
+        let layout = self.layout(files, dir, active.key.0);
         // Removes segments that were prepared with a smaller segment size: even a checkpoint may not fit into them.
         let short = |ready: &Arc<Segment>| ready.size < layout.size(ready.id);
         let short = scan.ready.iter().position(short);
-        while short.is_some_and(|short| scan.ready.len() > short)
+        while scan.ready.len() > short.unwrap_or(MAX_READY).min(MAX_READY)
             && let Some(newest) = scan.ready.pop()
         {
             newest.remove(&*self.vfs, dir, self.sync)?;
         }
+        [&active].into_iter().chain(&scan.ready).try_for_each(|segment| segment.keep_open())?;
         let proven = if self.sync { scan.end.lsn } else { scan.proven };
-        let pool = Pool::new(layout, active.id, scan.ready);
+        let pool = Pool::new(layout, lock, active.id, scan.ready);
         pool.adopt(&spares)?;
         Ok(Wal::assemble(Parts {
             end: scan.end,
@@ -287,7 +307,6 @@ impl Options {
             active,
             unfinished: scan.unfinished,
             state: scan.state,
-            lock,
             recovery,
             observer: self.observer.clone(),
         }))
@@ -299,7 +318,7 @@ impl Options {
     /// # Errors
     /// As [`open`](Self::open), but never [`Error::Locked`].
     pub fn open_read_only(&self, dir: impl AsRef<Path>) -> Result<ReadOnly, Error> {
-        ReadOnly::open(&*self.vfs, dir.as_ref())
+        ReadOnly::open(self, &self.absolute(dir.as_ref())?)
     }
 
     /// Reads the records of the log in `dir` one by one, for people to read. Neither locks nor writes.
@@ -307,7 +326,7 @@ impl Options {
     /// # Errors
     /// As for [`open_read_only`](Self::open_read_only), but only the segments' headers and names are checked.
     pub fn dump(&self, dir: impl AsRef<Path>) -> Result<Dump, Error> {
-        Dump::open(self.vfs.clone(), dir.as_ref())
+        Dump::open(self.segment_files(Access::Read), &self.absolute(dir.as_ref())?)
     }
 
     /// Reads the batches of the log in `dir` while another process or thread writes them. Neither locks nor writes.
@@ -328,41 +347,28 @@ impl Options {
     /// # Errors
     /// [`Error::NotFound`], [`Error::Io`].
     pub fn follow(&self, dir: impl AsRef<Path>) -> Result<Follow, Error> {
-        Follow::open(self.vfs.clone(), dir.as_ref())
+        Follow::open(self.segment_files(Access::Read), &self.absolute(dir.as_ref())?)
     }
 
     pub(crate) fn files(&self) -> &Arc<dyn Vfs> {
         &self.vfs
     }
 
-    fn layout(&self, dir: &Path, log_id: u64) -> Layout {
+    pub(crate) fn absolute(&self, dir: &Path) -> Result<PathBuf, Error> {
+        self.vfs.absolute(dir).map_err(Error::io("resolve", dir))
+    }
+
+    pub(crate) fn segment_files(&self, access: Access) -> Arc<Files> {
+        Files::new(self.vfs.clone(), access, self.mmap)
+    }
+
+    fn layout(&self, files: Arc<Files>, dir: &Path, log_id: u64) -> Layout {
         let size = self.segment_size.clamp(MIN_SEGMENT, MAX_SEGMENT) & !u64::from(BLOCK - 1);
-        Layout {
-            vfs: self.vfs.clone(),
-            dir: dir.into(),
-            log_id,
-            segment_size: size as u32,
-            sync: self.sync,
-        }
+        Layout { files, dir: dir.into(), log_id, segment_size: size as u32, sync: self.sync }
     }
 
-    pub(crate) fn lock(&self, dir: &Path) -> Result<Box<dyn Lock>, Error> {
-        let path = dir.join(LOCK);
-        match self.vfs.lock(&path) {
-            Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => {
-                Err(Error::Locked { holder: self.holder(&path), path })
-            }
-            locked => locked.map_err(Error::io("lock", &path)),
-        }
-    }
-
-    /// The process id in the lock file, if there is one.
-    fn holder(&self, path: &Path) -> Option<u32> {
-        let file = self.vfs.open(path, Access::Read).ok()?;
-        let mut text = [0; 10];
-        let len = file.len().ok().filter(|len| *len <= text.len() as u64)? as usize;
-        file.read_exact_at(&mut text[..len], 0).ok()?;
-        std::str::from_utf8(&text[..len]).ok()?.trim().parse().ok()
+    pub(crate) fn lock(&self, dir: &Path) -> Result<DirLock, Error> {
+        DirLock::take(&*self.vfs, dir)
     }
 
     fn warn_if_unsafe(&self, dir: &Path) {

@@ -1,4 +1,4 @@
-//! Reads entries: looks them up in the index, and checks their bytes in the segment's map.
+//! Reads entries: looks them up in the index, and checks their bytes.
 //!
 //! `Wal` and `ReadOnly` share this code, so it does not know how the index is locked.
 
@@ -14,14 +14,21 @@ const CHUNK: usize = 256;
 
 /// Looks up entries and fills in their offsets. It is the only step that takes the log's lock. Touching the map or a
 /// footer's table may have to wait for the disk, and happens without the lock.
-pub(crate) trait Find: Fn(Range<u64>, &mut [u32]) -> Result<Piece, Error> {}
-impl<F: Fn(Range<u64>, &mut [u32]) -> Result<Piece, Error>> Find for F {}
+pub(crate) trait Find: FnMut(Range<u64>, &mut [u32]) -> Result<Piece, Error> {}
+impl<F: FnMut(Range<u64>, &mut [u32]) -> Result<Piece, Error>> Find for F {}
+
+/// Why a piece of `range` could not be loaded. If its segment was released since, the entries are out of range.
+#[cold]
+fn explain(error: Error, mut find: impl Find, range: Range<u64>) -> Error {
+    find(range, &mut [0; 2]).err().unwrap_or(error)
+}
 
 /// Reads one entry.
-pub(crate) fn entry(index: u64, find: impl Find) -> Result<Entry, Error> {
+pub(crate) fn entry(index: u64, mut find: impl Find) -> Result<Entry, Error> {
     let mut entry_offsets = [0; 2];
-    let piece = find(index..index.saturating_add(1), &mut entry_offsets)?;
-    piece.locate(&mut entry_offsets);
+    let range = index..index.saturating_add(1);
+    let mut piece = find(range.clone(), &mut entry_offsets)?;
+    piece.load(&mut entry_offsets).map_err(|error| explain(error, find, range))?;
     let (term, kind, payload) = piece.entry(entry_offsets[0], index)?;
     let mut data = piece.bytes;
     data.truncate(payload.end);
@@ -74,14 +81,14 @@ struct Head {
 /// Calls the closure for each entry, with its payload as a range of a view.
 fn for_each_entry<B>(
     range: Range<u64>,
-    find: impl Find,
+    mut find: impl Find,
     mut visit: impl FnMut(&Bytes, Head, Range<usize>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, Error> {
     let mut entry_offsets = [0; CHUNK + 1];
     let mut lo = range.start;
     while lo < range.end {
-        let piece = find(lo..range.end, &mut entry_offsets)?;
-        piece.locate(&mut entry_offsets);
+        let mut piece = find(lo..range.end, &mut entry_offsets)?;
+        piece.load(&mut entry_offsets).map_err(|error| explain(error, &mut find, lo..range.end))?;
         for (index, offset) in (piece.first..).zip(&entry_offsets[..piece.len]) {
             let (term, kind, payload) = piece.entry(*offset, index)?;
             let left = usize::try_from(range.end - index).unwrap_or(usize::MAX);

@@ -11,12 +11,13 @@ use crate::recover::Recovery;
 use crate::scan::{Scan, ScanMode, scan};
 use crate::segment::{Listing, survey};
 use crate::state::State;
-use crate::vfs::{Access, Vfs};
-use crate::{Entry, Error, HardState, Lsn, SnapshotMark, read};
+use crate::vfs::Access;
+use crate::{Entry, Error, HardState, Lsn, Options, SnapshotMark, read};
 
 /// A complete, checked log as it was when it was opened. Entries appended later do not appear.
 ///
-/// Get one from [`Options::open_read_only`](crate::Options::open_read_only). It need not be closed.
+/// Get one from [`Options::open_read_only`](crate::Options::open_read_only). It need not be closed. It keeps only the
+/// newest 32 segments open, so reading an older one fails if a writer has released it since.
 #[derive(Debug)]
 pub struct ReadOnly {
     state: State,
@@ -45,10 +46,10 @@ pub struct SegmentReport {
 const TRIES: usize = 10;
 
 impl ReadOnly {
-    pub(crate) fn open(vfs: &dyn Vfs, dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(options: &Options, dir: &Path) -> Result<Self, Error> {
         let mut before = None;
         for _ in 0..TRIES {
-            let error = match Self::try_open(vfs, dir) {
+            let error = match Self::try_open(options, dir) {
                 Ok(log) => return Ok(log),
                 Err(error) => error,
             };
@@ -66,17 +67,18 @@ impl ReadOnly {
             }
             before = position;
         }
-        Self::try_open(vfs, dir)
+        Self::try_open(options, dir)
     }
 
-    fn try_open(vfs: &dyn Vfs, dir: &Path) -> Result<Self, Error> {
-        let listing = Listing::read(vfs, dir)?.filter(|listing| !listing.segments.is_empty());
-        Self::read(vfs, dir, &listing.ok_or_else(|| Error::NotFound { dir: dir.into() })?)
+    fn try_open(options: &Options, dir: &Path) -> Result<Self, Error> {
+        let listing =
+            Listing::read(&**options.files(), dir)?.filter(|listing| !listing.segments.is_empty());
+        Self::read(options, dir, &listing.ok_or_else(|| Error::NotFound { dir: dir.into() })?)
     }
 
     /// Reads the log that consists of the segments in `listing`.
-    pub(crate) fn read(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<Self, Error> {
-        let surveyed = survey(vfs, dir, &listing.segments, Access::Read)?;
+    pub(crate) fn read(options: &Options, dir: &Path, listing: &Listing) -> Result<Self, Error> {
+        let surveyed = survey(&options.segment_files(Access::Read), dir, &listing.segments)?;
         let scan = scan(&surveyed, ScanMode::ReadOnly)?;
         let recovery = Recovery::of(&surveyed, listing, &scan);
         let Scan { state, end, proven, ends, ready, .. } = scan;

@@ -15,7 +15,7 @@ pub struct Entry {
     /// A tag whose meaning the owner of the log defines. raft-rs has three: normal, and two kinds of configuration
     /// changes.
     pub kind: u8,
-    /// The payload. After a read, it is a slice of the segment's memory map and keeps the map alive.
+    /// The payload. After a read, it may be a slice of the segment's memory map, which it then keeps alive.
     pub data: Bytes,
 }
 
@@ -42,7 +42,7 @@ pub struct EntryRef<'a> {
     pub term: u64,
     /// The owner's tag, as [`Entry::kind`].
     pub kind: u8,
-    /// The payload, in the segment's map.
+    /// The payload, in the segment's map or in a buffer of the read.
     pub data: &'a [u8],
 }
 

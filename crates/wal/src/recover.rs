@@ -165,7 +165,7 @@ pub(crate) fn repair(
         let unproven = if sync { at.saturating_sub(from) } else { 0 };
         if unproven > 0 || torn(segment) {
             let durable = Some(*end).filter(|all| sync && all.lsn.segment() == segment.id);
-            reclaimable.retry_with_space(|| segment.replace(vfs, dir, *at, durable, sync))?;
+            reclaimable.retry_with_space(|| segment.replace(dir, *at, durable, sync))?;
             report.rewritten += u64::from(unproven);
             active = active.filter(|active| active.id != segment.id);
         }

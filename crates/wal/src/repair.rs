@@ -189,7 +189,7 @@ impl Options {
     /// # Errors
     /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is not an error; the plan describes it.
     pub fn plan_repair(&self, dir: impl AsRef<Path>) -> Result<Plan, Error> {
-        Plan::new(self, dir.as_ref())
+        Plan::new(self, &self.absolute(dir.as_ref())?)
     }
 }
 
@@ -204,7 +204,7 @@ impl Plan {
                 None => (Finding::Whole, Remedy::Nothing),
             },
             Err(Error::Corrupt { segment, offset, damage, first_after, .. }) => {
-                let remedy = diagnose::remedy(&**options.files(), dir)?;
+                let remedy = diagnose::remedy(options, dir)?;
                 (Finding::Damaged { segment, offset, damage, first_after }, remedy)
             }
             Err(error) => return Err(error),

@@ -10,8 +10,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::format::{Checkpoint, FRAMES_START, Fault, FooterState, Frame, Kind, Position};
 use crate::format::{SlotState, first_frame, read_frame};
 use crate::index::Sealed;
@@ -59,10 +57,7 @@ pub(crate) enum ScanMode {
 
 /// Reads a log; `segments` must be all of its segments.
 pub(crate) fn scan(segments: &[Surveyed], mode: ScanMode) -> Result<Scan, Error> {
-    let mut source = match mode {
-        ScanMode::Footers | ScanMode::Everything => Source::Views(Bytes::new()),
-        ScanMode::ReadOnly => Source::Calls(Vec::new()),
-    };
+    let mut source = Source::new(mode != ScanMode::ReadOnly);
     let mut walk = Walk::new(segments, mode);
     let mut rest = segments;
     while let [surveyed, later @ ..] = rest
@@ -134,11 +129,18 @@ impl Walk {
         let footer =
             self.mode == ScanMode::Footers && matches!(surveyed.footer, FooterState::Valid(_));
         let head = match next.filter(|_| footer) {
-            Some(next) => Head::of(&next.segment, source.read(&next.segment)?),
+            Some(next) => Head::of(&next.segment, source.head(&next.segment)?),
             None => None,
         };
-        let (fault, inside_batch) =
-            self.read_frames(surveyed, source.read(&surveyed.segment)?, head)?;
+        let mut is_skipped = false;
+        if let Some(head) = head {
+            self.read_frames(surveyed, source.head(&surveyed.segment)?)?;
+            is_skipped = self.skip_by_footer(surveyed, source, &head)?;
+        }
+        let (fault, inside_batch) = match is_skipped {
+            true => (None, false),
+            false => self.read_frames(surveyed, source.read(&surveyed.segment)?)?,
+        };
         let extends_log = self.scan.end.lsn.segment() == surveyed.segment.id;
         if extends_log {
             self.scan.ends.push((surveyed.segment.clone(), self.scan.end.lsn.offset()));
@@ -150,16 +152,16 @@ impl Walk {
     }
 
     /// Follows the frames of a segment, and takes over the complete batches. Returns where and why the frames end, and
-    /// whether that is inside a batch. If the `head` of the next segment is given, a valid footer replaces the frames.
+    /// whether that is inside a batch. It goes on behind the batches that an earlier call took over.
     fn read_frames(
         &mut self,
         surveyed: &Surveyed,
         bytes: &[u8],
-        mut head: Option<Head>,
     ) -> Result<(Option<Fault>, bool), Error> {
         let segment = &surveyed.segment;
         let oldest = self.scan.ends.is_empty();
-        let (mut at, mut chain) = (FRAMES_START, self.scan.end.chain);
+        let Position { lsn, mut chain, .. } = self.scan.end;
+        let mut at = if lsn.segment() == segment.id { lsn.offset() } else { FRAMES_START };
         let mut batch: Vec<(Kind, Frame<'_>)> = Vec::new();
         loop {
             let frame = match read_frame(bytes, segment.key, segment.id, at) {
@@ -208,18 +210,24 @@ impl Walk {
                 let damage = Damage::Mark { expected, found: chain };
                 return Err(Error::corrupt(segment.id, frame.lsn.offset(), damage));
             }
-            if head.take().is_some_and(|head| self.skip_by_footer(surveyed, bytes, &head)) {
-                return Ok((None, false));
-            }
         }
     }
 
     /// Skips the frames of a segment: its footer has their effect on the index, and the `head` of the next segment has
     /// the rest. Returns whether footer, head and log agree; if not, the frames must be read.
-    fn skip_by_footer(&mut self, surveyed: &Surveyed, bytes: &[u8], head: &Head) -> bool {
+    fn skip_by_footer(
+        &mut self,
+        surveyed: &Surveyed,
+        source: &mut Source,
+        head: &Head,
+    ) -> Result<bool, Error> {
         let (segment, state) = (&surveyed.segment, &mut self.scan.state);
-        let FooterState::Valid(trailer) = &surveyed.footer else { return false };
-        let Some(terms) = trailer.terms(bytes, segment.key, segment.id) else { return false };
+        let FooterState::Valid(trailer) = &surveyed.footer else { return Ok(false) };
+        if self.scan.end.lsn.segment() != segment.id {
+            return Ok(false); // the segment's checkpoint does not continue the log
+        }
+        let footer = source.range(segment, trailer.table(), segment.size)?;
+        let Some(terms) = trailer.terms(footer, segment.key, segment.id) else { return Ok(false) };
         let end = Lsn::new(segment.id, trailer.end);
         // Marks that name the end of the frames are compared with the footer. Marks inside the segment cannot be
         // compared.
@@ -227,14 +235,14 @@ impl Walk {
         let slots_agree = named.all(|(lsn, chain)| (*lsn, *chain) == (end, trailer.chain));
         let last = trailer.last(state.index.last_id(), &terms);
         let fits = |last| last == head.checkpoint.last();
-        let Some(last) = last.filter(|last| fits(*last)) else { return false };
+        let Some(last) = last.filter(|last| fits(*last)) else { return Ok(false) };
         if !slots_agree || head.prev != trailer.chain || end < self.scan.end.lsn {
-            return false;
+            return Ok(false);
         }
         state.adopt(trailer, &terms, &head.checkpoint);
         self.scan.end = Position { lsn: end, chain: trailer.chain, last };
         self.marks.retain(|lsn, _| lsn.segment() != segment.id || *lsn > end);
-        true
+        Ok(true)
     }
 
     /// Compares the footers on disk with those computed from the frames.

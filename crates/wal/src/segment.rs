@@ -4,6 +4,7 @@
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -15,13 +16,21 @@ use crate::format::{
 use crate::vfs::{File, Vfs};
 use crate::{Damage, Error, Lsn, SegmentId};
 
+mod files;
+pub(crate) use files::Files;
+
+mod lock;
+use files::SegmentFile;
+pub(crate) use lock::{CHECK_PERIOD, DirLock};
+
 mod make;
+use make::{Target, Urgency};
 
 mod salvaged;
 pub(crate) use salvaged::Salvaged;
 
 mod pool;
-pub(crate) use pool::{Layout, Pool};
+pub(crate) use pool::{Layout, MAX_READY, Pool};
 
 mod survey;
 pub(crate) use survey::{LOCK, Listing, SPARE, Surveyed, open, survey};
@@ -30,7 +39,7 @@ pub(crate) use survey::{LOCK, Listing, SPARE, Surveyed, open, survey};
 /// write to such a folio costs several times as much.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// An open segment file. The index knows its entries.
+/// A segment file. The index knows its entries.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) id: SegmentId,
@@ -39,8 +48,7 @@ pub(crate) struct Segment {
     /// Whether the file was another segment before: the bytes behind the frames are not zero then.
     pub(crate) recycled: bool,
     pub(crate) key: ChecksumKey,
-    pub(crate) path: PathBuf,
-    file: Box<dyn File>,
+    file: SegmentFile,
     /// The last mark slot written.
     slot: Mutex<Option<Slot>>,
     /// Whether this process has written the footer. It is written only once, because readers then look entries up in
@@ -50,7 +58,8 @@ pub(crate) struct Segment {
 
 impl Segment {
     /// An existing segment, with its newest mark slot.
-    pub(crate) fn new(
+    fn new(
+        files: &Arc<Files>,
         header: SegmentHeader,
         path: PathBuf,
         file: Box<dyn File>,
@@ -58,7 +67,28 @@ impl Segment {
     ) -> Self {
         let SegmentHeader { log_id, id, size, recycled } = header;
         let (key, slot, finished) = (ChecksumKey(log_id), Mutex::new(slot), AtomicBool::new(false));
-        Self { id, size, recycled, key, path, file, slot, finished }
+        let file = SegmentFile::new(files, path, file);
+        Self { id, size, recycled, key, file, slot, finished }
+    }
+
+    fn path(&self) -> &Path {
+        &self.file.path
+    }
+
+    /// The open file. While it is held, writes and syncs of this segment use the same descriptor.
+    pub(crate) fn open_file(&self) -> Result<Arc<dyn File>, Error> {
+        self.file.get().map_err(|source| self.failed("open", source))
+    }
+
+    /// Keeps the file open like that of a new segment, because it is going to be written.
+    pub(crate) fn keep_open(&self) -> Result<(), Error> {
+        self.file.renew().map_err(|source| self.failed("open", source))
+    }
+
+    /// The file's path, if that is known to name another file or none.
+    pub(crate) fn lost_name(&self) -> Option<&Path> {
+        let has_name = self.file.get().and_then(|file| file.has_name(self.path()));
+        matches!(has_name, Ok(false)).then(|| self.path())
     }
 
     /// Replaces the segment with a copy that has the frames before `end`, zeros behind them, and a mark slot for
@@ -69,7 +99,6 @@ impl Segment {
     /// sync failed, the next process would see zeros in the page cache while the disk still had the old bytes.
     pub(crate) fn replace(
         &self,
-        vfs: &dyn Vfs,
         dir: &Path,
         end: u32,
         durable: Option<Position>,
@@ -81,36 +110,31 @@ impl Segment {
         let counter = before.map_or(0, |slot| slot.counter) + 1;
         let before = before.map(|slot| Slot { clean: false, ..slot });
         let slot = durable.map(|durable| Slot { counter, durable, clean: false }).or(before);
-        let copy = Self::make(
-            vfs,
-            dir,
-            header,
-            sync,
-            || true,
-            |file| {
-                let mut piece = vec![0; ZEROS.len().min((end - FRAMES_START) as usize)];
-                for offset in (FRAMES_START..end).step_by(ZEROS.len()) {
-                    piece.truncate((end - offset) as usize);
-                    self.file.read_exact_at(&mut piece, u64::from(offset))?;
-                    file.write_all_at(&piece, u64::from(offset))?;
-                }
-                slot.map_or(Ok(()), |slot| {
-                    file.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
-                })
-            },
-        );
-        copy.map(drop)
+        let old = self.open_file()?;
+        let fill = |file: &dyn File| {
+            let mut piece = vec![0; ZEROS.len().min((end - FRAMES_START) as usize)];
+            for offset in (FRAMES_START..end).step_by(ZEROS.len()) {
+                piece.truncate((end - offset) as usize);
+                old.read_exact_at(&mut piece, u64::from(offset))?;
+                file.write_all_at(&piece, u64::from(offset))?;
+            }
+            slot.map_or(Ok(()), |slot| {
+                file.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
+            })
+        };
+        let target = Target { files: &self.file.files, dir, header, sync, replaces: true };
+        target.make(|| Urgency::Awaited, fill).map(drop)
     }
 
     /// Removes the file, durably. Existing readers can continue.
     pub(crate) fn remove(&self, vfs: &dyn Vfs, dir: &Path, sync: bool) -> Result<(), Error> {
-        vfs.remove(&self.path).map_err(Error::io("remove", &self.path))?;
+        vfs.remove(self.path()).map_err(Error::io("remove", self.path()))?;
         if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
     }
 
     /// As [`remove`](Self::remove), for callers that do not need the file's space at once (W9).
     pub(crate) fn remove_lazily(&self, vfs: &dyn Vfs, dir: &Path, sync: bool) -> Result<(), Error> {
-        vfs.remove_lazily(&self.path).map_err(Error::io("remove", &self.path))?;
+        vfs.remove_lazily(self.path()).map_err(Error::io("remove", self.path()))?;
         if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
     }
 
@@ -122,8 +146,8 @@ impl Segment {
         dir: &Path,
         sync: bool,
     ) -> Result<PathBuf, Error> {
-        let spare = self.path.with_extension(SPARE);
-        vfs.rename(&self.path, &spare).map_err(Error::io("rename", &self.path))?;
+        let spare = self.path().with_extension(SPARE);
+        vfs.rename(self.path(), &spare).map_err(Error::io("rename", self.path()))?;
         if sync {
             vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
         }
@@ -142,7 +166,7 @@ impl Segment {
 
     pub(crate) fn write(&self, bytes: &[u8], offset: u32) -> Result<(), Error> {
         let fits = self.check_fits(bytes.len(), offset);
-        let written = fits.and_then(|()| self.file.write_all_at(bytes, u64::from(offset)));
+        let written = fits.and_then(|()| self.file.get()?.write_all_at(bytes, u64::from(offset)));
         written.map_err(|source| self.failed("write to", source))
     }
 
@@ -154,7 +178,7 @@ impl Segment {
     ) -> Result<(), Error> {
         let fits = self.check_fits(pieces.iter().map(|piece| piece.len()).sum(), offset);
         let written =
-            fits.and_then(|()| self.file.write_all_vectored_at(pieces, u64::from(offset)));
+            fits.and_then(|()| self.file.get()?.write_all_vectored_at(pieces, u64::from(offset)));
         written.map_err(|source| self.failed("write to", source))
     }
 
@@ -166,18 +190,18 @@ impl Segment {
     }
 
     pub(crate) fn read(&self, buf: &mut [u8], offset: u32) -> Result<(), Error> {
-        let read = self.file.read_exact_at(buf, u64::from(offset));
-        read.map_err(Error::io("read", &self.path))
+        let read = self.open_file()?.read_exact_at(buf, u64::from(offset));
+        read.map_err(|source| self.failed("read", source))
     }
 
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        self.file.sync_data().map_err(|source| self.failed("sync", source))
+        self.open_file()?.sync_data().map_err(|source| self.failed("sync", source))
     }
 
     /// Wraps an I/O error. Unlike `Error::io`, it copies the path only after a failure.
     #[cold]
     fn failed(&self, op: &'static str, source: io::Error) -> Error {
-        Error::Io { op, path: self.path.clone(), source }
+        Error::Io { op, path: self.path().into(), source }
     }
 
     /// The durable position in the newest slot of this segment.
@@ -207,6 +231,7 @@ impl Segment {
     /// After a process died, or its sync failed, its last slot may be in the page cache only. If another slot were
     /// written before that one is durable, a crash could tear both.
     pub(crate) fn reopen(&self, durable: Position, sync: bool) -> Result<(), Error> {
+        let _open = self.open_file()?;
         let mut slot = self.slot.lock();
         if sync && let Some(newest) = &*slot {
             self.rewrite_slot(newest)?;
@@ -233,6 +258,7 @@ impl Segment {
     /// Writes the existing footer and the newest slot again, and syncs them. A process that died while it wrote them
     /// may have left them in the page cache only.
     pub(crate) fn rewrite_footer(&self, trailer: &Trailer) -> Result<(), Error> {
+        let _open = self.open_file()?;
         let slot = self.slot.lock();
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
@@ -260,7 +286,8 @@ impl Segment {
     /// Writes the footer of a sealed segment, if there is space for it, and a slot that names a later segment. One sync
     /// makes both durable; a crash may lose either. Returns whether there was anything to write.
     ///
-    /// All entries in the footer must be durable, and so must the head of the next segment.
+    /// All entries in the footer must be durable, and so must the head of the next segment. The caller holds the
+    /// [open file](Self::open_file).
     pub(crate) fn finish(&self, footer: Option<&Footer>, durable: Position) -> Result<bool, Error> {
         let mut slot = self.slot.lock();
         let footer = footer.filter(|_| !self.finished.swap(true, Ordering::AcqRel));
@@ -280,19 +307,37 @@ impl Segment {
         self.slot.lock().is_some_and(|slot| slot.clean)
     }
 
-    /// The bytes of one or more whole entries, from `start` to `end`. They must have been written completely.
-    pub(crate) fn view(&self, start: u32, end: u32) -> Result<Bytes, Error> {
-        // The range was checked when it was recorded, but the disk may have changed it since.
-        let damage = Damage::Bounds { found: end };
-        let len = end.checked_sub(start).filter(|_| end <= self.size);
-        let len = len.ok_or_else(|| Error::corrupt(self.id, start, damage))?;
-        let view = self.file.view(u64::from(start), len as usize);
+    /// The bytes from `start` to `end` in the segment's map, or `None` if they have to be [copied](Self::copy). They
+    /// must have been written completely. It does not wait for the disk.
+    #[inline]
+    pub(crate) fn view(&self, start: u32, end: u32) -> Result<Option<Bytes>, Error> {
+        let view = self.file.lasting_view(start, self.len_of(start, end)?);
         view.map_err(|source| self.failed("map", source))
+    }
+
+    /// As [`view`](Self::view), also of an old segment, for a caller that drops the bytes before it takes others.
+    pub(crate) fn brief_view(&self, start: u32, end: u32) -> Result<Option<Bytes>, Error> {
+        let view = self.file.brief_view(start, self.len_of(start, end)?);
+        view.map_err(|source| self.failed("map", source))
+    }
+
+    /// The bytes from `start` to `end`, read by a call.
+    pub(crate) fn copy(&self, start: u32, end: u32) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; self.len_of(start, end)? as usize];
+        self.read(&mut bytes, start).map(|()| bytes)
+    }
+
+    /// The length of a range. It was checked when it was recorded, but the disk may have changed it since.
+    #[inline]
+    fn len_of(&self, start: u32, end: u32) -> Result<u32, Error> {
+        let len = end.checked_sub(start).filter(|_| end <= self.size);
+        len.ok_or_else(|| Error::corrupt(self.id, start, Damage::Bounds { found: end }))
     }
 
     /// An error if the file's length is wrong.
     pub(crate) fn check_length(&self) -> Result<(), Error> {
-        let found = self.file.len().map_err(Error::io("read the length of", &self.path))?;
+        let found =
+            self.open_file()?.len().map_err(Error::io("read the length of", self.path()))?;
         let expected = u64::from(self.size);
         if found == expected {
             Ok(())

@@ -9,6 +9,9 @@ use crate::format::{Checkpoint, Frame, Kind, MAX_TERM, Trailer};
 use crate::index::Index;
 use crate::{Batch, EntryId, Error, HardState, SnapshotMark};
 
+mod rewrites;
+use rewrites::Rewrites;
+
 /// The state of the log after some record.
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -17,6 +20,8 @@ pub(crate) struct State {
     pub(crate) hard_state: HardState,
     /// The newest snapshot mark, from `compact` or `install`.
     pub(crate) mark: Option<SnapshotMark>,
+    /// Where entries were removed since the log was opened.
+    pub(crate) rewrites: Rewrites,
 }
 
 /// A record contradicts the ones before it.
@@ -109,7 +114,12 @@ impl State {
             self.metadata = metadata.clone();
         }
         if let Some(mark) = &batch.install {
+            self.rewrites.note(0);
             self.install(mark.clone());
+        }
+        if let Some(first) = batch.entries.first().filter(|first| first.index <= self.index.last())
+        {
+            self.rewrites.note(first.index);
         }
         if let Some(first) = batch.entries.first() {
             self.index.truncate(first.index);
@@ -124,6 +134,35 @@ impl State {
         if let Some(mark) = &batch.compact {
             self.mark = Some(mark.clone());
         }
+    }
+
+    /// The last entry that stays if those from `index` on are removed; `None` if there are none to remove.
+    pub(crate) fn check_truncation(&self, index: u64) -> Result<Option<EntryId>, Error> {
+        let covered = self.covered().index;
+        if index <= covered {
+            return Err(Error::Covered { index, lowest: covered + 1 });
+        }
+        let kept = || Ok(EntryId::new(index - 1, self.term(index - 1)?));
+        (index <= self.index.last()).then(kept).transpose()
+    }
+
+    /// Applies a truncation that was written.
+    pub(crate) fn apply_truncation(&mut self, last: EntryId) {
+        self.rewrites.note(last.index + 1);
+        self.index.truncate(last.index + 1);
+    }
+
+    /// Applies a truncation that was read. It names the term of `last`, because that entry may be in a released
+    /// segment.
+    fn replay_truncation(&mut self, last: EntryId) -> Result<(), Contradiction> {
+        if last.index < self.covered().index || last.index >= self.index.last() {
+            return Err(Contradiction);
+        }
+        self.index.truncate(last.index + 1);
+        if self.index.base() == EntryId::new(last.index, 0) {
+            self.index.set_base_term(last.term);
+        }
+        if self.index.last_id() == last { Ok(()) } else { Err(Contradiction) }
     }
 
     fn install(&mut self, mark: SnapshotMark) {
@@ -152,6 +191,7 @@ impl State {
                 self.index.extend_to(frame.end().offset());
             }
             Kind::HardState => self.hard_state = frame.hard_state().ok_or(Contradiction)?,
+            Kind::Truncate => self.replay_truncation(frame.last_kept().ok_or(Contradiction)?)?,
             Kind::Install | Kind::Compact => {
                 let mark = frame.snapshot().ok_or(Contradiction)?;
                 let beyond = kind == Kind::Compact && mark.index > self.index.last();

@@ -22,7 +22,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -36,6 +36,13 @@ pub use real::RealVfs;
 ///
 /// Errors are those of the operating system. Implementations handle `EINTR` and short transfers themselves.
 pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
+    /// A path that names what `path` names now, wherever the process goes later. Logs and snapshot stores call this
+    /// once, when they are opened. The default returns `path`, which suits a file system without a working directory;
+    /// one that wraps another passes the call on.
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
+    }
+
     /// Creates `dir` and its missing parents, readable by the owner only (0700), and makes their names durable.
     ///
     /// If `dir` exists, its name is made durable too, because the process that created it may have died before it did
@@ -52,6 +59,11 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     /// Renames a file atomically, replacing any file named `to`. Durable after a [`sync_dir`](Self::sync_dir) of the
     /// directory (of both, if they differ).
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// As [`rename`](Self::rename), but fails with `AlreadyExists` if a file is named `to`. The default calls `rename`.
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.rename(from, to)
+    }
 
     /// Removes a name. Open files and views of it stay readable. Durable after [`sync_dir`](Self::sync_dir).
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -106,7 +118,7 @@ pub trait File: std::fmt::Debug + Send + Sync {
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one
     /// read-only map per open file. They stay valid after the file is closed and removed. Fails with `UnexpectedEof`
-    /// beyond the end, unless `len` is 0.
+    /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads by calls from then on.
     ///
     /// The caller promises that nobody writes to that range or truncates it while the bytes are held, and that a viewed
     /// file is truncated only through this handle, so that the handle can renew its map.
@@ -119,6 +131,12 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// The caller must be the only user of this handle. The call discards what the handle keeps for later views.
     fn is_viewed(&mut self) -> bool {
         true
+    }
+
+    /// Whether `path` names this file. An error means that this cannot be told. The default is `true`.
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        let _ = path;
+        Ok(true)
     }
 
     /// The file's length in bytes.
@@ -140,7 +158,13 @@ pub trait File: std::fmt::Debug + Send + Sync {
 }
 
 /// A lock that is held until it is dropped. See [`Vfs::lock`].
-pub trait Lock: std::fmt::Debug + Send + Sync {}
+pub trait Lock: std::fmt::Debug + Send + Sync {
+    /// Whether the path that was locked still names the locked file. An error means that this cannot be told. The
+    /// default is `true`.
+    fn is_in_place(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+}
 
 /// The access needed to an existing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

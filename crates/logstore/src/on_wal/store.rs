@@ -331,6 +331,7 @@ pub(super) fn log_error(error: oarlock_wal::Error) -> LogError {
             LogError::Compacted { index, first }
         }
         Error::OutOfRange { index, last, .. } => LogError::Unavailable { index, last },
+        Error::Overwritten { index } => LogError::Unavailable { index, last: index - 1 },
         Error::Gap { index, next, .. } => LogError::Gap { found: index, expected: next },
         Error::TooLarge { bytes, .. } => LogError::TooLarge { bytes },
         Error::NotCovered { before, .. } => LogError::NoMark { before },

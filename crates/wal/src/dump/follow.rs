@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::Record;
 use crate::format::{Fault, first_frame, read_frame_from};
-use crate::segment::{Listing, Segment, Surveyed, open};
-use crate::vfs::{Access, Vfs};
+use crate::segment::{Files, Listing, Segment, Surveyed, open};
+use crate::vfs::Vfs;
 use crate::{Damage, Error, Lsn, SegmentId};
 
 /// Reads the batches of a log as they are written, from the oldest segment on. It takes no lock, writes nothing and
@@ -20,7 +20,7 @@ use crate::{Damage, Error, Lsn, SegmentId};
 /// batches that it returns have been written, but may not be durable yet.
 #[derive(Debug)]
 pub struct Follow {
-    vfs: Arc<dyn Vfs>,
+    files: Arc<Files>,
     dir: PathBuf,
     /// Where the next batch begins.
     at: Lsn,
@@ -57,11 +57,11 @@ pub enum News {
 const READ_AHEAD: u32 = 64 << 10;
 
 impl Follow {
-    pub(crate) fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Self, Error> {
-        let at = first_frame(oldest(&*vfs, dir)?);
+    pub(crate) fn open(files: Arc<Files>, dir: &Path) -> Result<Self, Error> {
+        let at = first_frame(oldest(&*files.vfs, dir)?);
         let read_ahead = (Lsn::default(), Bytes::new());
         Ok(Self {
-            vfs,
+            files,
             dir: dir.into(),
             at,
             chain: None,
@@ -130,7 +130,7 @@ impl Follow {
 
     /// The segment being read is gone: continues with the oldest one.
     fn skip_to_oldest(&mut self) -> Result<News, Error> {
-        let (from, to) = (self.at, first_frame(oldest(&*self.vfs, &self.dir)?));
+        let (from, to) = (self.at, first_frame(oldest(&*self.files.vfs, &self.dir)?));
         if to < from {
             return Err(Error::corrupt(from.segment(), 0_u64, Damage::Missing));
         }
@@ -140,7 +140,7 @@ impl Follow {
 
     /// Opens a segment; `None` if it does not exist.
     fn segment(&self, id: SegmentId) -> Result<Option<Surveyed>, Error> {
-        match open(&*self.vfs, &self.dir, id, Access::Read) {
+        match open(&self.files, &self.dir, id) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some),
         }

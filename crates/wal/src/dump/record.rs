@@ -95,6 +95,11 @@ pub enum Content {
         /// The number of the kind in the frame's header.
         kind: u8,
     },
+    /// The removal of the entries at the end of the log.
+    Truncate {
+        /// The last entry that stays.
+        last: EntryId,
+    },
 }
 
 /// A mark slot: everything before `durable` had been synced when it was written.
@@ -170,6 +175,9 @@ impl Record {
             Some(Kind::HardState) => frame.hard_state().map_or(unknown, Content::HardState),
             Some(Kind::Compact) => frame.snapshot().map_or(unknown, Content::Compact),
             Some(Kind::Install) => frame.snapshot().map_or(unknown, Content::Install),
+            Some(Kind::Truncate) => {
+                frame.last_kept().map_or(unknown, |last| Content::Truncate { last })
+            }
             None => unknown,
         };
         let (len, more) = (frame.len() as u64, frame.more());
@@ -230,6 +238,7 @@ impl fmt::Display for Content {
                 write!(f, "footer: {entries} entries from {first}, frames up to {end}")?;
                 installed.as_ref().map_or(Ok(()), |id| write!(f, ", installed {id}"))
             }
+            Self::Truncate { last } => write!(f, "truncate: after {last}"),
             Self::Unknown { kind } => write!(f, "unknown record of kind {kind}"),
         }
     }

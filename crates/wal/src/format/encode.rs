@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::frame::{ENTRY_HEADER, FRAME_HEADER, HARD_STATE_LEN, Kind, MARK_ID_LEN, MORE};
 use super::{Checkpoint, ChecksumKey, padded};
-use crate::{Batch, Entry, HardState, Lsn, SnapshotMark};
+use crate::{Batch, Entry, EntryId, HardState, Lsn, SnapshotMark};
 
 /// Bytes that a batch takes.
 pub(crate) fn batch_len(batch: &Batch<'_>) -> u64 {
@@ -21,6 +21,9 @@ pub(crate) fn batch_len(batch: &Batch<'_>) -> u64 {
         + batch.hard_state.map_or(0, |_| body(HARD_STATE_LEN))
         + mark(&batch.compact)
 }
+
+/// Bytes that a truncation takes.
+pub(crate) const TRUNCATION_LEN: u64 = (FRAME_HEADER + MARK_ID_LEN) as u64;
 
 /// Bytes that a checkpoint takes.
 pub(crate) fn checkpoint_len(checkpoint: &Checkpoint) -> u64 {
@@ -148,6 +151,12 @@ impl<'a> Encoder<'a> {
         if let Some(mark) = &batch.compact {
             self.snapshot(Kind::Compact, more(), mark);
         }
+    }
+
+    /// Encodes the removal of the entries after `last`, as a batch of its own.
+    pub(crate) fn truncation(&mut self, last: EntryId) {
+        let words = [last.index, last.term].map(u64::to_le_bytes);
+        self.frame(Kind::Truncate, false, last.index, &[words.as_flattened()]);
     }
 
     fn snapshot(&mut self, kind: Kind, more: bool, mark: &SnapshotMark) {

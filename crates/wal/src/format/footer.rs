@@ -106,7 +106,7 @@ impl Trailer {
         out
     }
 
-    /// Checks the table and the terms in `bytes`, which is the whole segment. Returns where terms begin, as `(index,
+    /// Checks the table and the terms in `bytes`, which is the whole footer. Returns where terms begin, as `(index,
     /// term)`, or `None` if a checksum does not match.
     pub(crate) fn terms(
         &self,
@@ -115,7 +115,7 @@ impl Trailer {
         segment: SegmentId,
     ) -> Option<Vec<(u64, u64)>> {
         let (table, trailer) = (self.table(), Self::offset(self.size));
-        let body = bytes.get(table as usize..trailer as usize)?;
+        let body = bytes.get(..trailer.checked_sub(table)? as usize)?;
         let crc = key.crc(Lsn::new(segment, table), body);
         if crc != self.crc {
             return None;
@@ -269,7 +269,9 @@ mod tests {
     fn read(file: &[u8], segment: SegmentId) -> Option<(Trailer, Vec<(u64, u64)>)> {
         let at = Trailer::offset(SIZE) as usize;
         match Trailer::decode(&file[at..], KEY, segment, SIZE) {
-            FooterState::Valid(trailer) => Some((trailer, trailer.terms(file, KEY, segment)?)),
+            FooterState::Valid(trailer) => {
+                Some((trailer, trailer.terms(&file[trailer.table() as usize..], KEY, segment)?))
+            }
             _ => None,
         }
     }

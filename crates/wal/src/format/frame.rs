@@ -4,15 +4,15 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Checkpoint, ChecksumKey, FRAMES_START, padded, u32_at, u64_at};
-use crate::{Damage, HardState, Lsn, SegmentId, SnapshotMark};
+use crate::{Damage, EntryId, HardState, Lsn, SegmentId, SnapshotMark};
 
 /// Bytes in front of a frame's body.
-pub(super) const FRAME_HEADER: usize = 40;
+pub(crate) const FRAME_HEADER: usize = 40;
 /// Bytes in front of an entry's payload.
-pub(super) const ENTRY_HEADER: usize = 16;
+pub(crate) const ENTRY_HEADER: usize = 16;
 /// The body of a hard state: term, vote and commit.
 pub(super) const HARD_STATE_LEN: usize = 24;
-/// Bytes in front of a snapshot mark's configuration: index and term.
+/// Bytes in front of a snapshot mark's configuration, and the body of a truncation: index and term.
 pub(super) const MARK_ID_LEN: usize = 16;
 /// The upper bound of terms: a term shares a 64-bit word with the entry's kind.
 pub(crate) const MAX_TERM: u64 = 1 << 56;
@@ -30,6 +30,7 @@ pub(crate) enum Kind {
     HardState = 4,
     Compact = 5,
     Install = 6,
+    Truncate = 7,
 }
 
 impl Kind {
@@ -41,6 +42,7 @@ impl Kind {
             Self::HardState,
             Self::Compact,
             Self::Install,
+            Self::Truncate,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -120,6 +122,12 @@ impl<'a> Frame<'a> {
         Some(SnapshotMark { index: u64_at(self.body, 0), term: u64_at(self.body, 8), conf })
     }
 
+    /// The last entry that a truncation keeps, or `None` if the body is not as long as one.
+    pub(crate) fn last_kept(&self) -> Option<EntryId> {
+        let [index, term] = [0, 8].map(|at| u64_at(self.body, at));
+        (self.n as usize == MARK_ID_LEN).then_some(EntryId { index, term })
+    }
+
     /// The checkpoint, or `None` if the body is no such message.
     pub(crate) fn checkpoint(&self) -> Option<Checkpoint> {
         Checkpoint::decode(self.content()).ok()
@@ -179,6 +187,16 @@ fn head_at(bytes: &[u8], lsn: Lsn) -> Option<EntryHead> {
         term: word >> 8,
         kind: word as u8,
     })
+}
+
+/// The length that the frame at the beginning of `bytes` claims, header included. Nothing is checked.
+pub(crate) fn frame_len(bytes: &[u8]) -> u32 {
+    u32_at(bytes, 4).saturating_add(FRAME_HEADER as u32)
+}
+
+/// The length that the entry at the beginning of `bytes` claims, header and padding included. Nothing is checked.
+pub(crate) fn entry_len(bytes: &[u8]) -> u64 {
+    u64::from(u32_at(bytes, 4)).next_multiple_of(8) + ENTRY_HEADER as u64
 }
 
 /// Decodes the frame at `offset` of a segment whose first bytes are `bytes`, and checks all of it.

@@ -1,13 +1,11 @@
 //! The entries of one segment. Their offsets are in memory, or in the segment's footer.
 
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use crate::format::{ChecksumKey, FRAMES_START, Footer, Trailer, read_entry};
+use super::Piece;
+use crate::format::{Footer, Trailer};
 use crate::segment::Segment;
-use crate::{EntryId, Error, Lsn, SegmentId};
+use crate::{EntryId, Error};
 
 /// The live entries of one segment.
 #[derive(Debug)]
@@ -45,20 +43,6 @@ pub(crate) struct Sealed {
     pub(crate) segment: Arc<Segment>,
     /// The footer, unless it is on disk already.
     pub(crate) footer: Option<Arc<Footer>>,
-}
-
-/// Consecutive entries of one segment, and their bytes. Holding the bytes lets the log release the segment meanwhile.
-#[derive(Debug)]
-pub(crate) struct Piece {
-    pub(crate) bytes: Bytes,
-    /// The offset of `bytes` in the file.
-    start: u32,
-    segment: SegmentId,
-    key: ChecksumKey,
-    pub(crate) first: u64,
-    pub(crate) len: usize,
-    /// The part of the footer's table that is still to be read: its position in the file, and the number of offsets.
-    table: Option<(u32, usize)>,
 }
 
 impl Run {
@@ -171,7 +155,7 @@ impl Run {
         let len = hi.min(self.next()).saturating_sub(lo) as usize;
         let len = len.min(entry_offsets.len().saturating_sub(1));
         let from = (self.skip + (lo - self.first)) as usize;
-        let (start, end, table) = match &self.offsets {
+        let table = match &self.offsets {
             Offsets::Growing(offsets) => {
                 self.copy_offsets(offsets, from, &mut entry_offsets[..=len])
             }
@@ -179,28 +163,26 @@ impl Run {
                 self.copy_offsets(&footer.offsets, from, &mut entry_offsets[..=len])
             }
             Offsets::Table { at } => {
-                // Frames and footer: a sealed segment is never written again.
-                (FRAMES_START, self.segment.size, Some((at + 4 * from as u32, len)))
+                entry_offsets[len] = self.end;
+                Some((at + 4 * from as u32, len + usize::from(lo + (len as u64) < self.next())))
             }
         };
-        let bytes = self.segment.view(start, end)?;
-        let Segment { id, key, .. } = *self.segment;
-        Ok(Piece { bytes, start, segment: id, key, first: lo, len, table })
+        Piece::new(&self.segment, lo, &entry_offsets[..=len], table)
     }
 
     /// Fills `entry_offsets` with the offset of each entry, followed by an upper bound for the end of the last one.
-    /// Returns the first and the last of these values, and `None` because no table remains to be read.
+    /// Returns `None`, because no table remains to be read.
     fn copy_offsets(
         &self,
         offsets: &[u32],
         from: usize,
         entry_offsets: &mut [u32],
-    ) -> (u32, u32, Option<(u32, usize)>) {
+    ) -> Option<(u32, usize)> {
         let offsets = offsets.get(from..).unwrap_or_default();
         let available = offsets.len().min(entry_offsets.len());
         entry_offsets[..available].copy_from_slice(&offsets[..available]);
         entry_offsets[available..].fill(self.end);
-        (entry_offsets[0], entry_offsets[entry_offsets.len() - 1], None)
+        None
     }
 
     /// The length of the footer on disk.
@@ -217,30 +199,6 @@ impl Run {
             Offsets::Growing(offsets) => 4 * offsets.capacity(),
             Offsets::Sealed(footer) => 4 * footer.offsets.capacity() + 16 * footer.terms.capacity(),
             Offsets::Table { .. } => 0,
-        }
-    }
-}
-
-impl Piece {
-    /// Fills in the rest of `entry_offsets`, the offset of each entry. It may have to wait for the disk, so the caller
-    /// holds no lock.
-    pub(crate) fn locate(&self, entry_offsets: &mut [u32]) {
-        if let Some((at, n)) = self.table {
-            let table = self.bytes.get((at - self.start) as usize..).unwrap_or_default();
-            for (offset, bytes) in entry_offsets[..n].iter_mut().zip(table.as_chunks().0) {
-                *offset = u32::from_le_bytes(*bytes);
-            }
-        }
-    }
-
-    /// Checks entry `index` at `offset`. Returns its term, its kind, and the range of its payload in `bytes`.
-    #[inline]
-    pub(crate) fn entry(&self, offset: u32, index: u64) -> Result<(u64, u8, Range<usize>), Error> {
-        let from = offset.wrapping_sub(self.start) as usize; // a damaged table leads outside `bytes`
-        let rest = self.bytes.get(from..).unwrap_or_default();
-        match read_entry(rest, self.key, Lsn::new(self.segment, offset), index) {
-            Ok((term, kind, payload)) => Ok((term, kind, from + payload.start..from + payload.end)),
-            Err(fault) => Err(Error::corrupt(self.segment, offset, fault.damage)),
         }
     }
 }

@@ -1,15 +1,16 @@
 //! Appends batches: encodes and writes them, and rolls to the next segment.
 //!
-//! The writer never syncs a batch; `commit` does.
+//! `commit` syncs the batches.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::format::{Encoder, FRAMES_START, FooterCounts, Position, Staging};
-use crate::format::{batch_len, checkpoint_len};
+use crate::format::{TRUNCATION_LEN, batch_len, checkpoint_len};
 use crate::log::Inner;
 use crate::segment::Segment;
-use crate::{Batch, Error, Lsn};
+use crate::state::State;
+use crate::{Batch, Entry, EntryId, Error, Lsn};
 
 /// Staging buffers that are larger than this are freed after use.
 const MAX_KEPT_STAGING: usize = 4 << 20;
@@ -17,6 +18,9 @@ const MAX_KEPT_STAGING: usize = 4 << 20;
 /// Batches of at least this many bytes are written without copying large payloads. For smaller ones a plain write is
 /// faster.
 const MIN_VECTORED_LEN: u64 = 64 << 10;
+
+/// A roll syncs the log if this many segments are unsynced, because each of them needs an open file.
+const MAX_UNSYNCED_SEGMENTS: u32 = 16;
 
 /// The state of the active segment. One append at a time uses it.
 #[derive(Debug)]
@@ -49,28 +53,58 @@ impl Writer {
 
     /// Writes a batch that was checked, and applies it to the state. Returns its length on disk and its end.
     pub(crate) fn append(&mut self, inner: &Inner, batch: &Batch<'_>) -> Result<(u64, Lsn), Error> {
-        self.staging.clear();
         let len = batch_len(batch);
         self.check_metadata_size(inner, batch)?;
+        self.reserve(inner, len, batch)?;
+        let encode = |encoder: &mut Encoder<'_>| encoder.batch(batch, len >= MIN_VECTORED_LEN);
+        self.write(inner, batch.entries, encode, |state, offsets, end| {
+            state.apply(batch, offsets, end);
+        })
+    }
+
+    /// As [`append`](Self::append), for the removal of the entries after `last`.
+    pub(crate) fn truncate(&mut self, inner: &Inner, last: EntryId) -> Result<(u64, Lsn), Error> {
+        self.reserve(inner, TRUNCATION_LEN, &Batch::default())?;
+        self.write(
+            inner,
+            &[],
+            |encoder| encoder.truncation(last),
+            |state, _, _| state.apply_truncation(last),
+        )
+    }
+
+    /// Makes room for `len` bytes of frames, and for the entries of `batch` in the footer.
+    fn reserve(&mut self, inner: &Inner, len: u64, batch: &Batch<'_>) -> Result<(), Error> {
+        self.staging.clear();
         let counts = self.counts.with(batch);
         if len + counts.footer_len() > u64::from(self.active.size - self.offset) {
-            self.roll(inner, len, FooterCounts::default().with(batch))?;
-        } else {
-            self.counts = counts;
+            return self.roll(inner, len, FooterCounts::default().with(batch));
         }
+        self.counts = counts;
+        Ok(())
+    }
+
+    /// Writes the frames that `encode` stages. Then `apply` gets the offsets of the `entries`, and the end.
+    fn write(
+        &mut self,
+        inner: &Inner,
+        entries: &[Entry],
+        encode: impl FnOnce(&mut Encoder<'_>),
+        apply: impl FnOnce(&mut State, &[u32], u32),
+    ) -> Result<(u64, Lsn), Error> {
         let mark = inner.commit.mark();
         let base = Lsn::new(self.active.id, self.offset);
         let mut encoder = Encoder::new(&mut self.staging, self.active.key, base, self.chain, mark);
-        encoder.batch(batch, len >= MIN_VECTORED_LEN);
+        encode(&mut encoder);
         let (lsn, chain) = encoder.end();
         inner.or_poison(match self.staging.whole() {
             Some(bytes) => self.active.write(bytes, self.offset),
-            None => self.active.write_pieces(&mut self.staging.pieces(batch.entries), self.offset),
+            None => self.active.write_pieces(&mut self.staging.pieces(entries), self.offset),
         })?;
         (self.offset, self.chain) = (lsn.offset(), chain);
 
         let mut state = inner.state.write();
-        state.apply(batch, self.staging.offsets(), lsn.offset());
+        apply(&mut state, self.staging.offsets(), lsn.offset());
         let last = state.index.last_id();
         drop(state);
         inner.commit.wrote(&self.active, Position { lsn, chain, last });
@@ -94,8 +128,7 @@ impl Writer {
     }
 
     /// Goes to the next segment that has space for its checkpoint, for `len` more bytes, and for the footer. Stages the
-    /// checkpoint. Syncs nothing: the segment was synced when it was prepared, and the next wait syncs what is written
-    /// to it.
+    /// checkpoint. The segment was synced when it was prepared, and the next wait syncs what is written to it.
     ///
     /// Fails if no segment can hold `len` bytes. If the next segment cannot be created, the log is unchanged, or at the
     /// head of a segment that is too small; the append can be retried.
@@ -107,6 +140,9 @@ impl Writer {
             return Err(Error::TooLarge { bytes: len, limit });
         }
         loop {
+            if self.active.id.0 - inner.commit.durable().lsn.segment().0 >= MAX_UNSYNCED_SEGMENTS {
+                inner.wait(inner.commit.written().lsn)?;
+            }
             let (next, prepared) = inner.or_poison(inner.pool.take())?;
             self.active = next;
             let counters = &inner.counters;

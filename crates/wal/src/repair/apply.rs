@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::{Cut, DropFront, Plan, Remedy, Weight};
 use crate::segment::Salvaged;
 use crate::vfs::{Access, Vfs};
-use crate::{Damage, EntryId, Error, NoRoom, SegmentId};
+use crate::{Damage, EntryId, Error, NoRoom, Options, SegmentId};
 
 /// How a plan is carried out.
 ///
@@ -147,7 +147,7 @@ impl Plan {
             Remedy::DropFront(DropFront { removed, .. }) => {
                 removed.iter().try_for_each(|id| remove(vfs, dir, *id))?;
             }
-            Remedy::Cut(cut) => cut_off(vfs, dir, cut)?,
+            Remedy::Cut(cut) => cut_off(&self.options, dir, cut)?,
             _ => {}
         }
         let log = self.options.open_read_only(dir)?;
@@ -231,15 +231,16 @@ fn remove(vfs: &dyn Vfs, dir: &Path, id: SegmentId) -> Result<(), Error> {
 
 /// Removes segments newest first, so that no step leaves a gap. Then replaces each segment that stays by a copy whose
 /// marks match the shorter log.
-fn cut_off(vfs: &dyn Vfs, dir: &Path, cut: &Cut) -> Result<(), Error> {
+fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
+    let files = options.segment_files(Access::Read);
     for id in cut.removed.iter().rev() {
-        remove(vfs, dir, *id)?;
+        remove(&*files.vfs, dir, *id)?;
     }
     for (id, end) in &cut.ends {
         if cut.rewritten.contains(id) {
             let unreadable = || Error::corrupt(*id, 0_u64, Damage::Header);
-            let salvaged = Salvaged::open(vfs, dir, *id)?.ok_or_else(unreadable)?;
-            salvaged.segment.replace(vfs, dir, *end, Some(cut.end), true)?;
+            let salvaged = Salvaged::open(&files, dir, *id)?.ok_or_else(unreadable)?;
+            salvaged.segment.replace(dir, *end, Some(cut.end), true)?;
         }
     }
     Ok(())

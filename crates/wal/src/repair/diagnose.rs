@@ -10,21 +10,21 @@ use super::{Cut, DropFront, Lost, Remedy, Weight};
 use crate::format::{FRAMES_START, HeaderSearch, Kind, Position, Slot, is_zero, read_frame};
 use crate::segment::{Listing, Salvaged, Segment};
 use crate::state::State;
-use crate::vfs::Vfs;
-use crate::{Error, Lsn, ReadOnly, SegmentId, SnapshotMark};
+use crate::vfs::Access;
+use crate::{Error, Lsn, Options, ReadOnly, SegmentId, SnapshotMark};
 
 /// The damaged frame bodies that are tried in one segment. Limits the time of the search.
 const MAX_DAMAGED_BODIES: u32 = 64;
 
 /// The possible repair of the damaged log in `dir`.
-pub(super) fn remedy(vfs: &dyn Vfs, dir: &Path) -> Result<Remedy, Error> {
-    let listing = Listing::read(vfs, dir)?.unwrap_or_default();
-    let walk = Walk::read(vfs, dir, &listing.segments)?;
+pub(super) fn remedy(options: &Options, dir: &Path) -> Result<Remedy, Error> {
+    let listing = Listing::read(&**options.files(), dir)?.unwrap_or_default();
+    let walk = Walk::read(options, dir, &listing.segments)?;
     let cut = walk.cut(&listing.segments);
     if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.weight == Weight::Nothing) {
         return Ok(Remedy::Cut(cut.clone()));
     }
-    if let Some(front) = drop_front(vfs, dir, &listing)? {
+    if let Some(front) = drop_front(options, dir, &listing)? {
         return Ok(Remedy::DropFront(front));
     }
     Ok(cut.map_or(Remedy::None, Remedy::Cut))
@@ -32,10 +32,18 @@ pub(super) fn remedy(vfs: &dyn Vfs, dir: &Path) -> Result<Remedy, Error> {
 
 /// The longest suffix of the segments that is a valid log: its first checkpoint has everything but entries, and the
 /// newest snapshot covers the entries before it.
-fn drop_front(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<Option<DropFront>, Error> {
+fn drop_front(
+    options: &Options,
+    dir: &Path,
+    listing: &Listing,
+) -> Result<Option<DropFront>, Error> {
     let mut from = 1;
     while let Some(rest) = listing.segments.get(from..).filter(|rest| !rest.is_empty()) {
-        match ReadOnly::read(vfs, dir, &Listing { segments: rest.to_vec(), ..Listing::default() }) {
+        match ReadOnly::read(
+            options,
+            dir,
+            &Listing { segments: rest.to_vec(), ..Listing::default() },
+        ) {
             Ok(log) => {
                 let Some(snapshot) = log.snapshot() else { return Ok(None) };
                 return Ok(Some(DropFront {
@@ -75,10 +83,10 @@ struct Walk {
 }
 
 impl Walk {
-    fn read(vfs: &dyn Vfs, dir: &Path, ids: &[SegmentId]) -> Result<Self, Error> {
-        let mut found = BTreeMap::new();
+    fn read(options: &Options, dir: &Path, ids: &[SegmentId]) -> Result<Self, Error> {
+        let (files, mut found) = (options.segment_files(Access::Read), BTreeMap::new());
         for &id in ids {
-            found.extend(Salvaged::open(vfs, dir, id)?.map(|salvaged| (id, salvaged)));
+            found.extend(Salvaged::open(&files, dir, id)?.map(|salvaged| (id, salvaged)));
         }
         // Segments of another log do not belong to this one, even if the oldest file is one of them.
         let mut logs: BTreeMap<u64, usize> = BTreeMap::new();

@@ -3,33 +3,55 @@
 use bytes::Bytes;
 
 use crate::Error;
+use crate::format::{FRAME_HEADER, FRAMES_START, frame_len};
 use crate::segment::Segment;
 
-/// Returns whole segments, one at a time.
+/// Returns parts of segments, one at a time.
 #[derive(Debug)]
-pub(super) enum Source {
-    /// Views, without a copy. Only for the holder of the log's lock, because nobody may write meanwhile.
-    Views(Bytes),
-    /// Read calls into one buffer, as large as the largest segment. Another process may be writing, and a bad disk
-    /// causes an error instead of a signal.
-    Calls(Vec<u8>),
+pub(super) struct Source {
+    /// Whether it may use maps, without a copy. Only the holder of the log's lock may, because nobody may write
+    /// meanwhile. With read calls, a bad disk causes an error instead of a signal.
+    may_map: bool,
+    view: Bytes,
+    /// As large as the largest part that was read by a call.
+    buffer: Vec<u8>,
 }
 
 impl Source {
+    pub(super) const fn new(may_map: bool) -> Self {
+        Self { may_map, view: Bytes::new(), buffer: Vec::new() }
+    }
+
+    /// The whole segment.
     pub(super) fn read(&mut self, segment: &Segment) -> Result<&[u8], Error> {
-        let len = segment.size as usize;
-        match self {
-            Self::Views(view) => {
-                *view = segment.view(0, segment.size)?;
-                Ok(view)
-            }
-            Self::Calls(buffer) => {
-                if buffer.len() < len {
-                    *buffer = vec![0; len];
-                }
-                segment.read(&mut buffer[..len], 0)?;
-                Ok(&buffer[..len])
-            }
+        self.range(segment, 0, segment.size)
+    }
+
+    /// The segment up to the end of its first frame, by the length in that frame's header, which is not checked yet.
+    pub(super) fn head(&mut self, segment: &Segment) -> Result<&[u8], Error> {
+        let header_end = segment.size.min(FRAMES_START + FRAME_HEADER as u32);
+        let len = frame_len(self.range(segment, FRAMES_START, header_end)?);
+        self.range(segment, 0, FRAMES_START.saturating_add(len).min(segment.size))
+    }
+
+    /// The bytes from `start` to `end`, which must lie within the segment.
+    pub(super) fn range(
+        &mut self,
+        segment: &Segment,
+        start: u32,
+        end: u32,
+    ) -> Result<&[u8], Error> {
+        if self.may_map
+            && let Some(view) = segment.brief_view(start, end)?
+        {
+            self.view = view;
+            return Ok(&self.view);
         }
+        let len = end.saturating_sub(start) as usize;
+        if self.buffer.len() < len {
+            self.buffer = vec![0; len];
+        }
+        segment.read(&mut self.buffer[..len], start)?;
+        Ok(&self.buffer[..len])
     }
 }

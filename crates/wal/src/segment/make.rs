@@ -2,31 +2,52 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use super::{Segment, ZEROS};
+use super::{Files, Segment, ZEROS};
 use crate::format::{FRAMES_START, HEADER_COPIES, SegmentHeader, Trailer};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, File};
 use crate::{Error, NoRoom};
 
 /// While no append is waiting, zeros are synced in units of this many bytes. The sync of an append then waits for one
 /// unit at most, and not for a whole segment.
 const SYNC_ZEROS_EVERY: u32 = 1 << 20;
 
-impl Segment {
-    /// Creates a durable segment under its final name, with every block written. `fill` writes behind the headers. It
-    /// replaces a file that had the name before. A crash in between leaves only a temporary file, so a segment under
-    /// its own name is always complete. `is_awaited` says whether an append may be waiting for the segment.
+/// How much a segment that is being made is needed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// An append may be waiting for it.
+    Awaited,
+    /// It is made ahead.
+    Ahead,
+    /// The log is being closed, which waits for this work to end.
+    Unwanted,
+}
+
+/// A segment that is to be made.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) files: &'a Arc<Files>,
+    pub(super) dir: &'a Path,
+    pub(super) header: SegmentHeader,
+    pub(super) sync: bool,
+    /// Whether it takes the place of a file. Otherwise a file that has its name is not this log's, and stays (W10).
+    pub(super) replaces: bool,
+}
+
+impl Target<'_> {
+    /// Creates a durable segment under its final name, with every block written. `fill` writes behind the headers. A
+    /// crash in between leaves only a temporary file, so a segment under its own name is always complete.
     ///
     /// After a failure the log is unchanged, and the call can be retried. The exception is a failed sync of the
     /// directory, which is an [`Error::Io`].
-    pub(crate) fn make(
-        vfs: &dyn Vfs,
-        dir: &Path,
-        header: SegmentHeader,
-        sync: bool,
-        is_awaited: impl Fn() -> bool,
+    pub(super) fn make(
+        self,
+        urgency: impl Fn() -> Urgency,
         fill: impl FnOnce(&dyn File) -> io::Result<()>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Segment, Error> {
+        let Self { files, dir, header, sync, .. } = self;
+        let vfs = &*files.vfs;
         let temporary = dir.join(header.id.to_string()).with_extension("tmp");
         let make = || {
             match vfs.remove(&temporary) {
@@ -37,11 +58,12 @@ impl Segment {
             for offset in (0..header.size).step_by(ZEROS.len()) {
                 let piece = ZEROS.len().min((header.size - offset) as usize);
                 file.write_all_at(&ZEROS[..piece], u64::from(offset))?;
-                if sync
-                    && (offset + ZEROS.len() as u32).is_multiple_of(SYNC_ZEROS_EVERY)
-                    && !is_awaited()
-                {
-                    file.sync_data()?;
+                if (offset + ZEROS.len() as u32).is_multiple_of(SYNC_ZEROS_EVERY) {
+                    match urgency() {
+                        Urgency::Unwanted => return Err(io::ErrorKind::Interrupted.into()),
+                        Urgency::Ahead if sync => file.sync_data()?,
+                        _ => {}
+                    }
                 }
             }
             for offset in HEADER_COPIES {
@@ -50,20 +72,15 @@ impl Segment {
             fill(&*file)?;
             Ok(file)
         };
-        Self::publish(vfs, dir, header, sync, &temporary, make)
+        self.publish(&temporary, make)
     }
 
     /// Creates a segment from a spare, as durably as [`make`](Self::make) does. The file's blocks exist already, so
     /// only the headers, the slots and the trailer are written. The old contents are never read as frames, because
     /// their checksums belong to another segment. Removes the spare and returns `None` if its length is wrong or a
     /// reader holds bytes of it.
-    pub(crate) fn recycle(
-        vfs: &dyn Vfs,
-        dir: &Path,
-        header: SegmentHeader,
-        sync: bool,
-        spare: &Path,
-    ) -> Result<Option<Self>, Error> {
+    pub(super) fn recycle(self, spare: &Path) -> Result<Option<Segment>, Error> {
+        let (vfs, header) = (&*self.files.vfs, self.header);
         let open = || {
             let mut file = vfs.open(spare, Access::ReadWrite)?;
             let viewed = file.is_viewed();
@@ -91,28 +108,34 @@ impl Segment {
             }
             Ok(file)
         };
-        Self::publish(vfs, dir, header, sync, spare, make).map(Some)
+        self.publish(spare, make).map(Some)
     }
 
     /// Calls `make`, makes the file durable, and renames it from `from` to its final name. Removes it after a failure.
     fn publish(
-        vfs: &dyn Vfs,
-        dir: &Path,
-        header: SegmentHeader,
-        sync: bool,
+        self,
         from: &Path,
         make: impl FnOnce() -> io::Result<Box<dyn File>>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Segment, Error> {
+        let Self { files, dir, header, sync, replaces } = self;
+        let vfs = &*files.vfs;
         let path = dir.join(header.id.to_string());
         let made = make().and_then(|file| {
             if sync {
                 file.sync_all()?;
             }
-            vfs.rename(from, &path)?;
-            Ok(file)
+            // If the directory was replaced meanwhile, the name may be that of another log's file (W10).
+            if matches!(file.has_name(from), Ok(false)) {
+                return Ok(None);
+            }
+            if replaces { vfs.rename(from, &path) } else { vfs.rename_new(from, &path) }?;
+            Ok(Some(file))
         });
         let file = match made {
-            Ok(file) => file,
+            Ok(Some(file)) => file,
+            Ok(None) => {
+                return Err(Error::NotPrepared { path, source: io::ErrorKind::NotFound.into() });
+            }
             Err(source) => {
                 // Ignores a second error: the next attempt or the next opening removes the file.
                 let _ = vfs.remove(from);
@@ -127,6 +150,6 @@ impl Segment {
             // A failure here concerns the names of the log's segments, so it is an `Error::Io`.
             vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
         }
-        Ok(Self::new(header, path, file, None))
+        Ok(Segment::new(files, header, path, file, None))
     }
 }

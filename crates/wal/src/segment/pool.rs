@@ -10,13 +10,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Segment;
+use super::{DirLock, Files, Segment, Target, Urgency};
 use crate::format::{FRAMES_START, SegmentHeader};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 use crate::{Error, SegmentId};
 
 /// How many segments [`Pool::fill`] keeps ready. At full speed, one is used up while the next is prepared.
 pub(crate) const READY: usize = 2;
+
+/// How many prepared segments an opening takes over. A crash can leave more, if it loses the writes to many.
+pub(crate) const MAX_READY: usize = 8;
 
 /// How many released segments are kept as spares. Segments are released several at a time and used one by one.
 pub(crate) const MAX_SPARES: usize = 4;
@@ -27,7 +30,7 @@ const FIRST_SEGMENT_SIZE: u32 = 4 << 20;
 /// Where and how segments are created.
 #[derive(Debug)]
 pub(crate) struct Layout {
-    pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) files: Arc<Files>,
     pub(crate) dir: PathBuf,
     pub(crate) log_id: u64,
     /// The size of a segment; the first ones are smaller.
@@ -44,21 +47,23 @@ impl Layout {
             .map_or(self.segment_size, |size| size.min(self.segment_size))
     }
 
-    fn header(&self, id: SegmentId, recycled: bool) -> SegmentHeader {
-        SegmentHeader { log_id: self.log_id, id, size: self.size(id), recycled }
+    fn target(&self, id: SegmentId, recycled: bool) -> Target<'_> {
+        let header = SegmentHeader { log_id: self.log_id, id, size: self.size(id), recycled };
+        Target { files: &self.files, dir: &self.dir, header, sync: self.sync, replaces: false }
     }
 
-    /// Creates a segment with `frames` at its head.
-    pub(crate) fn make(
+    /// Creates the first segment of a log, with `frames` at its head.
+    pub(crate) fn make_first(&self, id: SegmentId, frames: &[u8]) -> Result<Segment, Error> {
+        self.make(id, frames, || Urgency::Awaited)
+    }
+
+    fn make(
         &self,
         id: SegmentId,
         frames: &[u8],
-        is_awaited: impl Fn() -> bool,
+        urgency: impl Fn() -> Urgency,
     ) -> Result<Segment, Error> {
-        let header = self.header(id, false);
-        Segment::make(&*self.vfs, &self.dir, header, self.sync, is_awaited, |file| {
-            file.write_all_at(frames, u64::from(FRAMES_START))
-        })
+        self.target(id, false).make(urgency, |file| file.write_all_at(frames, FRAMES_START.into()))
     }
 }
 
@@ -75,6 +80,9 @@ pub(crate) struct Totals {
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) layout: Layout,
+    pub(crate) lock: DirLock,
+    /// Whether the log is being closed, so that no segment is prepared ahead.
+    is_closing: AtomicBool,
     ready: Mutex<VecDeque<Arc<Segment>>>,
     /// The number of the segment to be prepared next. Locked while one is being prepared.
     next: Mutex<Option<SegmentId>>,
@@ -90,17 +98,23 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// `ready` are the prepared segments behind the active one, `last`.
-    pub(crate) fn new(layout: Layout, last: SegmentId, ready: Vec<Arc<Segment>>) -> Self {
+    pub(crate) fn new(
+        layout: Layout,
+        lock: DirLock,
+        last: SegmentId,
+        ready: Vec<Arc<Segment>>,
+    ) -> Self {
         let next = ready.last().map_or(last, |segment| segment.id).next();
         let (ready, next) = (Mutex::new(ready.into()), Mutex::new(next));
-        let (spares, recycled, is_disk_full) = Default::default();
+        let (is_closing, spares, recycled, is_disk_full) = Default::default();
         let active_free = AtomicU64::new(layout.size(last).into());
-        Self { layout, ready, next, spares, recycled, is_disk_full, active_free }
+        Self { layout, lock, is_closing, ready, next, spares, recycled, is_disk_full, active_free }
     }
 
     /// Takes over the spares of an earlier process that have the right length, up to the limit. Removes the others.
     pub(crate) fn adopt(&self, names: &[OsString]) -> Result<(), Error> {
-        let Layout { vfs, dir, segment_size, .. } = &self.layout;
+        let Layout { files, dir, segment_size, .. } = &self.layout;
+        let vfs = &*files.vfs;
         let mut spares = self.spares.lock();
         for path in names.iter().map(|name| dir.join(name)) {
             let len = vfs.open(&path, Access::Read).and_then(|file| file.len());
@@ -117,17 +131,19 @@ impl Pool {
     /// Takes back a released segment, durably: keeps it as a spare if possible, else removes it. A segment that a
     /// reader uses is removed, and its bytes stay readable while they are held (W5).
     pub(crate) fn retire(&self, segment: Arc<Segment>) -> Result<(), Error> {
-        let Layout { vfs, dir, segment_size, sync, .. } = &self.layout;
+        let Layout { files, dir, segment_size, sync, .. } = &self.layout;
+        let vfs = &*files.vfs;
+        self.lock.check()?;
         // This is the last reference, so no new reader can appear.
         let mut owned = match Arc::try_unwrap(segment) {
             Ok(owned) => owned,
-            Err(shared) => return shared.remove_lazily(&**vfs, dir, *sync),
+            Err(shared) => return shared.remove_lazily(vfs, dir, *sync),
         };
         let wanted = owned.size == *segment_size && self.spares.lock().len() < MAX_SPARES;
         if !wanted || owned.is_viewed() {
-            return owned.remove_lazily(&**vfs, dir, *sync);
+            return owned.remove_lazily(vfs, dir, *sync);
         }
-        let spare = owned.rename_to_spare(&**vfs, dir, *sync)?;
+        let spare = owned.rename_to_spare(vfs, dir, *sync)?;
         self.spares.lock().push(spare);
         Ok(())
     }
@@ -141,7 +157,7 @@ impl Pool {
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
-        Ok((self.make(&mut next)?, false))
+        Ok((self.make(&mut next, || Urgency::Awaited)?, false))
     }
 
     /// Prepares segments until [`READY`] are ready; returns how many it prepared.
@@ -153,7 +169,13 @@ impl Pool {
                 self.is_disk_full.store(false, Ordering::Relaxed);
                 return Ok(made);
             }
-            let segment = self.make(&mut next).inspect_err(|error| {
+            let made_now = self.make(&mut next, || self.urgency());
+            if made_now.as_ref().is_err_and(|error| matches!(error, Error::NotPrepared { .. }))
+                && self.urgency() == Urgency::Unwanted
+            {
+                return Err(Error::Closed);
+            }
+            let segment = made_now.inspect_err(|error| {
                 self.is_disk_full.store(matches!(error, Error::NoSpace { .. }), Ordering::Relaxed);
             })?;
             self.ready.lock().push_back(segment);
@@ -162,24 +184,43 @@ impl Pool {
         }
     }
 
-    fn make(&self, next: &mut Option<SegmentId>) -> Result<Arc<Segment>, Error> {
+    /// Ends the preparation that is under way early, because closing waits for it.
+    pub(crate) fn stop_filling(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    fn urgency(&self) -> Urgency {
+        if self.is_closing.load(Ordering::Relaxed) {
+            Urgency::Unwanted
+        } else if self.ready.lock().is_empty() {
+            Urgency::Awaited
+        } else {
+            Urgency::Ahead
+        }
+    }
+
+    fn make(
+        &self,
+        next: &mut Option<SegmentId>,
+        urgency: impl Fn() -> Urgency,
+    ) -> Result<Arc<Segment>, Error> {
         let id = next.ok_or(Error::Exhausted)?;
+        self.lock.check()?;
         let segment = match self.recycle(id)? {
             Some(segment) => segment,
-            None => self.layout.make(id, &[], || self.ready.lock().is_empty())?,
+            None => self.layout.make(id, &[], urgency)?,
         };
         *next = id.next();
         Ok(Arc::new(segment))
     }
 
     fn recycle(&self, id: SegmentId) -> Result<Option<Segment>, Error> {
-        let header = self.layout.header(id, true);
-        let Layout { vfs, dir, segment_size, sync, .. } = &self.layout;
-        if header.size != *segment_size {
+        let target = self.layout.target(id, true);
+        if target.header.size != self.layout.segment_size {
             return Ok(None);
         }
         while let Some(spare) = self.next_spare() {
-            if let Some(made) = Segment::recycle(&**vfs, dir, header, *sync, &spare)? {
+            if let Some(made) = target.recycle(&spare)? {
                 self.recycled.fetch_add(1, Ordering::Relaxed);
                 return Ok(Some(made));
             }

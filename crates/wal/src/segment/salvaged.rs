@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::Segment;
+use super::{Files, Segment};
 use crate::format::{ChecksumKey, FRAMES_START, HEADER_COPIES, SLOT_OFFSETS};
 use crate::format::{SegmentHeader, Slot, SlotState};
-use crate::vfs::{Access, Vfs};
 use crate::{Error, Lsn, SegmentId};
 
 /// A segment that may be damaged.
@@ -24,9 +23,13 @@ pub(crate) struct Salvaged {
 
 impl Salvaged {
     /// `None` if nothing can be read: without a header, the key for the checksums is unknown.
-    pub(crate) fn open(vfs: &dyn Vfs, dir: &Path, id: SegmentId) -> Result<Option<Self>, Error> {
+    pub(crate) fn open(
+        files: &Arc<Files>,
+        dir: &Path,
+        id: SegmentId,
+    ) -> Result<Option<Self>, Error> {
         let path = dir.join(id.to_string());
-        let file = vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+        let file = files.vfs.open(&path, files.access).map_err(Error::io("open", &path))?;
         let len = file.len().map_err(Error::io("read the length of", &path))?;
         let mut head = vec![0; FRAMES_START as usize];
         let available = len.min(head.len() as u64) as usize;
@@ -46,7 +49,7 @@ impl Salvaged {
             || copies.iter().any(Option::is_none);
         let slots: Vec<_> = slots.iter().filter_map(SlotState::valid).collect();
         let newest = slots.iter().max_by_key(|slot| slot.counter).copied();
-        let segment = Arc::new(Segment::new(header, path, file, newest));
+        let segment = Arc::new(Segment::new(files, header, path, file, newest));
         let len = len.min(header.size.into()) as u32;
         Ok(Some(Self { segment, len, slots, slots_lost, damaged }))
     }

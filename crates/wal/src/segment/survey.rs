@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::Segment;
+use super::{Files, Segment};
 use crate::format::{ChecksumKey, FRAMES_START, FooterState, HEADER_COPIES, HeaderError};
 use crate::format::{SLOT_OFFSETS, SegmentHeader, Slot, SlotState, Trailer};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Vfs;
 use crate::{Damage, Error, Lsn, SegmentId};
 
 /// The names in a log's directory, by kind.
@@ -84,14 +84,13 @@ impl Surveyed {
 
 /// Opens the segments `ids`. All of them must exist, have valid headers, and belong to one log.
 pub(crate) fn survey(
-    vfs: &dyn Vfs,
+    files: &Arc<Files>,
     dir: &Path,
     ids: &[SegmentId],
-    access: Access,
 ) -> Result<Vec<Surveyed>, Error> {
     let mut found: Vec<Surveyed> = Vec::with_capacity(ids.len());
     for &id in ids {
-        let one = open(vfs, dir, id, access)?;
+        let one = open(files, dir, id)?;
         if let Some(before) = found.last() {
             if before.segment.id.next() != Some(id) {
                 let missing = before.segment.id.next().unwrap_or(id);
@@ -108,14 +107,9 @@ pub(crate) fn survey(
 }
 
 /// Opens one segment. Its header must be valid, its length right, and at least one of its mark slots intact.
-pub(crate) fn open(
-    vfs: &dyn Vfs,
-    dir: &Path,
-    id: SegmentId,
-    access: Access,
-) -> Result<Surveyed, Error> {
+pub(crate) fn open(files: &Arc<Files>, dir: &Path, id: SegmentId) -> Result<Surveyed, Error> {
     let path = dir.join(id.to_string());
-    let file = vfs.open(&path, access).map_err(Error::io("open", &path))?;
+    let file = files.vfs.open(&path, files.access).map_err(Error::io("open", &path))?;
     let len = file.len().map_err(Error::io("read the length of", &path))?;
     let mut head = vec![0; FRAMES_START as usize];
     let available = len.min(u64::from(FRAMES_START)) as usize;
@@ -151,7 +145,7 @@ pub(crate) fn open(
         return Err(Error::corrupt(id, SLOT_OFFSETS[0], Damage::MarkSlots));
     }
     let newest = slots.iter().filter_map(SlotState::valid).max_by_key(|slot| slot.counter);
-    let segment = Segment::new(header, path, file, newest);
+    let segment = Segment::new(files, header, path, file, newest);
     segment.check_length()?;
     let mut end = [0; Trailer::LEN];
     segment.read(&mut end, Trailer::offset(segment.size))?;

@@ -63,6 +63,7 @@ impl Options {
     /// [`Error::Io`].
     pub fn open(self, dir: impl Into<PathBuf>) -> Result<SnapshotStore, Error> {
         let (Self { vfs, sync, read_only }, dir) = (self, dir.into());
+        let dir = vfs.absolute(&dir).map_err(Error::io("resolve", &dir))?;
         if !sync && !read_only {
             log::warn!(
                 "snapshots in {} are written without fsync: a power cut can lose them",
@@ -150,7 +151,7 @@ impl SnapshotStore {
         Options::new().open(dir)
     }
 
-    /// The directory that holds the snapshot files.
+    /// The directory that holds the snapshot files. A relative path was resolved when the store was opened.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.directory.dir

@@ -125,6 +125,10 @@ impl Vfs for PacedVfs {
         Ok(())
     }
 
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        RealVfs.absolute(path)
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         RealVfs.create_dir_all(dir)
     }
@@ -139,6 +143,10 @@ impl Vfs for PacedVfs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         RealVfs.rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealVfs.rename_new(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -26,12 +26,22 @@ const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// has grown beyond it.
 ///
 /// Every open file, and every map of one, holds a shared lock on the file (`flock`), so that [`File::is_viewed`] also
-/// sees other handles and processes. Opening a file for reading fails with `NotFound` if it is renamed at the same
-/// time, because it may be overwritten from then on.
+/// sees other handles and processes. Opening a file fails with `NotFound` if it is renamed at the same time, because
+/// it may be overwritten from then on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealVfs;
 
 impl Vfs for RealVfs {
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        let path = std::path::absolute(or_current_dir(path))?;
+        // With `..` in it, the path would lead through the working directory, which may be removed later.
+        let up =
+            path.ancestors().find(|up| up.components().next_back() == Some(Component::ParentDir));
+        let resolved =
+            up.and_then(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+        Ok(resolved.unwrap_or(path))
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|d| !or_current_dir(d).is_dir()).collect();
@@ -67,12 +77,19 @@ impl Vfs for RealVfs {
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
         let file =
             fs::OpenOptions::new().read(true).write(access == Access::ReadWrite).open(path)?;
-        let reader = (access == Access::Read).then(|| path.to_owned());
-        Ok(Box::new(RealFile::new(file, reader)?))
+        Ok(Box::new(RealFile::new(file, Some(path.to_owned()))?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    /// Checks first, because std has no atomic form. The callers hold the lock of the directory.
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match fs::symlink_metadata(to) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => fs::rename(from, to),
+            found => found.and(Err(io::ErrorKind::AlreadyExists.into())),
+        }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -109,22 +126,26 @@ impl Vfs for RealVfs {
         }
         // Write the id only after taking the lock, for processes that are refused later. Overwrite before truncating,
         // so that no new block is needed. A full disk is no reason to refuse the lock.
-        let holder = std::process::id().to_string();
-        let written = file.write_all_at(holder.as_bytes(), 0);
-        match written.and_then(|()| file.set_len(holder.len() as u64)) {
+        let lock = RealLock { file, path: path.to_owned(), process: std::process::id() };
+        let holder = lock.process.to_string();
+        let written = lock.file.write_all_at(holder.as_bytes(), 0);
+        match written.and_then(|()| lock.file.set_len(holder.len() as u64)) {
             Err(error) if NoRoom::of(&error).is_none() => Err(error),
-            _ => Ok(Box::new(RealLock { _file: file })),
+            _ => Ok(Box::new(lock)),
         }
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
         match fs::File::open(path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            // The lock is released when the file is closed, at the end of this statement.
-            opened => match opened?.try_lock_shared() {
-                Err(fs::TryLockError::WouldBlock) => Ok(true),
-                free => Ok(free.map(|()| false)?),
-            },
+            opened => {
+                let file = opened?;
+                match file.try_lock_shared() {
+                    Err(fs::TryLockError::WouldBlock) => Ok(true),
+                    Err(fs::TryLockError::Error(error)) => Err(error),
+                    Ok(()) => file.unlock().map(|()| false),
+                }
+            }
         }
     }
 }
@@ -132,6 +153,18 @@ impl Vfs for RealVfs {
 /// `Path::parent` of a bare name is the empty path, which the operating system rejects.
 fn or_current_dir(dir: &Path) -> &Path {
     if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
+}
+
+/// Whether `path` names `file`. It needs no descriptor.
+fn has_name(file: &fs::File, path: &Path) -> io::Result<bool> {
+    let named = match fs::metadata(path) {
+        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(false);
+        }
+        named => named?,
+    };
+    let own = file.metadata()?;
+    Ok((named.dev(), named.ino()) == (own.dev(), own.ino()))
 }
 
 #[derive(Debug)]
@@ -146,23 +179,23 @@ struct RealFile {
     map: Mutex<Bytes>,
     /// Held while the file's cursor is in use.
     cursor: Mutex<()>,
-    /// The path of a file that was opened for reading, until the shared lock is held.
-    reader: Option<PathBuf>,
+    /// The path of a file that was opened by its name, until the shared lock is held.
+    unlocked: Option<PathBuf>,
 }
 
 impl RealFile {
-    fn new(file: fs::File, reader: Option<PathBuf>) -> io::Result<Self> {
+    fn new(file: fs::File, unlocked: Option<PathBuf>) -> io::Result<Self> {
         let (file, first, truncated) = (Arc::new(file), OnceLock::new(), AtomicBool::new(false));
         let cursor = Mutex::new(());
-        let mut new = Self { file, first, truncated, map: Mutex::default(), cursor, reader };
+        let mut new = Self { file, first, truncated, map: Mutex::default(), cursor, unlocked };
         let mut held = new.lock_shared()?;
-        if !held && new.reader.is_some() {
+        if !held && new.unlocked.is_some() {
             // `is_viewed` holds the exclusive lock for microseconds.
             thread::sleep(LOCK_RETRY_PAUSE);
             held = new.lock_shared()?;
         }
         if held {
-            new.reader = None;
+            new.unlocked = None;
         }
         Ok(new)
     }
@@ -171,7 +204,7 @@ impl RealFile {
         self.truncated.load(Ordering::Acquire)
     }
 
-    /// Takes a shared lock, which keeps the file from being overwritten. If the file was opened for reading, it must
+    /// Takes a shared lock, which keeps the file from being overwritten. If the file was opened by its name, it must
     /// still have its name: a writer renames a file first, then checks for locks, and then overwrites it. Returns false
     /// if another process holds the exclusive lock.
     fn lock_shared(&self) -> io::Result<bool> {
@@ -181,11 +214,8 @@ impl RealFile {
             // Without file locks, `is_viewed` is always true, and nothing is overwritten.
             Err(fs::TryLockError::Error(_)) => return Ok(true),
         }
-        let Some(path) = &self.reader else { return Ok(true) };
-        let same = fs::metadata(path).and_then(|named| {
-            let now = self.file.metadata()?;
-            Ok((named.dev(), named.ino()) == (now.dev(), now.ino()))
-        });
+        let Some(path) = &self.unlocked else { return Ok(true) };
+        let same = has_name(&self.file, path);
         if same.as_ref().is_ok_and(|same| *same) {
             return Ok(true);
         }
@@ -237,7 +267,7 @@ impl File for RealFile {
             if size < end as u64 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if self.reader.is_some() && !self.lock_shared()? {
+            if self.unlocked.is_some() && !self.lock_shared()? {
                 return Err(io::ErrorKind::NotFound.into());
             }
             let bytes = mmap::map(&self.file, size)?;
@@ -264,6 +294,10 @@ impl File for RealFile {
         !alone || !shared || self.file.metadata().map_or(true, |data| data.nlink() > 1)
     }
 
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        has_name(&self.file, path)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -284,13 +318,29 @@ impl File for RealFile {
     }
 }
 
-/// Closing the file releases the lock.
 #[derive(Debug)]
 struct RealLock {
-    _file: fs::File,
+    file: fs::File,
+    path: PathBuf,
+    /// The process that took the lock.
+    process: u32,
 }
 
-impl Lock for RealLock {}
+impl Lock for RealLock {
+    fn is_in_place(&self) -> io::Result<bool> {
+        has_name(&self.file, &self.path)
+    }
+}
+
+/// Closing the file is not enough: a child process shares the lock from its `fork` to its `exec` (flock(2)). For the
+/// same reason, a child must not unlock the file.
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        if self.process == std::process::id() {
+            let _ = self.file.unlock(); // closing the file follows in any case
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -467,6 +517,21 @@ mod tests {
     fn a_lock_needs_no_room() {
         let full = Path::new("/dev/full"); // every write fails with ENOSPC
         RealVfs.lock(full).expect("locked, although the process id cannot be written");
+    }
+
+    /// A child process has such a copy of the descriptor from its `fork` to its `exec`.
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let tmp = tempfile::tempdir().expect("tempdir");
+        let path = tmp.path().join("LOCK");
+        let file = fs::File::create(&path).expect("creates");
+        file.lock().expect("free");
+        let copy = || file.try_clone().expect("a descriptor");
+        let own = std::process::id();
+        drop(RealLock { file: copy(), path: path.clone(), process: own + 1 });
+        assert!(RealVfs.is_locked(&path).expect("asks"), "W7: a child has unlocked the file");
+        drop(RealLock { file: copy(), path: path.clone(), process: own });
+        assert!(!RealVfs.is_locked(&path).expect("asks"), "W7: the copy keeps the lock");
     }
 
     #[test]

@@ -95,16 +95,41 @@ fn the_same_operations_write_the_same_bytes() {
     assert!(text == golden, "the bytes of format version 1 have changed");
 }
 
-#[test]
-fn files_of_format_version_1_are_read() {
-    let golden = std::fs::read_to_string(GOLDEN).expect("reads");
+fn disk_of(golden: &str) -> SimDisk {
     let disk = SimDisk::new();
     disk.create_dir_all(DIR.as_ref()).expect("creates");
     for (number, text) in (1..).zip(golden.split("\n\n")) {
         let file = disk.create_new(&segment(number)).expect("creates");
         file.write_all_at(&parse_hex_dump(text), 0).expect("writes");
     }
-    check(&reopen(&disk).expect("opens"));
+    disk
+}
+
+#[test]
+fn files_of_format_version_1_are_read() {
+    let golden = std::fs::read_to_string(GOLDEN).expect("reads");
+    check(&reopen(&disk_of(&golden)).expect("opens"));
+}
+
+/// A truncation into a sealed segment, a later entry, and a truncation at the end.
+#[test]
+fn truncations_keep_their_bytes_and_their_effect() {
+    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/truncation.txt");
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"member 1").expect("creates");
+    append(&log, &Batch::of(&sized_entries(1..=3, 1, 6000)));
+    append(&log, &Batch::of(&sized_entries(4..=6, 2, 6000)));
+    let _ = log.truncate(3).expect("truncates");
+    append(&log, &Batch::of(&sized_entries(3..=5, 3, 6000)));
+    let _ = log.truncate(4).expect("truncates");
+    log.close().expect("closes");
+    if std::env::var_os("OARLOCK_BLESS").is_some() {
+        std::fs::write(FILE, dump(&disk)).expect("writes");
+    }
+    let golden = std::fs::read_to_string(FILE).expect("reads");
+    assert!(dump(&disk) == golden, "the bytes of a truncation have changed");
+    let kept = [sized_entries(1..=2, 1, 6000), sized_entries([3], 3, 6000)].concat();
+    assert_eq!(all_entries(&reopen(&disk_of(&golden)).expect("opens")), kept);
 }
 
 /// The worked example of `docs/wal-format.md`.

@@ -5,7 +5,7 @@ use oarlock_wal::{Error, HardState, Recovery, SnapshotMark};
 use proptest::prelude::*;
 
 use crate::util::{
-    DIR, FRAMES_START, Model, OwnedBatch, SEGMENT_LEN, SEGMENT_SIZE, options, reopen, sized_entries,
+    DIR, FRAMES_START, Model, OwnedBatch, SEGMENT_LEN, SEGMENT_SIZE, options, sized_entries,
 };
 
 /// Raw numbers, whose meaning depends on the state in which the operation runs.
@@ -19,6 +19,9 @@ enum Op {
         metadata: bool,
     },
     Compact {
+        back: u64,
+    },
+    Truncate {
         back: u64,
     },
     Install {
@@ -57,6 +60,7 @@ fn op() -> impl Strategy<Value = Op> {
             back: back.saturating_sub(3), count, len, state, metadata
         }),
         2 => (0_u64..20).prop_map(|back| Op::Compact { back }),
+        2 => (0_u64..25).prop_map(|back| Op::Truncate { back }),
         1 => (0_u64..9, 0_u64..3).prop_map(|(ahead, count)| Op::Install { ahead, count }),
         2 => (0_u64..9).prop_map(|back| Op::Release { back }),
         1 => (1_u64..5).prop_map(|segments| Op::Retain { segments }),
@@ -116,7 +120,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_says_what_the_model_says(ops in prop::collection::vec(op(), 1..60)) {
+    fn a_log_says_what_the_model_says(ops in prop::collection::vec(op(), 1..60), mmap: bool) {
+        let options = |disk: &SimDisk| options(disk).mmap(mmap);
         let mut disk = SimDisk::new();
         let mut log = options(&disk).create(DIR, b"me").expect("creates");
         let first = Model { metadata: "me".into(), released: 1, ..Model::default() };
@@ -139,6 +144,12 @@ proptest! {
                         prop_assert!(log.first_index() <= first.max(before));
                         model.released = model.released.max(before);
                         since = vec![model];
+                    }
+                    Op::Truncate { back } => {
+                        let index = (last + 1).saturating_sub(back).max(covered + 1);
+                        let _ = log.truncate(index).expect("not covered");
+                        model.truncate(index);
+                        since.push(model);
                     }
                     Op::Sync => {
                         log.sync().expect("syncs");
@@ -185,7 +196,7 @@ proptest! {
                     }
                     Op::PowerCut(seed) => {
                         disk = disk.reboot(Unsynced::Random(seed));
-                        log = reopen(&disk).expect("opens");
+                        log = options(&disk).open(DIR).expect("opens");
                         let (released, states) = (model.released, since.clone());
                         let found = states.into_iter().rev().find_map(|state| {
                             let state = Model { released, ..state };
@@ -212,6 +223,8 @@ proptest! {
                             _ => matches!(refused, Err(Error::TooLarge { .. })),
                         };
                         prop_assert!(expected, "{refused:?}");
+                        let refused = log.truncate(covered);
+                        prop_assert!(matches!(refused, Err(Error::Covered { .. })), "{refused:?}");
                         let refused = log.release(covered + 2);
                         prop_assert!(matches!(refused, Err(Error::NotCovered { .. })), "{refused:?}");
                     }

@@ -144,13 +144,16 @@ fn build_sample() -> Sample {
 enum OpenMode {
     /// Opened for writing, then everything read.
     Open,
+    /// The same, by calls instead of maps.
+    Calls,
     /// The same, with every byte verified when it is opened.
     Verify,
     /// Opened for reading only, which verifies every byte, then everything read.
     ReadOnly,
 }
 
-const OPEN_MODES: [OpenMode; 3] = [OpenMode::Open, OpenMode::Verify, OpenMode::ReadOnly];
+const OPEN_MODES: [OpenMode; 4] =
+    [OpenMode::Open, OpenMode::Calls, OpenMode::Verify, OpenMode::ReadOnly];
 
 /// The result of opening and reading a damaged log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,8 +174,11 @@ impl Sample {
     fn open_and_read(&self, disk: &SimDisk, mode: OpenMode) -> Verdict {
         let disk = disk.fork();
         let contents = match mode {
-            OpenMode::Open | OpenMode::Verify => {
-                options(&disk).verify(mode == OpenMode::Verify).open(DIR).map(|log| {
+            OpenMode::Open | OpenMode::Calls | OpenMode::Verify => options(&disk)
+                .mmap(mode != OpenMode::Calls)
+                .verify(mode == OpenMode::Verify)
+                .open(DIR)
+                .map(|log| {
                     let range = (log.first_index(), log.last_index());
                     let entries = (range.0..=range.1).map(|index| log.entry(index)).collect();
                     Contents {
@@ -180,8 +186,7 @@ impl Sample {
                         range,
                         entries,
                     }
-                })
-            }
+                }),
             OpenMode::ReadOnly => options(&disk).open_read_only(DIR).map(|log| {
                 let range = (log.first_index(), log.last_index());
                 let entries = (range.0..=range.1).map(|index| log.entry(index)).collect();

@@ -102,6 +102,8 @@ workloads! {
     unprepared_rolls_survive_every_crash: "roll-unprepared";
     overwriting_survives_every_crash: "overwrite";
     overwriting_across_segments_survives_every_crash: "overwrite-across";
+    truncating_survives_every_crash: "truncate";
+    truncating_across_segments_survives_every_crash: "truncate-across";
     releasing_survives_every_crash: "release";
     recycling_survives_every_crash: "recycle";
     compacting_survives_every_crash: "compact";

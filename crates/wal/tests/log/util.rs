@@ -125,7 +125,7 @@ impl Model {
             self.mark = Some(mark.clone());
         }
         if let Some(first) = batch.entries.first() {
-            self.entries.split_off(&first.index);
+            self.truncate(first.index);
             self.entries.extend(batch.entries.iter().map(|e| (e.index, e.clone())));
             self.last = first.index + batch.entries.len() as u64 - 1;
         }
@@ -135,6 +135,12 @@ impl Model {
         if let Some(mark) = &batch.compact {
             self.mark = Some(mark.clone());
         }
+    }
+
+    /// Removes the entries from `index` on.
+    pub(crate) fn truncate(&mut self, index: u64) {
+        self.entries.split_off(&index);
+        self.last = self.last.min(index - 1);
     }
 
     /// How the log differs from this model, in words.

@@ -170,7 +170,9 @@ impl Checker {
         if nested {
             recovering.record();
         }
-        let (log, found) = self.open(recording, &recovering, window);
+        // One way of reading recovers, and the other reads the result.
+        let mmap = digest >> 32 & 1 == 0;
+        let (log, found) = self.open(recording, &recovering, window, mmap);
         let recovery = log.recovery().clone();
         self.counts.torn += u64::from(recovery.torn.is_some());
         self.counts.rewritten += u64::from(recovery.rewritten > 0);
@@ -182,7 +184,7 @@ impl Checker {
         // What the recovery accepted is durable (O20), and a second recovery finds nothing to do.
         let only = Window { promised: found, begun: found, ..window };
         let again = recovering.after(Unsynced::Lost);
-        let (log, _) = self.open(recording, &again, only);
+        let (log, _) = self.open(recording, &again, only, !mmap);
         if log.recovery().torn.is_some() || log.recovery().rewritten > 0 {
             self.fail(format_args!("recovered twice: {recovery:?}, then {:?}", log.recovery()));
         }
@@ -208,8 +210,15 @@ impl Checker {
         }
     }
 
-    fn open(&self, recording: &Recording, disk: &SimDisk, window: Window) -> (Wal, usize) {
-        let open = || options(disk).open(DIR);
+    /// Opens the log, which reads through maps or by calls, and finds the state of the history that it is in.
+    fn open(
+        &self,
+        recording: &Recording,
+        disk: &SimDisk,
+        window: Window,
+        mmap: bool,
+    ) -> (Wal, usize) {
+        let open = || options(disk).mmap(mmap).open(DIR);
         let log = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(open)) {
             Ok(Ok(log)) => log,
             Ok(Err(error)) => self.fail(format_args!("refused: {error}")),
@@ -241,7 +250,7 @@ impl Checker {
         let opened = options(&opening).open(DIR);
         let killed = opening.kill();
         drop(opened); // closes nothing: its disk is gone
-        let (log, found) = self.open(recording, &killed, window);
+        let (log, found) = self.open(recording, &killed, window, true);
         let next = recording.history[found].last + 1;
         let entries = sized_entries(next..next + 1, LATER_TERM, 600);
         if let Err(error) = log.append(&Batch::of(&entries)) {
@@ -316,7 +325,7 @@ impl Checker {
             Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {}
             Err(error) => self.fail(format_args!("refused on a full disk: {error}")),
         }
-        self.open(recording, &full.after(Unsynced::Lost), window);
+        self.open(recording, &full.after(Unsynced::Lost), window, true);
     }
 
     /// Crashes a recorded recovery at each of its points.

@@ -164,6 +164,29 @@ impl Player {
         });
     }
 
+    /// Removes the last `back` entries, as far as no snapshot covers them. Later entries get a new term.
+    pub(crate) fn truncate(&mut self, back: u64) {
+        self.term += 1;
+        let index = (self.model().last + 1).saturating_sub(back).max(self.covered() + 1);
+        let mut model = self.model().clone();
+        model.truncate(index);
+        self.history.push(model);
+        self.disk.note(format!("begun {}", self.history.len() - 1));
+        let _ = self.log().truncate(index).expect("not covered");
+    }
+
+    /// Appends metadata until the next segment is begun.
+    pub(crate) fn roll_without_entries(&mut self) {
+        let rolls = self.log().stats().rolls;
+        while self.log().stats().rolls == rolls {
+            self.append(OwnedBatch {
+                metadata: Some(vec![7; 900].into()),
+                ..OwnedBatch::default()
+            });
+        }
+        self.append(OwnedBatch { metadata: Some("me".into()), ..OwnedBatch::default() });
+    }
+
     /// Appends a batch with every kind of frame.
     pub(crate) fn append_every_kind(&mut self, count: u64, len: usize) {
         let batch = self.next_batch(count, len);

@@ -11,7 +11,7 @@ pub(crate) fn first_segment(workload: &str) -> u64 {
     if workload == "vectored" { 4 * SEGMENT_SIZE } else { SEGMENT_SIZE }
 }
 
-pub(crate) const ALL: [Workload; 18] = [
+pub(crate) const ALL: [Workload; 20] = [
     ("append", append),
     ("frames", frames),
     ("vectored", vectored),
@@ -19,6 +19,8 @@ pub(crate) const ALL: [Workload; 18] = [
     ("roll-unprepared", roll_unprepared),
     ("overwrite", overwrite),
     ("overwrite-across", overwrite_across),
+    ("truncate", truncate),
+    ("truncate-across", truncate_across),
     ("release", release),
     ("recycle", recycle),
     ("compact", compact),
@@ -146,6 +148,51 @@ fn overwrite_across(player: &mut Player) {
     player.sync();
     player.finish();
     player.idle();
+}
+
+fn truncate(player: &mut Player) {
+    player.append_entries(6, 60);
+    player.sync();
+    for _ in 0..4 {
+        let (back, count) = (player.rng.u64(..7), player.rng.u64(..3));
+        player.truncate(back);
+        if player.rng.bool() {
+            player.sync();
+        }
+        player.append_entries(count, 50);
+    }
+    player.truncate(1);
+    player.reopen();
+}
+
+/// Truncations into sealed segments. Those are then released, so that the oldest segment removes entries that no file
+/// holds, and may hold none itself.
+fn truncate_across(player: &mut Player) {
+    player.prepare();
+    fill_segment(player);
+    fill_segment(player);
+    player.sync();
+    if player.rng.bool() {
+        player.finish();
+    }
+    let back = player.rng.u64(8..20);
+    player.truncate(back);
+    if player.rng.bool() {
+        player.roll_without_entries();
+    }
+    if player.rng.bool() {
+        player.sync();
+        player.finish();
+    }
+    fill_segment(player);
+    let back = player.rng.u64(..12);
+    player.truncate(back);
+    player.compact(0, "conf");
+    player.release(player.covered() + 1);
+    player.finish();
+    player.append_entries(2, 30);
+    player.truncate(2);
+    player.reopen();
 }
 
 fn release(player: &mut Player) {

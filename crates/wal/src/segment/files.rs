@@ -1,0 +1,188 @@
+//! Bounds the descriptors and maps of a log, however many segments it has (W11).
+//!
+//! The newest segments stay open, and are read through maps. An older one is opened again when it is read, and read by
+//! calls, so that the entries which a reader holds keep no file open.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+
+use crate::vfs::{Access, File, Vfs};
+
+/// How many of the newest segments stay open. It exceeds the sum of the unsynced and the prepared segments, so a file
+/// is always synced through the descriptor that wrote it.
+const MAX_NEWEST: usize = 32;
+
+/// How many older segments are open at a time.
+const MAX_REOPENED: usize = 8;
+
+/// The files of one log.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) access: Access,
+    /// False if the options or the file system allow no maps.
+    has_maps: AtomicBool,
+    newest: Queue,
+    reopened: Queue,
+}
+
+/// Open files, in the order in which they were opened.
+#[derive(Debug, Default)]
+struct Queue(Mutex<VecDeque<Weak<Slot>>>);
+
+/// The handle of a segment, or `None` while its file is closed.
+type Slot = RwLock<Option<Handle>>;
+
+#[derive(Debug)]
+struct Handle {
+    file: Arc<dyn File>,
+    is_newest: bool,
+}
+
+/// The file of one segment, open or not.
+#[derive(Debug)]
+pub(super) struct SegmentFile {
+    pub(super) files: Arc<Files>,
+    pub(super) path: PathBuf,
+    slot: Arc<Slot>,
+}
+
+impl Files {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, access: Access, has_maps: bool) -> Arc<Self> {
+        let (newest, reopened) = Default::default();
+        Arc::new(Self { vfs, access, has_maps: has_maps.into(), newest, reopened })
+    }
+
+    /// A view of `file`, or `None` if it has to be read by calls.
+    #[inline]
+    fn view(&self, file: &dyn File, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
+        if !self.has_maps.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        file.view(offset.into(), len as usize)
+            .map_or_else(|error| self.failed(error), |view| Ok(Some(view)))
+    }
+
+    #[cold]
+    fn failed(&self, error: io::Error) -> io::Result<Option<Bytes>> {
+        if error.kind() != io::ErrorKind::Unsupported {
+            return Err(error);
+        }
+        if self.has_maps.swap(false, Ordering::Relaxed) {
+            log::info!("the log's files cannot be mapped, and are read by calls: {error}");
+        }
+        Ok(None)
+    }
+}
+
+impl Queue {
+    /// Closes the oldest files until one more fits `limit`. A file that a thread is using stays open for now.
+    fn make_room(&self, limit: usize) {
+        let mut closed = Vec::new(); // dropped after the lock, because unmapping takes time
+        let mut queue = self.0.lock();
+        queue.retain(|slot| slot.strong_count() > 0);
+        let mut excess = (queue.len() + 1).saturating_sub(limit);
+        queue.retain(|slot| {
+            let Some(slot) = slot.upgrade().filter(|_| excess > 0) else { return true };
+            excess -= 1;
+            let mut slot = slot.write();
+            closed.extend(slot.take_if(|handle| Arc::strong_count(&handle.file) == 1));
+            slot.is_some()
+        });
+    }
+
+    fn push(&self, slot: &Arc<Slot>) {
+        self.0.lock().push_back(Arc::downgrade(slot));
+    }
+
+    fn remove(&self, slot: &Arc<Slot>) {
+        self.0.lock().retain(|other| other.as_ptr() != Arc::as_ptr(slot));
+    }
+}
+
+impl SegmentFile {
+    /// The newest file of the log.
+    pub(super) fn new(files: &Arc<Files>, path: PathBuf, file: Box<dyn File>) -> Self {
+        let new = Self { files: files.clone(), path, slot: Arc::default() };
+        new.set_newest(file.into());
+        new
+    }
+
+    fn set_newest(&self, file: Arc<dyn File>) {
+        self.files.newest.make_room(MAX_NEWEST);
+        *self.slot.write() = Some(Handle { file, is_newest: true });
+        self.files.newest.push(&self.slot);
+    }
+
+    /// Counts the file as the newest again. For a segment that is going to be written, after the log was opened.
+    pub(super) fn renew(&self) -> io::Result<()> {
+        let file = self.get()?;
+        self.files.newest.remove(&self.slot);
+        self.files.reopened.remove(&self.slot);
+        self.set_newest(file);
+        Ok(())
+    }
+
+    /// The open file. It is not closed while the result is held.
+    pub(super) fn get(&self) -> io::Result<Arc<dyn File>> {
+        if let Some(handle) = &*self.slot.read() {
+            return Ok(handle.file.clone());
+        }
+        // Closing comes first, so that a process without free descriptors gets one.
+        self.files.reopened.make_room(MAX_REOPENED);
+        let file: Arc<dyn File> = self.files.vfs.open(&self.path, self.files.access)?.into();
+        {
+            let mut slot = self.slot.write();
+            if let Some(handle) = &*slot {
+                return Ok(handle.file.clone()); // another thread was faster
+            }
+            *slot = Some(Handle { file: file.clone(), is_newest: false });
+        }
+        self.files.reopened.push(&self.slot);
+        Ok(file)
+    }
+
+    /// A view for a reader to keep, or `None` if the bytes have to be read by calls. It opens no file.
+    #[inline]
+    pub(super) fn lasting_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
+        match &*self.slot.read() {
+            Some(Handle { file, is_newest: true }) => self.files.view(&**file, offset, len),
+            _ => Ok(None),
+        }
+    }
+
+    /// A view that the caller drops soon, or `None` if the log has no maps.
+    pub(super) fn brief_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
+        self.files.view(&*self.get()?, offset, len)
+    }
+
+    /// Whether a reader is known to hold bytes of the file. A closed file is checked again before it is overwritten.
+    pub(super) fn is_viewed(&mut self) -> bool {
+        let mut slot = self.slot.write();
+        slot.as_mut().is_some_and(|it| Arc::get_mut(&mut it.file).is_none_or(File::is_viewed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RealVfs;
+
+    /// The files of sysfs can be read, but not mapped.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_without_maps_is_read_by_calls() {
+        let files = Files::new(Arc::new(RealVfs), Access::Read, true);
+        let path = PathBuf::from("/sys/devices/system/cpu/online");
+        let file = RealVfs.open(&path, Access::Read).expect("opens");
+        let file = SegmentFile::new(&files, path, file);
+        assert_eq!(file.lasting_view(0, 1).expect("W11"), None);
+        assert!(!files.has_maps.load(Ordering::Relaxed));
+    }
+}
