@@ -27,6 +27,8 @@ pub use join::{JoinError, match_peers};
 mod levels;
 pub use levels::{Levels, ParseLevelsError};
 
+mod plain;
+
 mod profile;
 pub use profile::Profile;
 

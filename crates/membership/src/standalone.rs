@@ -7,8 +7,8 @@ use serde::Serialize;
 use crate::change::raft_change;
 use crate::record::ConfState;
 use crate::{
-    Change, ChangeEntry, ChangeRequest, Cluster, Configuration, ConfigurationError, Disagreement,
-    EntryKind, EntryView, Member, PlannedEntry, UnreadableChange, rescued_cluster_id,
+    Change, ChangeEntry, ChangeError, ChangeRequest, Cluster, Configuration, ConfigurationError,
+    Disagreement, EntryKind, EntryView, Member, PlannedEntry, UnreadableChange, rescued_cluster_id,
 };
 
 mod report;
@@ -268,7 +268,34 @@ impl StandalonePlan {
         entries: impl IntoIterator<Item = EntryView<'e>>,
         uncommitted_tail: UncommittedTail,
         epoch: u64,
+        on_normal: impl FnMut(&mut Cluster, &EntryView<'e>),
+    ) -> Result<Self, PlanError> {
+        Self::plan(survivor, entries, uncommitted_tail, epoch, on_normal, Cluster::apply_request)
+    }
+
+    /// As [`new`](Self::new), for a log that is applied with [`Cluster::apply_plain_entry`].
+    ///
+    /// # Errors
+    /// [`PlanError`].
+    pub fn of_plain_entries<'e>(
+        survivor: &Survivor<'_>,
+        entries: impl IntoIterator<Item = EntryView<'e>>,
+        uncommitted_tail: UncommittedTail,
+        epoch: u64,
+        on_normal: impl FnMut(&mut Cluster, &EntryView<'e>),
+    ) -> Result<Self, PlanError> {
+        let apply: Apply =
+            |cluster, before, request| cluster.apply_plain_entry(before, request.entry());
+        Self::plan(survivor, entries, uncommitted_tail, epoch, on_normal, apply)
+    }
+
+    fn plan<'e>(
+        survivor: &Survivor<'_>,
+        entries: impl IntoIterator<Item = EntryView<'e>>,
+        uncommitted_tail: UncommittedTail,
+        epoch: u64,
         mut on_normal: impl FnMut(&mut Cluster, &EntryView<'e>),
+        apply: Apply,
     ) -> Result<Self, PlanError> {
         let id = survivor.member.id;
         if id == 0 {
@@ -300,7 +327,7 @@ impl StandalonePlan {
                 extend(&mut discarded, &entry);
             } else {
                 extend(&mut kept, &entry);
-                log.replay(&entry, &mut on_normal)?;
+                log.replay(&entry, &mut on_normal, apply)?;
             }
         }
         if before.commit > last_index {
@@ -386,6 +413,9 @@ fn orders(configuration: &Configuration, member: &Member) -> (Vec<ChangeEntry>, 
     (orders, removed)
 }
 
+/// The method with which the survivor's apply loop applies a conf change.
+type Apply = fn(&mut Cluster, &Configuration, &ChangeRequest) -> Result<Configuration, ChangeError>;
+
 /// The membership after the kept entries, as the apply loop computes it.
 struct Replay {
     cluster: Option<Cluster>,
@@ -413,6 +443,7 @@ impl Replay {
         &mut self,
         entry: &EntryView<'e>,
         on_normal: &mut impl FnMut(&mut Cluster, &EntryView<'e>),
+        apply: Apply,
     ) -> Result<(), PlanError> {
         let next = match &mut self.cluster {
             Some(cluster) => match ChangeRequest::read(entry)? {
@@ -422,7 +453,7 @@ impl Replay {
                 }
                 Some(request) => {
                     self.newest_epoch = self.newest_epoch.max(request.entry().rescue.unwrap_or(0));
-                    cluster.apply_request(&self.configuration, &request).ok()
+                    apply(cluster, &self.configuration, &request).ok()
                 }
             },
             _ => {

@@ -1,6 +1,6 @@
 //! Compares URLs by the address that they name.
 
-use std::net::IpAddr;
+use std::net::Ipv6Addr;
 
 /// Whether two URLs name the same address, even if they spell it differently.
 ///
@@ -62,13 +62,26 @@ pub(crate) fn normal(url: &str) -> String {
         _ => authority.len(),
     };
     let (host, port) = authority.split_at(port_at);
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let host = match bare.parse::<IpAddr>().map(|address| address.to_canonical()) {
-        Ok(IpAddr::V4(address)) => address.to_string(),
-        Ok(IpAddr::V6(address)) => format!("[{address}]"),
-        Err(_) => host.to_ascii_lowercase(),
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = match bracketed.and_then(ipv6) {
+        Some((address, Some(zone))) => format!("[{address}%25{zone}]"),
+        Some((address, None)) => {
+            address.to_ipv4_mapped().map_or(format!("[{address}]"), |v4| v4.to_string())
+        }
+        None => host.to_ascii_lowercase(),
     };
     format!("{scheme}://{host}{port}{path}")
+}
+
+/// The address and the zone in the text between brackets. RFC 6874 writes `%25` before a zone, and most people `%`.
+pub(crate) fn ipv6(text: &str) -> Option<(Ipv6Addr, Option<&str>)> {
+    let Some((address, zone)) = text.split_once('%') else {
+        return Some((text.parse().ok()?, None));
+    };
+    let zone = zone.strip_prefix("25").filter(|rest| !rest.is_empty()).unwrap_or(zone);
+    let is_name = !zone.is_empty()
+        && zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte));
+    is_name.then_some((address.parse().ok()?, Some(zone)))
 }
 
 #[cfg(test)]
@@ -88,6 +101,7 @@ mod tests {
             ("https://[2001:db8::1]", "https://[2001:0db8:0:00:000:0000:0:01]"),
             ("http://[::ffff:10.0.0.1]:2380", "http://10.0.0.1:2380"),
             ("http://[::ffff:a00:1]:2380", "http://10.0.0.1:2380"),
+            ("http://[FE80::0:1%eth0]:2380", "http://[fe80::1%25eth0]:2380"),
             ("HTTP://Node-1.example:2380", "http://node-1.EXAMPLE:2380"),
         ] {
             assert!(same_url(one, other) && same_url(other, one), "{one} and {other}");
@@ -101,6 +115,7 @@ mod tests {
             ("http://[::1]:2380", "http://[::1]:2381"),
             ("http://[::1]:2380", "https://[::1]:2380"),
             ("http://[::1]:2380", "http://127.0.0.1:2380"),
+            ("http://[fe80::1%eth0]:2380", "http://[fe80::1%eth1]:2380"),
             ("http://a:80", "http://a"),
             ("http://a:1/raft", "http://a:1/Raft"),
             ("http://a:1", "http://a:1/"),

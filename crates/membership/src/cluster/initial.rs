@@ -85,7 +85,8 @@ pub enum UrlFault {
 }
 
 /// Checks that a peer URL is `http://host:port` or `https://host:port` and nothing more, as in etcd (`NewURLs` in
-/// `client/pkg/types/urls.go`; etcd also allows unix sockets).
+/// `client/pkg/types/urls.go`; etcd also allows unix sockets). A link-local IPv6 address may have a zone, as in
+/// `[fe80::1%25eth0]` or `[fe80::1%eth0]`. `oarlock-transport` can dial every URL that passes.
 ///
 /// # Errors
 /// [`UrlFault`].
@@ -105,9 +106,11 @@ pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
     }
     let (host, port) = rest.rsplit_once(':').ok_or(UrlFault::HostPort)?;
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let named = bracketed.unwrap_or(host);
-    let colons_fit = bracketed.is_some() || !host.contains([':', '[', ']']);
-    if named.is_empty() || !colons_fit || host.contains(|c: char| c.is_whitespace() || c == '@') {
+    let is_host = match bracketed {
+        Some(address) => crate::url::ipv6(address).is_some(),
+        None => !host.is_empty() && !host.contains([':', '[', ']']),
+    };
+    if !is_host || host.len() > 255 || host.contains(|c: char| c.is_whitespace() || c == '@') {
         return Err(UrlFault::HostPort);
     }
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());

@@ -3,5 +3,6 @@
 mod cluster;
 mod configuration;
 mod founding;
+mod plain;
 mod properties;
 mod standalone;
