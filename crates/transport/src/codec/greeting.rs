@@ -214,45 +214,57 @@ struct RefusalRecord {
     reason: String,
 }
 
-/// Encodes a refusal as the head of a frame.
-pub(crate) fn encode_refusal(refusal: &Refusal) -> Bytes {
-    let (code, a, b, reason) = match refusal {
-        Refusal::WrongCluster { ours, theirs } => (1, *ours, *theirs, ""),
-        Refusal::WrongMember { expected, actual } => (2, *expected, *actual, ""),
-        Refusal::UnknownMember => (3, 0, 0, ""),
-        Refusal::Removed => (4, 0, 0, ""),
-        Refusal::Incompatible { ours, theirs } => (5, u64::from(*ours), u64::from(*theirs), ""),
-        Refusal::Rejected { reason } => (6, 0, 0, reason.as_str()),
-        Refusal::Protocol { reason } => (7, 0, 0, reason.as_str()),
-        Refusal::Busy => (8, 0, 0, ""),
-        Refusal::Stopping => (9, 0, 0, ""),
-        Refusal::NoAnswer => (10, 0, 0, ""),
-        Refusal::WrongCertificate { reason } => (11, 0, 0, reason.as_str()),
-    };
-    let reason = shorten(reason).to_owned();
-    RefusalRecord { code, a, b, reason }.encode_to_vec().into()
-}
+impl Refusal {
+    /// The bytes in which a transport of your own can send the refusal. They are those of the TCP protocol, and every
+    /// version decodes them. A reason is cut to 512 bytes.
+    ///
+    /// ```
+    /// use oarlock_transport::Refusal;
+    /// assert_eq!(Refusal::decode(&Refusal::Removed.encode()), Refusal::Removed);
+    /// assert!(matches!(Refusal::decode(b"\xff"), Refusal::Rejected { .. }));
+    /// ```
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let (code, a, b, reason) = match self {
+            Self::WrongCluster { ours, theirs } => (1, *ours, *theirs, ""),
+            Self::WrongMember { expected, actual } => (2, *expected, *actual, ""),
+            Self::UnknownMember => (3, 0, 0, ""),
+            Self::Removed => (4, 0, 0, ""),
+            Self::Incompatible { ours, theirs } => (5, u64::from(*ours), u64::from(*theirs), ""),
+            Self::Rejected { reason } => (6, 0, 0, reason.as_str()),
+            Self::Protocol { reason } => (7, 0, 0, reason.as_str()),
+            Self::Busy => (8, 0, 0, ""),
+            Self::Stopping => (9, 0, 0, ""),
+            Self::NoAnswer => (10, 0, 0, ""),
+            Self::WrongCertificate { reason } => (11, 0, 0, reason.as_str()),
+        };
+        let reason = shorten(reason).to_owned();
+        RefusalRecord { code, a, b, reason }.encode_to_vec().into()
+    }
 
-/// Decodes the head of a refusal. An unreadable one, or one that a later version added, becomes [`Refusal::Rejected`].
-pub(crate) fn decode_refusal(head: &Bytes) -> Refusal {
-    let Ok(RefusalRecord { code, a, b, reason }) = RefusalRecord::decode(head.clone()) else {
-        return Refusal::rejected("refused, in words that cannot be read");
-    };
-    let reason = shorten(&reason).to_owned();
-    let version = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
-    match code {
-        1 => Refusal::WrongCluster { ours: a, theirs: b },
-        2 => Refusal::WrongMember { expected: a, actual: b },
-        3 => Refusal::UnknownMember,
-        4 => Refusal::Removed,
-        5 => Refusal::Incompatible { ours: version(a), theirs: version(b) },
-        7 => Refusal::Protocol { reason },
-        8 => Refusal::Busy,
-        9 => Refusal::Stopping,
-        10 => Refusal::NoAnswer,
-        11 => Refusal::WrongCertificate { reason },
-        6 => Refusal::Rejected { reason },
-        _ => Refusal::Rejected { reason: format!("refused, with code {code} {reason}") },
+    /// Decodes the bytes of [`encode`](Self::encode). Unreadable ones, or a refusal that a later version added, become
+    /// [`Rejected`](Self::Rejected), because they still mean a refusal.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
+        let Ok(RefusalRecord { code, a, b, reason }) = RefusalRecord::decode(bytes) else {
+            return Self::rejected("refused, in words that cannot be read");
+        };
+        let reason = shorten(&reason).to_owned();
+        let version = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
+        match code {
+            1 => Self::WrongCluster { ours: a, theirs: b },
+            2 => Self::WrongMember { expected: a, actual: b },
+            3 => Self::UnknownMember,
+            4 => Self::Removed,
+            5 => Self::Incompatible { ours: version(a), theirs: version(b) },
+            7 => Self::Protocol { reason },
+            8 => Self::Busy,
+            9 => Self::Stopping,
+            10 => Self::NoAnswer,
+            11 => Self::WrongCertificate { reason },
+            6 => Self::Rejected { reason },
+            _ => Self::Rejected { reason: format!("refused, with code {code} {reason}") },
+        }
     }
 }
 
@@ -288,13 +300,13 @@ mod tests {
     proptest! {
         #[test]
         fn refusals_round_trip(refusal in refusals()) {
-            prop_assert_eq!(decode_refusal(&encode_refusal(&refusal)), refusal);
+            prop_assert_eq!(Refusal::decode(&refusal.encode()), refusal);
         }
 
         #[test]
         fn any_bytes_are_some_refusal_and_perhaps_a_greeting(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let bytes = Bytes::from(bytes);
-            let _ = decode_refusal(&bytes).label();
+            let _ = Refusal::decode(&bytes).label();
             let _ = Greeting::read(&bytes);
             prop_assert!(Requests::read(&bytes).len() <= Purpose::REVERSE.len());
         }
@@ -303,9 +315,7 @@ mod tests {
     #[test]
     fn long_reasons_are_cut_at_a_character() {
         let refusal = Refusal::rejected("ä".repeat(MAX_REASON));
-        let Refusal::Rejected { reason } = decode_refusal(&encode_refusal(&refusal)) else {
-            panic!()
-        };
+        let Refusal::Rejected { reason } = Refusal::decode(&refusal.encode()) else { panic!() };
         assert_eq!(reason, "ä".repeat(MAX_REASON / 2));
     }
 

@@ -19,7 +19,7 @@ pub(crate) use frame::{
 };
 
 mod greeting;
-pub(crate) use greeting::{Greeting, Purpose, Requests, decode_refusal, encode_refusal};
+pub(crate) use greeting::{Greeting, Purpose, Requests};
 
 mod preface;
 pub use preface::Stranger;

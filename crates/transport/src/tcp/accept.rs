@@ -76,7 +76,7 @@ fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, acce
         // The socket is new and its buffer empty, so this does not block.
         if accepts != Accepts::Tls && stream.set_nonblocking(true).is_ok() {
             let _ = write_all(&stream, &PREFACE);
-            let busy = crate::codec::encode_refusal(&Refusal::Busy);
+            let busy = Refusal::Busy.encode();
             let _ = write_frame(&stream, &mut ChecksumKey::greeting(), Kind::Refusal, &busy);
         }
         return;

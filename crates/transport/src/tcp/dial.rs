@@ -15,7 +15,7 @@ use super::wire::{Side, TlsFailure, Wire};
 use crate::Refusal;
 use crate::codec::{
     ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
-    Stranger, check_preface, decode_refusal, read_body, read_header, seal,
+    Stranger, check_preface, read_body, read_header, seal,
 };
 
 /// Why no connection was made.
@@ -166,7 +166,7 @@ pub(super) fn dial(
     let (head, _) =
         read_body(&mut reader, &header, &mut ChecksumKey::greeting()).map_err(DialError::Frame)?;
     match header.kind {
-        Kind::Refusal => Err(DialError::Refused(decode_refusal(&head))),
+        Kind::Refusal => Err(DialError::Refused(Refusal::decode(&head))),
         kind => {
             let round_trip = asked.elapsed();
             Ok(Dialled { stream, kind, head, round_trip, reader, _registered: registered })

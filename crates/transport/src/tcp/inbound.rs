@@ -269,7 +269,7 @@ fn receive(
         let end = match read {
             Ok((Header { kind: Kind::Ping, .. }, ..)) => None,
             Ok((Header { kind: Kind::Refusal, .. }, head, _)) => {
-                Some(ReceiveEnd::Refused(crate::codec::decode_refusal(&head)))
+                Some(ReceiveEnd::Refused(Refusal::decode(&head)))
             }
             Ok((Header { kind: Kind::Envelope, .. }, head, payloads)) => {
                 if shared.is_paused() {

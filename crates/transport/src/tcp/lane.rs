@@ -14,7 +14,7 @@ use super::output::Output;
 use super::peer::Peer;
 use super::reverse::{self, ReverseLane};
 use super::shared::TransportState;
-use crate::codec::{FrameError, FrameLimits, Kind, Purpose, body_len, decode_refusal};
+use crate::codec::{FrameError, FrameLimits, Kind, Purpose, body_len};
 use crate::{Envelope, Lane, Refusal};
 
 /// How often an idle lane checks whether the other side has closed the connection. A restart of the peer is noticed
@@ -167,7 +167,7 @@ fn poll_replies(link: &mut Link) -> Result<Option<Bytes>, LinkEnd> {
     for _ in 0..MAX_REPLIES {
         match link.replies.poll(&link.stream).map_err(LinkEnd::Lost)? {
             Some((Kind::Alive, head)) => alive = Some(head),
-            Some((Kind::Refusal, head)) => return Err(LinkEnd::Refused(decode_refusal(&head))),
+            Some((Kind::Refusal, head)) => return Err(LinkEnd::Refused(Refusal::decode(&head))),
             Some(_) => {
                 let what = "neither a sign of life nor a refusal came back";
                 return Err(LinkEnd::Lost(FrameError::Malformed(what)));

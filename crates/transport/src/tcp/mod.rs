@@ -195,7 +195,7 @@ impl TcpTransport {
         Self::with_listeners(identity, listen::on_urls(urls)?, options)
     }
 
-    /// Uses existing listeners, which must be in blocking mode. Without listeners, the transport only dials. With
+    /// Uses existing listeners, and puts them into blocking mode. Without listeners, the transport only dials. With
     /// certificates in the options, only TLS is accepted.
     ///
     /// # Errors
@@ -229,7 +229,8 @@ impl TcpTransport {
         }
         let address = |(listener, _): &(TcpListener, Accepts)| {
             listener
-                .local_addr()
+                .set_nonblocking(false)
+                .and_then(|()| listener.local_addr())
                 .map_err(|source| TcpError::Listen { address: "a given listener".into(), source })
         };
         let addresses = listeners.iter().map(address).collect::<Result<_, _>>()?;

@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 use super::wire::{Sent, Wire};
 use crate::Refusal;
 use crate::codec::{
-    ChecksumKey, FrameError, FrameLimits, HEADER_LEN, Kind, encode_refusal, read_body, read_header,
-    seal,
+    ChecksumKey, FrameError, FrameLimits, HEADER_LEN, Kind, read_body, read_header, seal,
 };
 
 /// The most slices that one `writev` takes (`IOV_MAX` on Linux).
@@ -134,7 +133,7 @@ pub(super) fn write_frame(
 /// Sends a refusal, and closes the connection so that the other side can read it.
 pub(super) fn refuse(stream: &Wire, key: &mut ChecksumKey, refusal: &Refusal) {
     let _ = stream.set_write_timeout(LINGER_TIME);
-    if write_frame(stream, key, Kind::Refusal, &encode_refusal(refusal)).is_ok() {
+    if write_frame(stream, key, Kind::Refusal, &refusal.encode()).is_ok() {
         close_gracefully(stream);
     }
 }

@@ -18,7 +18,7 @@ use super::snapshot::IncomingSnapshots;
 use super::url::PeerUrl;
 use super::wire::{Secure, TlsFailure, Wire};
 use crate::bandwidth::Bandwidth;
-use crate::codec::{FrameError, FrameLimits, Greeting, Kind, Purpose, encode_refusal};
+use crate::codec::{FrameError, FrameLimits, Greeting, Kind, Purpose};
 use crate::completion::InFlight;
 use crate::counters::{Counters, increment};
 use crate::reporter::Reporter;
@@ -209,7 +209,7 @@ impl TransportState {
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
         let mut established = dialled.establish(&ours, &theirs);
         self.check_welcome(handler, peer.id, theirs).map_err(|refusal| {
-            let head = encode_refusal(&refusal);
+            let head = refusal.encode();
             let _ = write_frame(
                 &established.dialled.stream,
                 &mut established.send,

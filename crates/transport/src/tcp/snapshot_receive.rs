@@ -14,10 +14,7 @@ use super::net::{close_gracefully, write_frame};
 use super::shared::TransportState;
 use super::snapshot::{Abort, MAX_HEAD, ReceiverFrame, Transfer};
 use super::wire::Wire;
-use crate::codec::{
-    ChecksumKey, FrameError, FrameLimits, Kind, SnapshotStart, decode_refusal, decode_u64,
-    encode_refusal,
-};
+use crate::codec::{ChecksumKey, FrameError, FrameLimits, Kind, SnapshotStart, decode_u64};
 use crate::{Handler, Refusal};
 
 /// The limits of the frames that the receiver reads: a head or a chunk, and a few numbers.
@@ -199,7 +196,7 @@ fn read_content(
                 transfer.push(chunk)
             }
             (Kind::SnapshotEnd, None) => transfer.complete(&head),
-            (Kind::Refusal, None) => return Err(ReadError::SenderFailed(decode_refusal(&head))),
+            (Kind::Refusal, None) => return Err(ReadError::SenderFailed(Refusal::decode(&head))),
             _ => Err(FrameError::Malformed("expected a chunk of the snapshot")),
         };
         handled.map_err(ReadError::Violation)?;
@@ -220,7 +217,7 @@ fn reply(stream: &Wire, key: &mut ChecksumKey, transfer: &Transfer, keepalive: D
             ReceiverFrame::Alive => write_frame(stream, key, Kind::Alive, b""),
             ReceiverFrame::Answer(Ok(())) => write_frame(stream, key, Kind::SnapshotAccepted, b""),
             ReceiverFrame::Answer(Err(refusal)) => {
-                write_frame(stream, key, Kind::Refusal, &encode_refusal(refusal))
+                write_frame(stream, key, Kind::Refusal, &refusal.encode())
             }
         };
         if written.is_err() {

@@ -14,9 +14,7 @@ use super::shared::TransportState;
 use super::snapshot::{POLL_INTERVAL, Piece, Source, Window};
 use super::snapshot_connect::{Connector, SnapshotLink};
 use crate::bandwidth::Reservation;
-use crate::codec::{
-    ContentDigest, FrameError, Kind, SnapshotStart, decode_refusal, decode_u64, seal,
-};
+use crate::codec::{ContentDigest, FrameError, Kind, SnapshotStart, decode_u64, seal};
 use crate::completion::SnapshotPermit;
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
 
@@ -157,7 +155,7 @@ impl Sender<'_> {
         match link.replies.wait(&link.stream, deadline)? {
             (Kind::SnapshotReceived, head) => self.handle_reply(Kind::SnapshotReceived, &head)?,
             (Kind::Refusal, head) => {
-                return Err(match decode_refusal(&head) {
+                return Err(match Refusal::decode(&head) {
                     // The request was damaged or delayed on its way.
                     refusal @ Refusal::Protocol { .. } => {
                         LinkEnd::Broken(io::Error::other(refusal))
@@ -288,7 +286,9 @@ impl Sender<'_> {
             Kind::Alive => Ok(()),
             Kind::SnapshotReceived => self.acknowledge(decode_u64(head).map_err(LinkEnd::give_up)?),
             Kind::SnapshotAccepted => Err(LinkEnd::Accepted),
-            Kind::Refusal => Err(LinkEnd::Failed(SnapshotSendError::Refused(decode_refusal(head)))),
+            Kind::Refusal => {
+                Err(LinkEnd::Failed(SnapshotSendError::Refused(Refusal::decode(head))))
+            }
             _ => Err(LinkEnd::give_up(FrameError::Malformed("neither accepted nor refused"))),
         }
     }

@@ -1,7 +1,7 @@
 //! Peer URLs: `http://host:port` or `https://host:port`, as in etcd.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use crate::PeerError;
 
@@ -25,7 +25,7 @@ pub fn check_peer_urls(id: u64, urls: &[String]) -> Result<(), PeerError> {
 pub(super) struct PeerUrl {
     text: String,
     is_secure: bool,
-    /// A name in lower case, or an address as the standard library formats it.
+    /// A name in lower case, or an address as the standard library formats it, with `%` and its zone if it has one.
     host: String,
     port: u16,
 }
@@ -59,11 +59,10 @@ impl PeerUrl {
             authority.rsplit_once(':').ok_or("no port, expected http://host:port")?;
         // An IPv6 address is written in brackets, and resolved without them.
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let host = match bare {
-            Some(address) if address.parse::<std::net::Ipv6Addr>().is_ok() => address,
-            Some(_) => return Err("what is in brackets is not an IPv6 address"),
+        let (name, zone) = match bare {
+            Some(text) => ipv6(text).ok_or("what is in brackets is not an IPv6 address")?,
             None if host.contains([':', '[', ']']) => return Err("an IPv6 address needs brackets"),
-            None => host,
+            None => (host, None),
         };
         if host.is_empty() || host.len() > 255 || host.contains(char::is_whitespace) {
             return Err("no usable host, expected http://host:port");
@@ -73,9 +72,10 @@ impl PeerUrl {
             Ok(port) if port > 0 && digits => port,
             _ => return Err("no usable port, expected http://host:port"),
         };
-        let host = match host.parse::<IpAddr>() {
-            Ok(address) => address.to_canonical().to_string(),
-            Err(_) => host.to_ascii_lowercase(),
+        let host = match (name.parse::<IpAddr>(), zone) {
+            (Ok(address), Some(zone)) => format!("{address}%{zone}"),
+            (Ok(address), None) => address.to_canonical().to_string(),
+            (Err(_), _) => name.to_ascii_lowercase(),
         };
         Ok(Self { text: url.to_owned(), is_secure, host, port })
     }
@@ -97,14 +97,28 @@ impl PeerUrl {
         self.is_secure
     }
 
+    /// The host as a certificate names it, without a zone.
     pub(super) fn host(&self) -> &str {
-        &self.host
+        let zoned = self.host.split_once('%').filter(|(address, _)| address.contains(':'));
+        zoned.map_or(&self.host, |(address, _)| address)
     }
 
     /// Host and port for the resolver.
     pub(super) fn target(&self) -> (&str, u16) {
         (&self.host, self.port)
     }
+}
+
+/// The address and the zone in the text between brackets. RFC 6874 writes `%25` before a zone, and most people `%`.
+/// `oarlock-membership` has the same rule, and neither crate depends on the other.
+fn ipv6(text: &str) -> Option<(&str, Option<&str>)> {
+    let (address, zone) =
+        text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
+    let zone =
+        zone.map(|zone| zone.strip_prefix("25").filter(|rest| !rest.is_empty()).unwrap_or(zone));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    let is_name = zone.is_none_or(|zone| !zone.is_empty() && zone.bytes().all(is_allowed));
+    (is_name && address.parse::<Ipv6Addr>().is_ok()).then_some((address, zone))
 }
 
 /// The URLs of a peer, and the one in use. It stays in use until it fails, as in etcd's `urlPicker`.
@@ -136,7 +150,7 @@ impl Urls {
 
     /// The hosts of all URLs.
     pub(super) fn hosts(&self) -> Vec<String> {
-        self.all.iter().map(|url| url.host.clone()).collect()
+        self.all.iter().map(|url| url.host().to_owned()).collect()
     }
 
     pub(super) fn contains(&self, url: &PeerUrl) -> bool {
@@ -163,10 +177,22 @@ mod tests {
             ("http://127.0.0.1:2380", "127.0.0.1", 2380),
             ("HTTP://node-1.example:1/", "node-1.example", 1),
             ("http://[::1]:65535", "::1", 65535),
+            ("http://[FE80::1%Eth0]:1", "fe80::1%Eth0", 1),
+            ("http://[fe80::1%25eth0.7]:1", "fe80::1%eth0.7", 1),
+            ("http://[fe80::1%25]:1", "fe80::1%25", 1),
         ] {
             let parsed = PeerUrl::parse(url).expect(url);
             assert_eq!((parsed.target(), parsed.as_str()), ((host, port), url));
         }
+    }
+
+    #[test]
+    fn a_zone_reaches_the_resolver_but_no_certificate() {
+        use std::net::{SocketAddr, ToSocketAddrs};
+        let url = PeerUrl::parse("http://[fe80::1%251]:7").expect("a zone by its number");
+        let resolved = url.target().to_socket_addrs().expect("no name to look up").next();
+        assert!(matches!(resolved, Some(SocketAddr::V6(it)) if it.scope_id() == 1), "{resolved:?}");
+        assert_eq!(url.host(), "fe80::1");
     }
 
     #[test]
@@ -183,6 +209,7 @@ mod tests {
             "http://u@a:1",
             "http://::1:1",
             "http://[a]:1",
+            "http://[fe80::1%]:1",
             "http://a b:1",
             "http://[::1",
             "http://a:-1",

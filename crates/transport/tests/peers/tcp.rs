@@ -603,3 +603,23 @@ fn a_peer_that_speaks_http_is_recognised() {
     one.add_peer(2, &urls).expect("a good url");
     eventually("counting", || one.stats().faults.contains_key("http"));
 }
+
+/// tokio's `into_std` gives such a listener.
+#[test]
+fn a_non_blocking_listener_accepts_without_spinning() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    listener.set_nonblocking(true).expect("a socket");
+    let copy = listener.try_clone().expect("a socket");
+    let two =
+        TcpTransport::new(Identity::new(2, CLUSTER), vec![listener], options()).expect("no error");
+    // The copy shares the mode, so it now waits for a connection.
+    let accepting = std::thread::spawn(move || copy.accept().map(drop));
+    std::thread::sleep(Duration::from_millis(50));
+    let _client = std::net::TcpStream::connect(two.local_addrs()[0]).expect("it listens");
+    accepting.join().expect("no panic").expect("it has waited");
+
+    two.start(Recorder::new()).expect("started");
+    let (one, _) = member(1, options());
+    introduce(&one, 2, &two);
+    connected(&one, 2);
+}
