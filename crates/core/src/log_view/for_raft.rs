@@ -17,11 +17,7 @@ impl Storage for LogView {
         Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
     }
 
-    /// With a [`Core`](crate::Core), raft-rs calls this for three reasons. For entries that a follower lacks, it
-    /// can wait. Committed entries are requested while it creates a Ready. In all other cases it searches for conf
-    /// changes that are not applied (`Raft::hup`, `Raft::maybe_commit_by_vote`), and the answer is only valid for that,
-    /// because the real one would load all entries that are not applied. raft-rs 0.7 searches without a limit, and its
-    /// master branch in limited pages.
+    /// The entries `[low, high)`: all of them without a limit, and otherwise as from [`read`](LogView::read).
     fn entries(
         &self,
         low: u64,
@@ -32,13 +28,19 @@ impl Storage for LogView {
         if low >= high {
             return Ok(Vec::new());
         }
+        // Only a `Core` sets `fetches`, and it gives its view to raft-rs alone, which calls this for three reasons. For
+        // entries that a follower lacks, it can wait. Committed entries are requested while it creates a Ready. In all
+        // other cases it searches for conf changes that are not applied (`Raft::hup`, `Raft::maybe_commit_by_vote`),
+        // and the answer is only valid for that, because the real one would load all entries that are not applied.
+        // raft-rs 0.7 searches without a limit, and its master branch in limited pages.
         match (max_size.into(), &self.fetches) {
             (max_bytes, Some(fetches)) if context.can_async() => {
                 let max_bytes = max_bytes.unwrap_or(u64::MAX);
                 return self.read_at_once(fetches, low, high, max_bytes, context);
             }
             (_, Some(_)) if self.is_building_ready => self.committed_to(low, high),
-            (_, Some(_)) | (None, None) => self.changes_alone(low, high),
+            (_, Some(_)) => self.changes_alone(low, high),
+            (None, None) => self.read_all(low, high),
             (Some(max_bytes), None) => self.read(low, high, max_bytes),
         }
         .map_err(|error| self.translate(error))
@@ -86,6 +88,20 @@ impl LogView {
                 && mark.index >= self.dummy.0
                 && has_member(&mark.conf_state, to)
         })
+    }
+
+    /// As [`read`](Self::read), without its limits.
+    fn read_all(&self, low: u64, high: u64) -> Result<Vec<Entry>, LogError> {
+        let mut entries = self.read(low, high, u64::MAX)?;
+        while let Some(next) = entries.last().map(|last| last.index + 1).filter(|next| *next < high)
+        {
+            let more = self.read(next, high, u64::MAX)?;
+            if more.is_empty() {
+                return Err(LogError::Unavailable { index: next, last: next - 1 });
+            }
+            entries.extend(more);
+        }
+        Ok(entries)
     }
 
     /// As [`read`](Self::read), but never waits for a disk: requests a read of entries that are not in memory.

@@ -37,12 +37,13 @@ impl SnapshotWish {
 ///   log has them. Apart from these, a budget in bytes limits the memory, however far a follower is behind.
 /// * Entries that are not in memory are read by the caller, or, with a [`Core`](crate::Core), by a thread that may wait
 ///   for a disk: see [`Fetch`]. The core does not give committed entries to raft-rs, only their last index.
-/// * Whether a range has conf changes is known without reading it, because raft-rs searches all committed entries that
-///   are not applied for them before each election. `Storage::entries` without a size limit answers only that search,
-///   and returns entries without their data. To read entries yourself, call [`read`](Self::read).
+/// * With a `Core`, whether a range has conf changes is known without reading it, because raft-rs searches all
+///   committed entries that are not applied for them before each election.
 /// * The term of the entry before the first is always known (the *dummy* of etcd's `MemoryStorage`).
 /// * A snapshot is offered only if it helps the follower. Otherwise the request is recorded for
 ///   [`take_snapshot_wish`](Self::take_snapshot_wish).
+///
+/// The view stores no `ConfState` and no entry's context. For a `RawNode` of your own, use `oarlock-raft-storage`.
 ///
 /// The view belongs to the thread that owns the `RawNode`. An error on which raft-rs panics is kept for
 /// [`take_error`](Self::take_error), so that the cause can be reported after the panic.

@@ -326,6 +326,17 @@ impl LogReader for ShuttableReader {
     }
 }
 
+#[test]
+fn a_read_without_a_limit_gives_all_entries_as_they_were_stored() {
+    let (mut log, _) = view(0);
+    let mut all = entries(1, LogView::MAX_READ as u64 + 10, 1);
+    all[69].set_entry_type(EntryType::EntryConfChange);
+    write(&mut log, &all);
+    let view = LogView::new(log.reader(), None, hard_state(1, 0, 0), BUDGET).expect("opens");
+    let read = view.entries(1, view.last() + 1, None, GetEntriesContext::empty(false));
+    assert!(read.expect("there") == all);
+}
+
 /// Before each election raft-rs searches all entries that are committed and not applied.
 #[test]
 fn conf_changes_are_counted_without_reading_the_log() {
@@ -345,6 +356,7 @@ fn conf_changes_are_counted_without_reading_the_log() {
     let largest = shut.largest.load(Relaxed);
     assert!(largest <= 1 << 20, "{largest} bytes of a log of 10 MB are read at once");
     shut.shut.store(true, Relaxed);
+    view.fetch_elsewhere();
     for (low, high, there) in [(1, 1001, 2), (301, 700, 0), (301, 701, 1), (701, 1001, 0)] {
         assert_eq!(count_changes(&view, low, high), there, "{low} to {high}");
     }
@@ -448,7 +460,8 @@ fn it_always_reads_like_a_plain_list() {
                 "{context}"
             );
             let low = random.u64(before + 1..=last + 1);
-            let counted = count_changes(&view, low, last + 1);
+            let counted = view.changes.within(low, last + 1).count();
+            assert_eq!(count_changes(&view, low, last + 1), counted, "{context}");
             let there = list.iter().filter(|entry| entry.index >= low && is_change(entry));
             assert_eq!(counted, there.count(), "{context}");
             assert!(view.durable() <= last, "{context}");
