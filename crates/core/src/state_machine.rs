@@ -61,9 +61,9 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 /// run it with your implementation.
 ///
 /// **Threads.** All methods are called on one thread, `oarlock-apply`, except that a restore at the start of a node
-/// runs on the thread that starts it, and unless the state machine [never blocks](Self::never_blocks). None may wait
-/// for the node, for example by
-/// `Pending::wait`, because the same thread would have to apply the awaited entry.
+/// runs on the thread `oarlock-restore`, and unless the state machine [never blocks](Self::never_blocks). None may
+/// wait for the node, for example by `Pending::wait`, because the same thread would have to apply the awaited
+/// entry.
 ///
 /// **Reading.** The node owns the state machine. To read the state from outside, share it through an `Arc`, and call
 /// `NodeHandle::read_index` first if the read is to be linearizable:

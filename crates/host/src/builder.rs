@@ -279,6 +279,8 @@ impl HostBuilder {
         if dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
+        // The directories of snapshots are opened later, when the working directory may be another.
+        let dir = snapshot_vfs.absolute(&dir).unwrap_or(dir);
         // A member that replayed a split from before its addition would have keys of other groups, and a child
         // whose state only a learner had could elect no leader (H9).
         let config = config.join_by_snapshot(true);
@@ -324,7 +326,17 @@ impl HostBuilder {
             Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });
         let mut others = hosts.iter().filter(|(host, _)| **host != id);
         let added = others.try_for_each(|(host, url)| groups.engine.add_host(*host, url));
-        added.and_then(|()| groups.reopen()).inspect_err(|_| groups.clear())?;
+        // The caller's thread may belong to an async runtime, on which a state machine must not block to restore.
+        let reopen = || match mode {
+            Mode::Manual => groups.reopen(),
+            Mode::Threads => std::thread::scope(|scope| {
+                let thread = std::thread::Builder::new().name("oarlock-restore".into());
+                let reopening =
+                    thread.spawn_scoped(scope, || groups.reopen()).map_err(Error::Thread)?;
+                reopening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            }),
+        };
+        added.and_then(|()| reopen()).inspect_err(|_| groups.clear())?;
         Ok((groups, transport))
     }
 }

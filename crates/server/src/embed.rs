@@ -104,7 +104,16 @@ impl MemberConfig {
         if let Some(dir) = &temporary {
             flags.data_dir = Some(dir.path().join("data"));
         }
-        Ok((parsed.config()?, temporary))
+        let mut config = parsed.config()?;
+        // The program may change its working directory while the member runs.
+        let others = config.wal_dir.iter_mut().chain(&mut config.etcd_default_dir);
+        for dir in others.chain([&mut config.data_dir]) {
+            *dir = std::path::absolute(&*dir).map_err(|error| {
+                Failure::new(Kind::Io, error)
+                    .context(format_args!("cannot resolve {}", dir.display()))
+            })?;
+        }
+        Ok((config, temporary))
     }
 }
 

@@ -159,7 +159,7 @@ impl<S: Service> Node<S> {
     /// Writes the state to a file, including every command that was answered before this call. The file is replaced as
     /// a whole, and synced. [`Setup::restore`] bootstraps a new cluster from it.
     pub fn backup(&self, path: impl Into<PathBuf>) -> Call<()> {
-        let path = path.into();
+        let path = crate::setup::anchored(path.into());
         self.spawn(move |node| {
             node.read(|_| ()).wait()?;
             let view = node.handle().backup(node.timeout).wait();

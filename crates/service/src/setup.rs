@@ -40,6 +40,7 @@ pub struct Setup<S> {
 
 impl<S: Service> Setup<S> {
     pub(crate) fn new(dir: PathBuf, url: String) -> Self {
+        let dir = anchored(dir);
         Self {
             node: NodeSetup::new(&dir, &url).application(name::<S>()),
             dir,
@@ -122,7 +123,7 @@ impl<S: Service> Setup<S> {
     /// [`Error::Backup`], which is also returned if the member is running or has no data, or if `path` lies in its
     /// directory.
     pub fn backup(self, path: impl Into<PathBuf>) -> Call<BackupReport> {
-        let (dir, path) = (self.dir, path.into());
+        let (dir, path) = (self.dir, anchored(path.into()));
         Call::spawn(move || backup::of_directory::<S>(&dir, &path))
     }
 
@@ -155,7 +156,7 @@ impl<S: Service> Setup<S> {
     /// file and the same list. Stop the old cluster first. Restart the member with [`start`](Self::start),
     /// [`found`](Self::found) or [`join`](Self::join).
     pub fn restore(self, path: impl Into<PathBuf>, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
-        let path = path.into();
+        let path = anchored(path.into());
         self.launch(founders, move |node, founders, mut machine| {
             let failed = |source| Error::Backup { op: "restore", path: path.clone(), source };
             let mut content = backup::read(&path).map_err(failed)?;
@@ -182,7 +183,7 @@ impl<S: Service> Setup<S> {
         key: impl Into<PathBuf>,
         ca: impl Into<PathBuf>,
     ) -> Self {
-        self.tls = Some([cert.into(), key.into(), ca.into()]);
+        self.tls = Some([cert.into(), key.into(), ca.into()].map(anchored));
         self
     }
 
@@ -282,4 +283,10 @@ impl<S> fmt::Debug for Setup<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Setup").field(&self.node).finish()
     }
+}
+
+/// The path that names `path` also after the process has changed its working directory. One that cannot be resolved
+/// stays as it is, and fails where it is used.
+pub(crate) fn anchored(path: PathBuf) -> PathBuf {
+    std::path::absolute(&path).unwrap_or(path)
 }

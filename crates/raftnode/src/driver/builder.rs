@@ -241,7 +241,8 @@ impl NodeBuilder {
     /// until it is reached again.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.data_dir = Some(dir.into());
+        let dir = dir.into();
+        self.data_dir = Some(std::path::absolute(&dir).unwrap_or(dir));
         self
     }
 

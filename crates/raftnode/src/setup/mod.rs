@@ -82,8 +82,9 @@ impl NodeSetup {
     /// Sets up a member whose data is in `dir`, which is created if necessary. The other members reach it at `url`,
     /// such as `http://10.0.0.1:7001`.
     pub fn new(dir: impl Into<PathBuf>, url: impl Into<String>) -> Self {
+        let dir = dir.into();
         Self {
-            dir: dir.into(),
+            dir: std::path::absolute(&dir).unwrap_or(dir), // an empty path stays, and is refused at the start
             url: url.into(),
             listen: None,
             token: "oarlock".into(),

@@ -56,6 +56,12 @@ pub struct TlsOptions {
     pub(super) protocols: Vec<Vec<u8>>,
 }
 
+/// The files are read again when they change, so their paths must not follow the working directory of the process.
+fn anchored(path: impl Into<PathBuf>) -> PathBuf {
+    let path = path.into();
+    std::path::absolute(&path).unwrap_or(path)
+}
+
 impl TlsOptions {
     /// The certificate of this side, followed by intermediate ones if there are any, and its key.
     ///
@@ -64,8 +70,8 @@ impl TlsOptions {
     #[must_use]
     pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         Self {
-            cert: cert.into(),
-            key: key.into(),
+            cert: anchored(cert),
+            key: anchored(key),
             dialler: None,
             trust: Trust::AcceptOnly,
             ignores_ca_limits: false,
@@ -83,7 +89,7 @@ impl TlsOptions {
     /// for both purposes.
     #[must_use]
     pub fn dialler(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.dialler = Some((cert.into(), key.into()));
+        self.dialler = Some((anchored(cert), anchored(key)));
         self
     }
 
@@ -93,7 +99,7 @@ impl TlsOptions {
     /// limits: its dates, `CA:TRUE`, its key usages and its path length.
     #[must_use]
     pub fn trusted_ca(mut self, file: impl Into<PathBuf>) -> Self {
-        self.trust = Trust::Authorities(file.into());
+        self.trust = Trust::Authorities(anchored(file));
         self
     }
 
@@ -126,7 +132,7 @@ impl TlsOptions {
     /// [`trusted_ca`](Self::trusted_ca).
     #[must_use]
     pub fn revoked(mut self, file: impl Into<PathBuf>) -> Self {
-        self.revoked = Some(file.into());
+        self.revoked = Some(anchored(file));
         self
     }
 

@@ -1,6 +1,6 @@
 //! The thread `oarlock-watch`, and the report of a stall (O12).
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -42,25 +42,32 @@ impl NodeState {
         Ok(Watcher(Arc::clone(self)))
     }
 
-    /// Runs the restore with which a node starts, and watches it.
-    pub(crate) fn watch_first_restore<T>(&self, restore: impl FnOnce() -> T) -> io::Result<T> {
-        let timeout = self.config.election_timeout();
-        if timeout.is_zero() || self.is_hosted {
+    /// Runs the restore with which a node starts, and watches it. Like later restores, it runs on a thread of the node:
+    /// the caller's may belong to an async runtime, on which a state machine must not block.
+    pub(crate) fn watch_first_restore<T: Send>(
+        &self,
+        restore: impl FnOnce() -> T + Send,
+    ) -> io::Result<T> {
+        if self.is_hosted {
             return Ok(restore());
         }
+        let timeout = self.config.election_timeout();
         thread::scope(|scope| {
             let (done, restored) = channel::<()>();
-            let watch = move || {
-                if restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-                    self.report_long_restore(timeout);
-                }
-            };
-            let watch =
-                thread::Builder::new().name("oarlock-watch".into()).spawn_scoped(scope, watch)?;
-            let restored = restore();
-            drop(done);
-            let _ = watch.join(); // only the observer can panic there, which does not fail the start
-            Ok(restored)
+            let restoring = thread::Builder::new().name("oarlock-restore".into()).spawn_scoped(
+                scope,
+                move || {
+                    let _done = done;
+                    restore()
+                },
+            )?;
+            if !timeout.is_zero()
+                && restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout)
+            {
+                // A panic of the observer does not fail the start.
+                let _ = catch_unwind(AssertUnwindSafe(|| self.report_long_restore(timeout)));
+            }
+            Ok(restoring.join().unwrap_or_else(|panic| resume_unwind(panic)))
         })
     }
 
