@@ -24,6 +24,12 @@ const ASYNC: &[&str] = &["tokio", "tonic", "hyper", "h2", "axum", "async-std", "
 
 const LAYERS: &[Layer] = &[
     Layer { brings: &["memmap2"], shuns: &["rustls"], ..layer("wal", &[]) },
+    Layer { brings: RAFT, shuns: &["rustls"], ..layer("raft-storage", &["wal"]) },
+    // openraft itself depends on the other three.
+    Layer {
+        brings: &["openraft", "tokio", "futures-executor", "clap"],
+        ..layer("openraft", &["wal"])
+    },
     // Pure values: nothing that locks, draws numbers or makes files.
     Layer { shuns: &["parking_lot", "fastrand", "rand", "tempfile"], ..layer("membership", &[]) },
     layer("tls", &[]),

@@ -29,6 +29,10 @@ const MAX_RAFTNODE_LINES: usize = 10_800;
 /// shares the host's record with splits and removals.
 const MAX_HOST_LINES: usize = 9700;
 
+/// The same for the adapters to raft-rs and to openraft, which a user should be able to read at one sitting.
+const MAX_RAFT_STORAGE_LINES: usize = 1000;
+const MAX_OPENRAFT_LINES: usize = 500;
+
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
@@ -40,6 +44,8 @@ pub(super) fn size(root: &Path) -> Report {
             "etcd-api" => MAX_API_LINES,
             "raftnode" => MAX_RAFTNODE_LINES,
             "host" => MAX_HOST_LINES,
+            "raft-storage" => MAX_RAFT_STORAGE_LINES,
+            "openraft" => MAX_OPENRAFT_LINES,
             _ => MAX_CRATE_LINES,
         };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));

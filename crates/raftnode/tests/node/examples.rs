@@ -38,14 +38,6 @@ fn cores_that_are_driven_by_hand_keep_their_lines_through_a_power_cut() {
     own_core::main().expect("the example succeeds");
 }
 
-#[path = "../../examples/own_raw_node.rs"]
-mod own_raw_node;
-
-#[test]
-fn a_plain_raw_node_finds_its_entries_after_each_restart() {
-    own_raw_node::main().expect("the example succeeds");
-}
-
 #[path = "../../examples/key_value.rs"]
 mod key_value;
 

@@ -1,0 +1,25 @@
+//! A durable log for [openraft](https://docs.rs/openraft): its `RaftLogStorage` on `oarlock-wal`.
+//!
+//! The module `v0_10` is for openraft 0.10. The feature `v0_9` adds the module of that name, for openraft 0.9. Both
+//! work with any `RaftTypeConfig`, and need a tokio runtime. The README has the guarantees and the limits.
+#![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
+#![cfg(any(feature = "v0_10", feature = "v0_9"))]
+
+pub use oarlock_wal as wal;
+
+mod error;
+pub use error::Error;
+
+mod log;
+
+#[cfg(feature = "v0_10")]
+pub mod v0_10;
+
+#[cfg(feature = "v0_9")]
+pub mod v0_9;
+
+/// The README's example, compiled and run.
+#[cfg(all(doctest, feature = "v0_10"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,0 +1,229 @@
+//! The log for openraft 0.9.
+
+use std::fmt::Debug;
+use std::marker::PhantomData;
+use std::ops::RangeBounds;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use oarlock_wal::{Options, Stats};
+use openraft_0_9::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
+use openraft_0_9::{
+    AnyError, LogId, LogIdOptionExt, LogState, RaftLogId, RaftLogReader, RaftTypeConfig,
+};
+use openraft_0_9::{Snapshot, SnapshotMeta, StorageError, StorageIOError, StoredMembership, Vote};
+use tokio::sync::watch;
+
+use crate::Error;
+use crate::log::{Log, MAX_REPLICATION_BYTES, Types, indexes};
+
+type StorageResult<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
+
+#[derive(Debug)]
+struct Of<C>(PhantomData<C>);
+
+impl<C: RaftTypeConfig> Types for Of<C> {
+    type Entry = C::Entry;
+    type LogId = LogId<C::NodeId>;
+    type Vote = Vote<C::NodeId>;
+
+    fn log_id(entry: &C::Entry) -> Self::LogId {
+        entry.get_log_id().clone()
+    }
+
+    fn index(id: &Self::LogId) -> u64 {
+        id.index
+    }
+}
+
+/// A durable log for openraft. A clone is a handle to the same log.
+///
+/// [`open`](Self::open) it, and give a clone and the state machine that comes with it to `Raft::new`. After
+/// `Raft::shutdown`, call [`close`](Self::close).
+#[derive(Clone, Debug)]
+pub struct LogStore<C> {
+    log: Arc<Log<Of<C>>>,
+    /// The last index that the state machine has; `None` if purges do not wait for it.
+    applied: Option<watch::Receiver<Option<u64>>>,
+}
+
+/// Your state machine, which now also tells the log how far it has come.
+///
+/// A follower of openraft 0.9 purges its log while its state machine is still installing the leader's snapshot, so a
+/// crash at that moment would leave neither. With this, the purge waits until `install_snapshot` has returned.
+#[derive(Debug)]
+pub struct Watched<M> {
+    machine: M,
+    applied: watch::Sender<Option<u64>>,
+}
+
+impl<C: RaftTypeConfig> LogStore<C> {
+    /// Opens the log in `dir`, or creates an empty one, for the state machine `machine`.
+    ///
+    /// # Errors
+    /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
+    pub async fn open<M>(
+        options: Options,
+        dir: impl Into<PathBuf>,
+        machine: M,
+    ) -> Result<(Self, Watched<M>), Error> {
+        let (log, (applied, receiver)) =
+            (Log::open(options, dir.into()).await?, watch::channel(None));
+        Ok((Self { log, applied: Some(receiver) }, Watched { machine, applied }))
+    }
+
+    /// Lets purges go ahead of the state machine, so that a crash can lose entries. Only for tests such as openraft's
+    /// suite, which purges entries that were never applied.
+    #[must_use]
+    pub fn unsafe_purge_without_waiting(self) -> Self {
+        Self { applied: None, ..self }
+    }
+
+    /// What the log has done since it was opened.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        self.log.wal.stats()
+    }
+
+    /// Syncs the log and unlocks its directory. Dropping the last handle does so too, but blocks the thread.
+    ///
+    /// # Errors
+    /// [`Error::Wal`]. The directory is unlocked all the same.
+    pub async fn close(self) -> Result<(), Error> {
+        self.log.run(|log| Ok(log.wal.clone().close()?)).await
+    }
+}
+
+/// Lets the constructors of openraft's `StorageIOError` take an [`Error`], with its chain of sources.
+impl From<Error> for AnyError {
+    fn from(error: Error) -> Self {
+        Self::new(&error)
+    }
+}
+
+impl<C: RaftTypeConfig> RaftLogReader<C> for LogStore<C> {
+    async fn try_get_log_entries<R>(&mut self, range: R) -> StorageResult<C, Vec<C::Entry>>
+    where
+        R: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        let indexes = indexes(&range);
+        let read = self.log.run(|log| log.read(indexes, u64::MAX));
+        Ok(read.await.map_err(StorageIOError::read_logs)?)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> StorageResult<C, Vec<C::Entry>> {
+        let read = self.log.run(move |log| log.read(start..end, MAX_REPLICATION_BYTES));
+        Ok(read.await.map_err(StorageIOError::read_logs)?)
+    }
+}
+
+impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> StorageResult<C, LogState<C>> {
+        let ends = self.log.run(Log::ends).await;
+        let (last_purged_log_id, last_log_id) = ends.map_err(StorageIOError::read_logs)?;
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> StorageResult<C, ()> {
+        let vote = Some(vote.clone());
+        let saved = self.log.run(|log| log.update(|metadata| metadata.vote = vote));
+        Ok(saved.await.map_err(StorageIOError::write_vote)?)
+    }
+
+    async fn read_vote(&mut self) -> StorageResult<C, Option<Vote<C::NodeId>>> {
+        Ok(self.log.metadata().map_err(StorageIOError::read_vote)?.vote)
+    }
+
+    /// Syncs, because a restarted leader of openraft 0.9 resumes its term and serves reads at this log id. With an
+    /// older one, those reads would miss answered writes.
+    async fn save_committed(&mut self, id: Option<LogId<C::NodeId>>) -> StorageResult<C, ()> {
+        let written = self.log.run(|log| log.update(|metadata| metadata.committed = id));
+        Ok(written.await.map_err(StorageIOError::write)?)
+    }
+
+    async fn read_committed(&mut self) -> StorageResult<C, Option<LogId<C::NodeId>>> {
+        Ok(self.log.metadata().map_err(StorageIOError::read)?.committed)
+    }
+
+    /// Returns when the entries are readable, and calls `callback` when they are durable.
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> StorageResult<C, ()>
+    where
+        I: IntoIterator<Item = C::Entry> + Send,
+    {
+        let (entries, done) =
+            (Vec::from_iter(entries), Box::new(|synced| callback.log_io_completed(synced)));
+        let written = self.log.run(move |log| log.append(&entries, done));
+        Ok(written.await.map_err(StorageIOError::write_logs)?)
+    }
+
+    async fn truncate(&mut self, first: LogId<C::NodeId>) -> StorageResult<C, ()> {
+        let truncated = self.log.run(move |log| log.truncate(first.index));
+        Ok(truncated.await.map_err(StorageIOError::write_logs)?)
+    }
+
+    async fn purge(&mut self, last: LogId<C::NodeId>) -> StorageResult<C, ()> {
+        let index = last.index;
+        if let Some(applied) = &mut self.applied
+            && applied.wait_for(|applied| *applied >= Some(index)).await.is_err()
+        {
+            return Err(StorageIOError::write_logs(Error::SnapshotNotInstalled { index }).into());
+        }
+        Ok(self.log.run(move |log| log.purge(&last)).await.map_err(StorageIOError::write_logs)?)
+    }
+}
+
+type Applied<C> = (Option<LogId<<C as RaftTypeConfig>::NodeId>>, Members<C>);
+type Members<C> = StoredMembership<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
+
+impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for Watched<M> {
+    type SnapshotBuilder = M::SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> StorageResult<C, Applied<C>> {
+        let state = self.machine.applied_state().await?;
+        self.applied.send_replace(state.0.index());
+        Ok(state)
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> StorageResult<C, Vec<C::R>>
+    where
+        I: IntoIterator<Item = C::Entry> + Send,
+    {
+        let entries = Vec::from_iter(entries);
+        let last = entries.last().map(|entry| entry.get_log_id().index);
+        let answers = self.machine.apply(entries).await?;
+        self.applied.send_modify(|applied| *applied = last.max(*applied));
+        Ok(answers)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> M::SnapshotBuilder {
+        self.machine.get_snapshot_builder().await
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> StorageResult<C, Box<C::SnapshotData>> {
+        self.machine.begin_receiving_snapshot().await
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta<C::NodeId, C::Node>,
+        snapshot: Box<C::SnapshotData>,
+    ) -> StorageResult<C, ()> {
+        self.machine.install_snapshot(meta, snapshot).await?;
+        self.applied.send_replace(meta.last_log_id.index());
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> StorageResult<C, Option<Snapshot<C>>> {
+        self.machine.get_current_snapshot().await
+    }
+}

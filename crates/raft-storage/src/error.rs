@@ -1,0 +1,180 @@
+//! What can go wrong, who caused it, and what to do next.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use oarlock_wal::{self as wal, snapshot};
+
+/// Why the storage could not be opened or written. A refusal changes nothing, except that `persist` and `save` may
+/// have stored the parts before the refused one.
+#[non_exhaustive]
+pub enum Error {
+    /// The log refused, or the disk failed. Its error says what to do. Send no message of a `Ready` that failed.
+    Log(wal::Error),
+    /// A snapshot's file could not be written or read.
+    Snapshot(snapshot::Error),
+    /// The content of a snapshot's file could not be written or read.
+    Io(io::Error),
+    /// Another program, or a later version of this crate, wrote the directory.
+    Foreign {
+        /// The directory that was opened.
+        dir: PathBuf,
+    },
+    /// The directory belongs to another member, whose votes and acknowledgements it holds.
+    OtherMember {
+        /// The id with which the directory was created.
+        owner: u64,
+        /// `Config::id`.
+        given: u64,
+    },
+    /// The directory has no log, although there are snapshots, or the state machine has applied entries.
+    LogMissing {
+        /// The directory that was opened.
+        dir: PathBuf,
+    },
+    /// An index that should be applied or committed lies beyond the log.
+    BeyondLog {
+        /// The index that was given.
+        index: u64,
+        /// The last entry of the log.
+        last: u64,
+    },
+    /// The entries that the state machine needs next were compacted, and no snapshot replaces them.
+    Compacted {
+        /// `Config::applied`.
+        applied: u64,
+        /// The first entry of the log.
+        first: u64,
+    },
+    /// A conf change was applied, and its result was never given to `set_conf_state`.
+    ConfStateMissing {
+        /// The index of the conf change.
+        index: u64,
+    },
+    /// `set_conf_state` got the index of an entry that is no conf change.
+    NoConfChange {
+        /// The index that was given.
+        index: u64,
+    },
+    /// A member applied a conf change without knowing the members before it, so its result names too few.
+    NoInitialConfState {
+        /// The index of the conf change.
+        index: u64,
+    },
+    /// A snapshot is older than the log's beginning, the stored snapshot, or committed entries.
+    SnapshotOutOfDate {
+        /// The snapshot's index.
+        index: u64,
+        /// The lowest index allowed.
+        lowest: u64,
+    },
+    /// `compact` would remove entries that no snapshot covers.
+    NotCovered {
+        /// The index that was given.
+        index: u64,
+    },
+    /// The entries were taken out of a `Ready` before it was persisted.
+    EntriesTaken,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Log(error) => error.fmt(f),
+            Self::Snapshot(error) => error.fmt(f),
+            Self::Io(error) => write!(f, "cannot write or read a snapshot: {error}"),
+            Self::Foreign { dir } => write!(
+                f,
+                "{} was written by another program, or by a later version: use that one, or another directory",
+                dir.display()
+            ),
+            Self::OtherMember { owner, given } => write!(
+                f,
+                "the directory belongs to member {owner}, not {given}: give each member a directory of its own"
+            ),
+            Self::LogMissing { dir } => write!(
+                f,
+                "{} has no log, but this member has run before: correct the path, or else remove the member, \
+                 delete its snapshots and its state, and add it under a new id",
+                dir.display()
+            ),
+            Self::BeyondLog { index, last } => write!(
+                f,
+                "index {index} is given as applied or committed, but the log ends at {last}: check that index, and \
+                 store a Ready before you apply it. If both are right, this log is an older copy: remove the member, \
+                 and add it under a new id"
+            ),
+            Self::Compacted { applied, first } => write!(
+                f,
+                "the state machine has applied index {applied}, but the log begins at {first}, and has no snapshot: \
+                 set Config::applied to the index in your database. If that is lost, remove the member, and add it \
+                 under a new id"
+            ),
+            Self::ConfStateMissing { index } => write!(
+                f,
+                "no ConfState was stored for the conf change at index {index}: call set_conf_state after each conf \
+                 change. Then restart with Config::applied = 0 if your state is in memory. If it is in a database, \
+                 restart with Config::applied = {}, and apply the conf changes again, but skip the commands that it \
+                 has already",
+                index.saturating_sub(1)
+            ),
+            Self::NoConfChange { index } => write!(
+                f,
+                "the log has no conf change at index {index}: give set_conf_state the index of the entry that you \
+                 have just applied"
+            ),
+            Self::NoInitialConfState { index } => write!(
+                f,
+                "this member does not know the members before the conf change at index {index}, because the log \
+                 that it got does not name the first ones: call set_conf_state(0, ..) with them, as they did, and \
+                 start again"
+            ),
+            Self::SnapshotOutOfDate { index, lowest } => write!(
+                f,
+                "a snapshot at index {index} is out of date: the storage needs one at {lowest} or later, and you can \
+                 go on without this one. If it only names the first members, call initialize instead"
+            ),
+            Self::NotCovered { index } => write!(
+                f,
+                "no snapshot covers the entries before {index}: call create_snapshot first, or compact_applied if \
+                 your state machine has them on disk"
+            ),
+            Self::EntriesTaken => {
+                f.write_str("the Ready's entries were taken out: call persist before take_entries")
+            }
+        }
+    }
+}
+
+/// Shows the message and its causes, because `main` and `unwrap` print `Debug`.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Log(error) => fmt::Debug::fmt(error, f),
+            Self::Snapshot(error) => fmt::Debug::fmt(error, f),
+            other => fmt::Display::fmt(other, f),
+        }
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Log(error) => error.source(),
+            Self::Snapshot(error) => error.source(),
+            _ => None,
+        }
+    }
+}
+
+impl From<wal::Error> for Error {
+    fn from(error: wal::Error) -> Self {
+        Self::Log(error)
+    }
+}
+
+impl From<snapshot::Error> for Error {
+    fn from(error: snapshot::Error) -> Self {
+        Self::Snapshot(error)
+    }
+}

@@ -1,0 +1,61 @@
+//! The log's metadata, which holds all but entries and the hard state. `docs/wal-format.md` describes its bytes.
+
+use std::collections::BTreeMap;
+
+use oarlock_wal::EntryId;
+use raft::eraftpb::ConfState;
+
+/// The first word: the name of the format, and its version.
+const MAGIC: u64 = u64::from_le_bytes(*b"OARRAFT\x01");
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Metadata {
+    /// The id of the member that owns the log.
+    pub(crate) member: u64,
+    /// The index at which the state machine is still empty: 1 after `initialize`, and otherwise 0.
+    pub(crate) empty_at: u64,
+    /// The snapshot that has a file. It never ends before the log begins.
+    pub(crate) snapshot: Option<EntryId>,
+    /// The configuration before the first entry, and after each applied conf change, by index.
+    pub(crate) confs: BTreeMap<u64, ConfState>,
+}
+
+impl Metadata {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let EntryId { index, term } = self.snapshot.unwrap_or_default();
+        let mut words = vec![MAGIC, self.member, self.empty_at, index, term];
+        for (index, conf) in &self.confs {
+            words.extend([*index, conf.auto_leave.into()]);
+            for ids in [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next] {
+                words.push(ids.len() as u64);
+                words.extend(ids);
+            }
+        }
+        words.into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// `None` if this version of this crate did not write the bytes.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (words, []) = bytes.as_chunks() else { return None };
+        let mut words = words.iter().copied().map(u64::from_le_bytes);
+        words.next().filter(|magic| *magic == MAGIC)?;
+        let (member, empty_at) = (words.next()?, words.next()?);
+        let snapshot = Some(EntryId::new(words.next()?, words.next()?)).filter(|id| id.index > 0);
+        let mut confs = BTreeMap::new();
+        while let Some(index) = words.next() {
+            let mut conf = ConfState { auto_leave: words.next()? != 0, ..ConfState::default() };
+            for ids in [
+                &mut conf.voters,
+                &mut conf.learners,
+                &mut conf.voters_outgoing,
+                &mut conf.learners_next,
+            ] {
+                for _ in 0..words.next()? {
+                    ids.push(words.next()?);
+                }
+            }
+            confs.insert(index, conf);
+        }
+        Some(Self { member, empty_at, snapshot, confs })
+    }
+}

@@ -1,0 +1,164 @@
+//! Opens the storage, and derives a state that raft-rs accepts from whatever a crash has left.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use oarlock_wal::{self as wal, Maintainer, Vfs, snapshot};
+use raft::Config;
+use raft::eraftpb::Snapshot;
+
+use crate::metadata::Metadata;
+use crate::storage::State;
+use crate::{DiskStorage, Error, entry};
+
+/// How to open a [`DiskStorage`], if the defaults do not fit.
+///
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// use oarlock_raft_storage::{Options, wal};
+///
+/// let options = Options::new().log(wal::Options::new().segment_size(8 << 20).mmap(false));
+/// let (storage, snapshot) = options.open(&dir, &mut raft::Config::new(1))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Options {
+    log: wal::Options,
+    snapshots: snapshot::Options,
+    has_maintainer: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Options {
+    /// The defaults of `oarlock-wal`, with a thread that maintains the log.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { log: wal::Options::new(), snapshots: snapshot::Options::new(), has_maintainer: true }
+    }
+
+    /// The options of the log, such as the size of its segments, which limits that of an entry.
+    #[must_use]
+    pub fn log(mut self, options: wal::Options) -> Self {
+        self.log = options;
+        self
+    }
+
+    /// Puts the log and the snapshots on a simulated disk, and starts no thread, so that a test repeats exactly. Call
+    /// it after [`log`](Self::log).
+    #[must_use]
+    pub fn simulated(self, disk: Arc<dyn Vfs>) -> Self {
+        Self {
+            log: self.log.vfs(disk.clone()),
+            snapshots: self.snapshots.vfs(disk),
+            has_maintainer: false,
+        }
+    }
+
+    /// As [`DiskStorage::open`], with these options.
+    ///
+    /// # Errors
+    /// As [`DiskStorage::open`].
+    pub fn open(
+        &self,
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
+        let dir = dir.as_ref();
+        let (log_dir, snapshot_dir) = (dir.join("wal"), dir.join("snap"));
+        let log = if self.log.exists(&log_dir)? {
+            self.log.open(log_dir)?
+        } else {
+            let snapshots = self.snapshots.clone().read_only(true).open(&snapshot_dir)?;
+            if config.applied > 0 || !snapshots.list().is_empty() {
+                return Err(Error::LogMissing { dir: dir.into() });
+            }
+            self.log
+                .create(log_dir, &Metadata { member: config.id, ..Metadata::default() }.encode())?
+        };
+        let metadata =
+            Metadata::decode(&log.metadata()).ok_or_else(|| Error::Foreign { dir: dir.into() })?;
+        if metadata.member != config.id {
+            return Err(Error::OtherMember { owner: metadata.member, given: config.id });
+        }
+        let state = State::new(metadata, conf_changes(&log)?, log.hard_state());
+        let snapshots = self.snapshots.clone().open(snapshot_dir)?;
+        let maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
+        let storage = DiskStorage::assemble(log, snapshots, maintainer, state);
+        let snapshot = storage.resume_at(&mut config.applied)?;
+        Ok((storage, snapshot))
+    }
+}
+
+/// The indexes of the conf changes in the log. It reads and checks every entry that is not compacted.
+fn conf_changes(log: &wal::Wal) -> Result<BTreeSet<u64>, Error> {
+    let mut indexes = BTreeSet::new();
+    let first = log.snapshot().map_or(0, |mark| mark.index) + 1;
+    let _ = log.visit(first..log.last_index() + 1, |entry| {
+        indexes.extend(entry::is_conf_change(entry.kind).then_some(entry.index));
+        ControlFlow::<()>::Continue(())
+    })?;
+    Ok(indexes)
+}
+
+impl DiskStorage {
+    /// Opens the storage of the member `config.id` in `dir`, or creates an empty one. It reads the whole log once.
+    ///
+    /// Set `config.applied` to the last index that your state machine has on disk, or to 0 if it lives in memory. If
+    /// the log does not reach back that far, the result has the snapshot from which you must restore the state machine,
+    /// and `config.applied` becomes its index. Give the same `config` to `RawNode::new`, and set `applied` anew before
+    /// you open the storage again.
+    ///
+    /// # Errors
+    /// [`Error::ConfStateMissing`] if a conf change up to the applied index has no stored result.
+    /// [`Error::LogMissing`], [`Error::BeyondLog`] and [`Error::Compacted`] if the log does not fit that index.
+    /// [`Error::OtherMember`] and [`Error::Foreign`] for a wrong directory. [`Error::Log`], [`Error::Snapshot`] and
+    /// [`Error::Io`] for a directory that is in use or damaged.
+    pub fn open(
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(Self, Option<Snapshot>), Error> {
+        Options::new().open(dir, config)
+    }
+
+    /// Sets the state that raft-rs starts with. Raises `applied` to the log's beginning, with a snapshot if need be.
+    fn resume_at(&self, applied: &mut u64) -> Result<Option<Snapshot>, Error> {
+        let mut state = self.state();
+        let (base, last) = (self.base(), self.log().last_index());
+        let mut index = state.metadata.empty_at.max(*applied);
+        let mut snapshot = None;
+        if index < base {
+            let id = state
+                .metadata
+                .snapshot
+                .ok_or(Error::Compacted { applied: *applied, first: base + 1 })?;
+            index = id.index;
+            snapshot = Some(self.read_snapshot(id, state.conf_at(index)?)?);
+        }
+        self.check_within(index)?;
+        state.conf = state.conf_at(index)?;
+
+        // The stored commit index may be older than what was applied. If it stayed below a conf change that was in
+        // force, raft-rs would campaign with the members before that change (R2). A leader proposes a conf change only
+        // after it has applied the previous one, so all but the last in the log are committed.
+        let applied_change = state.metadata.confs.keys().next_back();
+        let earlier_change = state.changes.iter().nth_back(1);
+        let covered = state.metadata.snapshot.map_or(0, |id| id.index);
+        let proven = applied_change.max(earlier_change).map_or(0, |index| *index).max(covered);
+        state.hard_state.commit = state.hard_state.commit.max(index).max(proven);
+
+        // A crash may have come between the entries of a new term and its hard state. No vote of that term was sent.
+        let term = self.log().term(last)?;
+        if term > state.hard_state.term {
+            (state.hard_state.term, state.hard_state.vote) = (term, 0);
+        }
+        *applied = index;
+        Ok(snapshot)
+    }
+}

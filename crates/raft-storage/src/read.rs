@@ -1,0 +1,78 @@
+//! raft-rs's `Storage` trait.
+
+use oarlock_wal as wal;
+use raft::eraftpb::{Entry, HardState, Snapshot};
+use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+
+use crate::{DiskStorage, entry};
+
+/// The fewest bytes that raft-rs counts for an entry: a tag and its index.
+const MIN_ENTRY_SIZE: u64 = 2;
+
+impl Storage for DiskStorage {
+    /// The hard state, and the configuration at the applied index.
+    fn initial_state(&self) -> raft::Result<RaftState> {
+        let state = self.state();
+        let wal::HardState { term, vote, commit } = state.hard_state;
+        let mut hard_state = HardState::default();
+        (hard_state.term, hard_state.vote, hard_state.commit) =
+            (term, vote, commit.max(state.deferred_commit));
+        Ok(RaftState::new(hard_state, state.conf.clone()))
+    }
+
+    /// Reads on the calling thread, mostly from the page cache. raft-rs panics if the disk fails here.
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
+        if low <= self.base() {
+            return Err(StorageError::Compacted.into());
+        }
+        if high > self.log().last_index() + 1 {
+            return Err(StorageError::Unavailable.into());
+        }
+        // The log counts only payloads, so it reads at least what raft-rs's own count lets through.
+        let max_size = max_size.into().unwrap_or(u64::MAX);
+        let high = high.min(low.saturating_add(max_size / MIN_ENTRY_SIZE + 1));
+        let stored = self.log().entries(low..high, max_size).map_err(translate)?;
+        let entries: Option<Vec<_>> = stored.into_iter().map(entry::decode).collect();
+        let mut entries =
+            entries.ok_or_else(|| StorageError::Other("another program wrote an entry".into()))?;
+        raft::util::limit_size(&mut entries, Some(max_size));
+        Ok(entries)
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        if index < self.base() {
+            return Err(StorageError::Compacted.into());
+        }
+        Ok(self.log().term(index).map_err(translate)?)
+    }
+
+    fn first_index(&self) -> raft::Result<u64> {
+        Ok(self.base() + 1)
+    }
+
+    fn last_index(&self) -> raft::Result<u64> {
+        Ok(self.log().last_index())
+    }
+
+    /// The stored snapshot, if it is new enough and names the member `to`; 0 stands for any member. Otherwise it is
+    /// temporarily unavailable, and [`needs_snapshot`](Self::needs_snapshot) becomes true.
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        Ok(self
+            .snapshot_for(request_index, to)
+            .ok_or(StorageError::SnapshotTemporarilyUnavailable)?)
+    }
+}
+
+fn translate(error: wal::Error) -> StorageError {
+    match error {
+        wal::Error::OutOfRange { index, first, .. } if index < first => StorageError::Compacted,
+        wal::Error::OutOfRange { .. } => StorageError::Unavailable,
+        other => StorageError::Other(other.into()),
+    }
+}

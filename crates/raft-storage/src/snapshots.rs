@@ -1,0 +1,205 @@
+//! Snapshots and compaction. A snapshot's file is durable before the log names it, and is removed only afterwards.
+
+use std::io::{Read, Write};
+
+use oarlock_wal::{self as wal, Batch, EntryId, SnapshotMark};
+use raft::eraftpb::{ConfState, HardState, Snapshot};
+
+use crate::metadata::Metadata;
+use crate::storage::State;
+use crate::{DiskStorage, Error, entry};
+
+/// The log names the remedy at this many unanswered requests of raft-rs, which repeats one with each heartbeat.
+const WARN_AT: u64 = 3;
+/// And again after this many more.
+const WARN_EVERY: u64 = 1000;
+
+/// raft-rs's request for a snapshot that does not exist yet.
+#[derive(Debug, Default)]
+pub(crate) struct Request {
+    /// The lowest index that a follower asked for; 0 if any will do.
+    index: u64,
+    /// How often raft-rs has asked since the owner last looked.
+    unnoticed: u64,
+}
+
+impl DiskStorage {
+    /// Whether a follower waits for a snapshot, and one at the index `applied` would help. Ask after each `Ready` or
+    /// tick, and then call [`create_snapshot`](Self::create_snapshot). If nobody asks, a warning is logged.
+    #[must_use]
+    pub fn needs_snapshot(&self, applied: u64) -> bool {
+        self.state().request.as_mut().is_some_and(|request| {
+            request.unnoticed = 0;
+            request.index <= applied
+        })
+    }
+
+    /// Stores `data`, your state machine after the entry `index`, durably. It replaces the previous snapshot, goes to
+    /// followers that need one, and is returned by [`open`](Self::open) once the log is compacted. Another thread may
+    /// make this call while the ready loop goes on. If a snapshot of the leader overtakes it, ignore the error
+    /// `SnapshotOutOfDate`.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotOutOfDate`], [`Error::BeyondLog`], [`Error::ConfStateMissing`]; [`Error::Snapshot`],
+    /// [`Error::Io`] and [`Error::Log`] if the disk is full or fails.
+    pub fn create_snapshot(&self, index: u64, data: &[u8]) -> Result<(), Error> {
+        let check = |state: &State| {
+            let lowest = state.metadata.snapshot.map_or(self.base(), |id| id.index).max(1);
+            if index < lowest {
+                return Err(Error::SnapshotOutOfDate { index, lowest });
+            }
+            self.check_within(index)?;
+            state.conf_at(index)?;
+            Ok(EntryId::new(index, self.log().term(index)?))
+        };
+        let id = check(&self.state())?;
+        self.write_file(id, data)?;
+        let mut state = self.state();
+        check(&state)?; // a snapshot of the leader may have come meanwhile
+        let metadata = Metadata { snapshot: Some(id), ..state.metadata.clone() };
+        self.write_metadata(&mut state, metadata, Batch::default())?;
+        state.request = None;
+        self.sync(state)?;
+        self.files().purge(index)?;
+        Ok(())
+    }
+
+    /// `MemStorageCore::apply_snapshot`, durably: the snapshot replaces the whole log and the configuration.
+    ///
+    /// # Errors
+    /// [`Error::SnapshotOutOfDate`] if it would remove committed entries, or if the log already continues from it.
+    /// [`Error::Snapshot`], [`Error::Io`] and [`Error::Log`] if the disk is full or fails.
+    pub fn apply_snapshot(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        // A loop that was written for `MemStorage` may apply the snapshot with its first members at every start.
+        let after_base = self.log().last_index().min(self.base() + 1);
+        let (index, lowest) =
+            (snapshot.get_metadata().index, self.state().hard_state.commit.max(after_base));
+        if index < lowest {
+            return Err(Error::SnapshotOutOfDate { index, lowest });
+        }
+        self.install(snapshot, None)
+    }
+
+    /// Installs `snapshot` together with the term and the vote of `hard_state`.
+    pub(crate) fn install(
+        &self,
+        snapshot: &Snapshot,
+        hard_state: Option<&HardState>,
+    ) -> Result<(), Error> {
+        let head = snapshot.get_metadata();
+        let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
+        let lowest = self.state().metadata.snapshot.map_or(self.base(), |id| id.index).max(1);
+        if id.index < lowest {
+            return Err(Error::SnapshotOutOfDate { index: id.index, lowest });
+        }
+        self.write_file(id, &snapshot.data)?;
+        let mut state = self.state();
+        let stored = (state.hard_state.term, state.hard_state.vote);
+        let (term, vote) = hard_state.map_or(stored, |it| (it.term, it.vote));
+        let confs = [(id.index, conf.clone())].into();
+        let metadata = Metadata { snapshot: Some(id), confs, ..state.metadata.clone() };
+        let batch = Batch::install(SnapshotMark::new(id.index, id.term, ""));
+        let batch = batch.with_hard_state(wal::HardState::new(term.max(id.term), vote, id.index));
+        self.write_metadata(&mut state, metadata, batch)?;
+        (state.changes, state.conf, state.request) = (Default::default(), conf.clone(), None);
+        self.sync(state)?;
+        self.free(id.index)
+    }
+
+    /// `MemStorageCore::compact`, durably: removes the entries before `index`, which the snapshot must cover. The log
+    /// frees whole segments, so their space may come back later.
+    ///
+    /// # Errors
+    /// [`Error::NotCovered`], [`Error::Log`].
+    pub fn compact(&self, index: u64) -> Result<(), Error> {
+        let covered = self.state().metadata.snapshot.map_or(self.base(), |id| id.index);
+        if index.saturating_sub(1) > covered {
+            return Err(Error::NotCovered { index });
+        }
+        self.compact_applied(index.saturating_sub(1))
+    }
+
+    /// Removes the entries up to and including `applied`, for a state machine that has them durably in its own
+    /// database. It needs no snapshot. From then on, [`open`](Self::open) refuses a lower applied index, unless a
+    /// snapshot covers these entries.
+    ///
+    /// # Errors
+    /// [`Error::BeyondLog`], [`Error::ConfStateMissing`], [`Error::Log`].
+    pub fn compact_applied(&self, applied: u64) -> Result<(), Error> {
+        let mut state = self.state();
+        if applied <= self.base() {
+            return Ok(());
+        }
+        self.check_within(applied)?;
+        let mut metadata = state.metadata.clone();
+        metadata.snapshot = metadata.snapshot.filter(|id| id.index >= applied);
+        metadata.confs = metadata.confs.split_off(&applied);
+        let conf = state.conf_at(applied)?;
+        // A member that does not know the first members yet must still be seen as such (R3).
+        if state.metadata.confs.range(..=applied).next().is_some() {
+            metadata.confs.insert(applied, conf);
+        }
+        let mark = SnapshotMark::new(applied, self.log().term(applied)?, "");
+        self.write_metadata(&mut state, metadata, Batch::compact(mark))?;
+        state.changes = state.changes.split_off(&(applied + 1));
+        self.sync(state)?;
+        self.free(applied)
+    }
+
+    /// Removes the files that are not needed once the log durably begins after `base`.
+    fn free(&self, base: u64) -> Result<(), Error> {
+        self.log().release(base + 1)?;
+        self.files().purge(base)?;
+        Ok(())
+    }
+
+    /// The stored snapshot, if it helps the follower `to`. Otherwise the request is recorded (R4).
+    pub(crate) fn snapshot_for(&self, request_index: u64, to: u64) -> Option<Snapshot> {
+        let state = self.state();
+        let id = state.metadata.snapshot.filter(|id| id.index >= request_index);
+        let stored = id.and_then(|id| Some((id, state.conf_at(id.index).ok()?)));
+        drop(state);
+        // raft-rs ignores a snapshot that does not name its receiver, such as one from before that was added.
+        let helps = |conf: &ConfState| {
+            to == 0
+                || [&conf.voters, &conf.learners, &conf.voters_outgoing]
+                    .iter()
+                    .any(|ids| ids.contains(&to))
+        };
+        if let Some((id, conf)) = stored.filter(|(_, conf)| helps(conf)) {
+            match self.read_snapshot(id, conf) {
+                Ok(snapshot) => return Some(snapshot),
+                Err(error) => log::error!(
+                    "cannot send the snapshot at {id}, so a new one is needed: {error:?}"
+                ),
+            }
+        }
+        let mut state = self.state();
+        let request = state.request.get_or_insert_default();
+        (request.index, request.unnoticed) = (request_index, request.unnoticed + 1);
+        if request.unnoticed % WARN_EVERY == WARN_AT {
+            log::warn!(
+                "member {to} cannot catch up without a snapshot, and there is none for it: call \
+                 DiskStorage::create_snapshot with your applied index and state whenever needs_snapshot is true"
+            );
+        }
+        None
+    }
+
+    fn write_file(&self, id: EntryId, data: &[u8]) -> Result<(), Error> {
+        let mut file = self.files().create(id.index, id.term)?;
+        file.write_all(data).map_err(Error::Io)?;
+        file.commit()?;
+        Ok(())
+    }
+
+    pub(crate) fn read_snapshot(&self, id: EntryId, conf: ConfState) -> Result<Snapshot, Error> {
+        let mut data = Vec::new();
+        self.files().open_file(id.index, id.term)?.read_to_end(&mut data).map_err(Error::Io)?;
+        let mut snapshot = Snapshot { data: entry::convert(data), ..Snapshot::default() };
+        let head = snapshot.mut_metadata();
+        (head.index, head.term) = (id.index, id.term);
+        head.set_conf_state(conf);
+        Ok(snapshot)
+    }
+}

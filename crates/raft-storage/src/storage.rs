@@ -1,0 +1,358 @@
+//! The storage's handle, and the calls that write entries, hard state and configuration.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use oarlock_wal::snapshot::SnapshotStore;
+use oarlock_wal::{self as wal, Batch, Maintainer, SnapshotMark, Wal};
+use raft::Ready;
+use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
+
+use crate::metadata::Metadata;
+use crate::snapshots::Request;
+use crate::{Error, entry};
+
+/// raft-rs's [`Storage`](raft::Storage) in a directory. Clones are handles to the same storage, as with `MemStorage`.
+///
+/// # Order of calls
+///
+/// 1. [`open`](Self::open) it. On the first members of a cluster, [`initialize`](Self::initialize) it.
+/// 2. For each `Ready`, call [`persist`](Self::persist) before you send its persisted messages or apply its snapshot.
+/// 3. After each conf change, call [`set_conf_state`](Self::set_conf_state) before you record the entry as applied.
+/// 4. Now and then, and when it [`needs_snapshot`](Self::needs_snapshot), call
+///    [`create_snapshot`](Self::create_snapshot). Then you can [`compact`](Self::compact) the log.
+///
+/// Dropping the last handle syncs the log and unlocks the directory.
+#[derive(Clone, Debug)]
+pub struct DiskStorage(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    log: Wal,
+    snapshots: SnapshotStore,
+    _maintainer: Option<Maintainer>,
+    /// Held while the log is appended to, but not during a sync.
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    /// As in the log.
+    pub(crate) metadata: Metadata,
+    /// The indexes of the conf changes in the log.
+    pub(crate) changes: BTreeSet<u64>,
+    /// As in the log, unless the opening has raised the term or the commit index.
+    pub(crate) hard_state: wal::HardState,
+    /// The commit index of [`DiskStorage::set_hardstate`] that waits for the next write, or 0.
+    pub(crate) deferred_commit: u64,
+    /// The configuration at the applied index.
+    pub(crate) conf: ConfState,
+    pub(crate) request: Option<Request>,
+}
+
+impl State {
+    pub(crate) fn new(
+        metadata: Metadata,
+        changes: BTreeSet<u64>,
+        hard_state: wal::HardState,
+    ) -> Self {
+        let conf = ConfState::default();
+        Self { metadata, changes, hard_state, deferred_commit: 0, conf, request: None }
+    }
+
+    /// The configuration that was in force after the entry `index`, which must not be compacted (R3).
+    pub(crate) fn conf_at(&self, index: u64) -> Result<ConfState, Error> {
+        let stored = self.metadata.confs.range(..=index).next_back();
+        let since = stored.map_or(0, |(at, _)| at + 1);
+        match self.changes.range(since..).next().filter(|change| **change <= index) {
+            Some(&index) => Err(Error::ConfStateMissing { index }),
+            None => Ok(stored.map(|(_, conf)| conf.clone()).unwrap_or_default()),
+        }
+    }
+}
+
+impl Shared {
+    /// Writes the deferred commit index before the log closes. Like any commit index, it may be lost.
+    fn write_deferred_commit(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let commit = std::mem::take(&mut state.deferred_commit);
+        if (state.hard_state.commit + 1..=self.log.last_index()).contains(&commit)
+            && !std::thread::panicking()
+        {
+            let _ =
+                self.log.append(&Batch::hard_state(wal::HardState { commit, ..state.hard_state }));
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.write_deferred_commit();
+    }
+}
+
+impl DiskStorage {
+    pub(crate) fn assemble(
+        log: Wal,
+        snapshots: SnapshotStore,
+        maintainer: Option<Maintainer>,
+        state: State,
+    ) -> Self {
+        Self(Arc::new(Shared { log, snapshots, _maintainer: maintainer, state: Mutex::new(state) }))
+    }
+
+    /// Names the first voters and learners of a new cluster, durably. Every one of them makes the same call. A member
+    /// that is added later does not, and gets a snapshot from the leader. It does nothing if the storage is not empty,
+    /// so call it at every start.
+    ///
+    /// The log then begins after index 1, in term 1. That makes raft-rs send a snapshot to a later member, which could
+    /// not learn the first members from the entries.
+    ///
+    /// # Errors
+    /// [`Error::Log`].
+    pub fn initialize(&self, members: impl Into<ConfState>) -> Result<(), Error> {
+        let mut state = self.state();
+        if !state.metadata.confs.is_empty()
+            || self.log().last_index() > 0
+            || state.hard_state.term > 0
+        {
+            return Ok(());
+        }
+        let (conf, hard_state) = (members.into(), wal::HardState::new(1, 0, 1));
+        let metadata =
+            Metadata { empty_at: 1, confs: [(1, conf.clone())].into(), ..state.metadata.clone() };
+        let batch = Batch::install(SnapshotMark::new(1, 1, "")).with_hard_state(hard_state);
+        self.write_metadata(&mut state, metadata, batch)?;
+        state.conf = conf;
+        self.sync(state)
+    }
+
+    /// Stores the snapshot, the entries and the hard state of `ready`, in that order, and syncs them if raft-rs needs
+    /// that. The entries may have any size in all, but each must fit a segment of the log.
+    ///
+    /// # Errors
+    /// [`Error::EntriesTaken`] after `Ready::take_entries`. Otherwise as [`apply_snapshot`](Self::apply_snapshot) and
+    /// [`save`](Self::save).
+    pub fn persist(&self, ready: &Ready) -> Result<(), Error> {
+        let has_snapshot = !ready.snapshot().is_empty();
+        let stored = self.state().hard_state;
+        let (term, vote) = ready.hs().map_or((stored.term, stored.vote), |it| (it.term, it.vote));
+        if !has_snapshot && ready.entries().is_empty() {
+            // Without entries, only a new term or vote needs a sync, and only stored entries are acknowledged.
+            let is_beyond_log = |it: &Message| {
+                let accepts = it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject;
+                accepts && it.term == term && it.index > self.log().last_index()
+            };
+            if ready.must_sync() && (term, vote) == (stored.term, stored.vote)
+                || ready.persisted_messages().iter().any(is_beyond_log)
+            {
+                return Err(Error::EntriesTaken);
+            }
+        }
+        if has_snapshot {
+            self.install(ready.snapshot(), ready.hs())?;
+        }
+        self.save(ready.entries(), ready.hs())
+    }
+
+    /// Appends entries, which replace those from their first index on, and then stores the hard state. Both are durable
+    /// when this returns, unless only the commit index has changed, which raft-rs learns again after a crash.
+    ///
+    /// Entries that fit a segment together are written atomically with the hard state. Of larger ones, a crash may keep
+    /// only the first. Give it all entries of a `Ready`, after its snapshot.
+    ///
+    /// # Errors
+    /// [`Error::BeyondLog`] if the commit index lies beyond the entries. [`Error::Log`] for entries that leave a gap,
+    /// replace compacted ones or exceed a segment, and if the disk is full or fails.
+    pub fn save(&self, entries: &[Entry], hard_state: Option<&HardState>) -> Result<(), Error> {
+        let records: Vec<_> = entries.iter().map(entry::encode).collect();
+        let mut state = self.state();
+        let before = state.hard_state;
+        let last = records.last().map_or_else(|| self.log().last_index(), |last| last.index);
+        let commit = std::mem::take(&mut state.deferred_commit);
+        let wanted = match hard_state {
+            Some(it) if it.commit > last => {
+                return Err(Error::BeyondLog { index: it.commit, last });
+            }
+            Some(it) => Some(wal::HardState::new(it.term, it.vote, it.commit)),
+            None => (before.commit < commit && commit <= last)
+                .then_some(wal::HardState { commit, ..before }),
+        };
+        let mut rest = &records[..];
+        loop {
+            let batch;
+            (batch, rest) = rest.split_at(self.batch_len(rest));
+            // Each batch has the hard state, as far as its entries justify the commit index (R1).
+            let last = batch.last().map_or(u64::MAX, |last| last.index);
+            let hard_state = wanted.map(|it| wal::HardState { commit: it.commit.min(last), ..it });
+            let _ = self.log().append(&Batch { hard_state, ..Batch::of(batch) })?;
+            state.hard_state = hard_state.unwrap_or(state.hard_state);
+            if let Some(first) = batch.first() {
+                while state.changes.last().is_some_and(|change| *change >= first.index) {
+                    state.changes.pop_last();
+                }
+                state.changes.extend(
+                    batch.iter().filter(|it| entry::is_conf_change(it.kind)).map(|it| it.index),
+                );
+            }
+            if rest.is_empty() {
+                break;
+            }
+        }
+        let has_voted =
+            (before.term, before.vote) != (state.hard_state.term, state.hard_state.vote);
+        if has_voted || !records.is_empty() { self.sync(state) } else { Ok(()) }
+    }
+
+    /// How many of `records` go into the next batch. The first always does, and the log refuses it if it is too large.
+    fn batch_len(&self, records: &[wal::Entry]) -> usize {
+        if records.len() <= 1 {
+            return records.len();
+        }
+        let (limit, mut bytes) = (self.log().batch_limit(), 0);
+        let fits = |record: &&wal::Entry| {
+            bytes += record.data.len() as u64 + entry::OVERHEAD;
+            bytes <= limit
+        };
+        records.iter().take_while(fits).count().max(1)
+    }
+
+    /// `MemStorageCore::append`, durably: [`save`](Self::save) without a hard state.
+    ///
+    /// # Errors
+    /// As [`save`](Self::save).
+    pub fn append(&self, entries: &[Entry]) -> Result<(), Error> {
+        self.save(entries, None)
+    }
+
+    /// `MemStorageCore::set_hardstate`: the term and the vote are durable when this returns. It may come before or
+    /// after the snapshot and the entries of the same `Ready`. So a commit index whose entry is missing, or may still
+    /// be replaced, is written only with the next append, or on closing.
+    ///
+    /// # Errors
+    /// [`Error::Log`].
+    pub fn set_hardstate(&self, hard_state: &HardState) -> Result<(), Error> {
+        let (stored, commit) = (self.state().hard_state.commit, hard_state.commit);
+        // No leader of this term replaces an entry of this term. An older one may yield to this `Ready` (R1).
+        if commit <= stored || self.log().term(commit).is_ok_and(|term| term == hard_state.term) {
+            return self.save(&[], Some(hard_state));
+        }
+        self.save(&[], Some(&HardState { commit: stored, ..hard_state.clone() }))?;
+        self.state().deferred_commit = commit;
+        Ok(())
+    }
+
+    /// Stores the commit index of a `LightReady`, without a sync. The call is optional: with it, a restarted member
+    /// applies these entries without waiting for a leader.
+    ///
+    /// # Errors
+    /// [`Error::BeyondLog`], [`Error::Log`].
+    pub fn set_commit(&self, index: u64) -> Result<(), Error> {
+        let mut state = self.state();
+        self.check_within(index)?;
+        let hard_state = wal::HardState { commit: index, ..state.hard_state };
+        let _ = self.log().append(&Batch::hard_state(hard_state))?;
+        state.hard_state = hard_state;
+        Ok(())
+    }
+
+    /// Stores the result of `RawNode::apply_conf_change` for the entry `index`, durably. Call it for every conf change,
+    /// before you record the entry as applied. If you refuse the change, store the configuration that stays.
+    ///
+    /// While the log has no conf change, `index` may also be the one before its first entry. On an empty storage,
+    /// index 0 has the effect of `MemStorage::initialize_with_conf_state`; prefer [`initialize`](Self::initialize).
+    ///
+    /// # Errors
+    /// [`Error::NoConfChange`], [`Error::NoInitialConfState`], [`Error::Log`].
+    pub fn set_conf_state(&self, index: u64, conf: &ConfState) -> Result<(), Error> {
+        let mut state = self.state();
+        let confs = &state.metadata.confs;
+        // Without a stored configuration, no conf change was compacted, so the first members hold at the beginning.
+        let index = if confs.is_empty() { index.max(self.base()) } else { index };
+        let is_first = index == self.base() && (state.changes.is_empty() || confs.is_empty());
+        if !is_first && !state.changes.contains(&index) {
+            // A loop may name its first members at every start, or apply entries that a snapshot has replaced since.
+            let is_repeated = index < self.base() || confs.get(&index) == Some(conf);
+            return if is_repeated { Ok(()) } else { Err(Error::NoConfChange { index }) };
+        }
+        // A cluster that is bootstrapped by conf changes has the first of them at index 1.
+        if !is_first && confs.is_empty() && !state.changes.contains(&1) {
+            return Err(Error::NoInitialConfState { index });
+        }
+        if confs.get(&index) != Some(conf) {
+            let mut metadata = state.metadata.clone();
+            metadata.confs.insert(index, conf.clone());
+            self.write_metadata(&mut state, metadata, Batch::default())?;
+        }
+        state.conf = conf.clone();
+        self.sync(state)
+    }
+
+    pub(crate) fn log(&self) -> &Wal {
+        &self.0.log
+    }
+
+    /// The largest entry in bytes, data and context together. Refuse larger proposals, because no member stores them.
+    /// It holds on every member with the same segment size, however many configurations its log has.
+    #[must_use]
+    pub fn max_entry_size(&self) -> u64 {
+        let _state = self.state(); // keeps the metadata from changing
+        let room = self.log().batch_limit() + self.log().metadata().len() as u64;
+        // Each segment begins with the metadata, which may take a quarter of it, up to 1 MiB.
+        (room / 2).max(room.saturating_sub((1 << 20) + 1024)) & !4095
+    }
+
+    /// What the log has done since it was opened.
+    #[must_use]
+    pub fn stats(&self) -> wal::Stats {
+        self.log().stats()
+    }
+
+    /// Syncs the log and unlocks the directory. Other handles can only read afterwards.
+    ///
+    /// # Errors
+    /// [`Error::Log`]. The directory is unlocked all the same.
+    pub fn close(self) -> Result<(), Error> {
+        self.0.write_deferred_commit();
+        Ok(self.log().clone().close()?)
+    }
+
+    pub(crate) fn files(&self) -> &SnapshotStore {
+        &self.0.snapshots
+    }
+
+    /// The state is changed only after the log has taken the write, so it is valid also after a panic.
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The index before the first entry. The log's snapshot mark holds it.
+    pub(crate) fn base(&self) -> u64 {
+        self.log().snapshot().map_or(0, |mark| mark.index)
+    }
+
+    pub(crate) fn check_within(&self, index: u64) -> Result<(), Error> {
+        let last = self.log().last_index();
+        if index > last { Err(Error::BeyondLog { index, last }) } else { Ok(()) }
+    }
+
+    /// Appends `batch` together with `metadata`, without a sync.
+    pub(crate) fn write_metadata(
+        &self,
+        state: &mut State,
+        metadata: Metadata,
+        batch: Batch<'_>,
+    ) -> Result<(), Error> {
+        let batch = batch.with_metadata(metadata.encode());
+        let _ = self.log().append(&batch)?;
+        (state.metadata, state.hard_state) =
+            (metadata, batch.hard_state.unwrap_or(state.hard_state));
+        Ok(())
+    }
+
+    /// Gives the lock back, and makes all writes durable.
+    pub(crate) fn sync(&self, state: MutexGuard<'_, State>) -> Result<(), Error> {
+        drop(state);
+        Ok(self.log().sync()?)
+    }
+}

@@ -1,0 +1,200 @@
+//! A user's mistakes are refused, and the advice of each refusal works.
+
+use std::path::Path;
+
+use oarlock_raft_storage::{DiskStorage, Error, wal};
+use oarlock_wal::Vfs;
+use oarlock_wal::testing::SimDisk;
+use raft::eraftpb::EntryType::{EntryConfChange, EntryNormal};
+use raft::{Config, RawNode, Storage};
+
+use crate::{entry, hard_state, logger, open, options, snapshot, voters};
+
+/// A founder with the entries 2 to 5, of which 3 is a conf change.
+fn founder() -> (SimDisk, DiskStorage) {
+    let disk = SimDisk::new();
+    let (storage, ..) = open(&disk, 0).expect("creates");
+    storage.initialize(voters(&[1])).expect("writes");
+    let entries = [2, 3, 4, 5]
+        .map(|index| entry(index, 1, if index == 3 { EntryConfChange } else { EntryNormal }, 9));
+    storage.append(&entries).expect("writes");
+    (disk, storage)
+}
+
+#[test]
+fn a_conf_state_that_was_not_stored_is_an_error_and_can_be_made_up_for() {
+    let (disk, storage) = founder();
+    for refused in [storage.create_snapshot(4, b""), storage.compact_applied(3)] {
+        assert!(matches!(refused, Err(Error::ConfStateMissing { index: 3 })), "R3: {refused:?}");
+    }
+    assert!(matches!(
+        storage.set_conf_state(2, &voters(&[1, 2])),
+        Err(Error::NoConfChange { index: 2 })
+    ));
+    assert!(matches!(
+        storage.set_conf_state(1, &voters(&[1, 2])),
+        Err(Error::NoConfChange { index: 1 })
+    ));
+    drop(storage);
+    let refusal = open(&disk, 5).expect_err("R3").to_string();
+    assert!(refusal.contains("Config::applied = 2"), "{refusal}");
+    open(&disk, 2)
+        .and_then(|(storage, ..)| storage.set_conf_state(3, &voters(&[1, 2])))
+        .expect("the advice works");
+    let (storage, ..) = open(&disk, 5).expect("opens");
+    assert_eq!(storage.initial_state().expect("known").conf_state, voters(&[1, 2]));
+}
+
+#[test]
+fn a_joiner_that_never_learned_the_first_members_is_not_a_cluster_of_its_own() {
+    let (storage, ..) = open(&SimDisk::new(), 0).expect("creates");
+    storage
+        .append(&[entry(1, 1, EntryNormal, 0), entry(2, 1, EntryConfChange, 9)])
+        .expect("writes");
+    storage.compact_applied(1).expect("no conf change is lost");
+    let refused = storage.set_conf_state(2, &voters(&[1]));
+    assert!(matches!(refused, Err(Error::NoInitialConfState { index: 2 })), "R3: {refused:?}");
+    storage.set_conf_state(0, &voters(&[7, 8])).expect("the advice works");
+    storage.set_conf_state(2, &voters(&[1, 7, 8])).expect("writes");
+    storage.set_conf_state(0, &voters(&[7, 8])).expect("as at every start");
+    assert_eq!(storage.initial_state().expect("known").conf_state, voters(&[1, 7, 8]));
+}
+
+#[test]
+fn entries_are_compacted_only_if_a_snapshot_or_a_database_has_them() {
+    let (disk, storage) = founder();
+    storage.set_conf_state(3, &voters(&[1, 2])).expect("writes");
+    assert!(matches!(storage.compact(3), Err(Error::NotCovered { index: 3 })));
+    storage.create_snapshot(2, b"two").and_then(|()| storage.compact(3)).expect("the advice works");
+    let (_, restored, applied) = open(&disk.fork(), 0).expect("opens");
+    assert_eq!((restored.map(|it| it.data.to_vec()), applied), (Some(b"two".to_vec()), 2));
+
+    storage.compact_applied(4).expect("the database has them");
+    assert!(
+        storage.snapshot(0, 1).is_err() && storage.needs_snapshot(4),
+        "the old snapshot helps no follower"
+    );
+    assert!(matches!(
+        storage.create_snapshot(3, b""),
+        Err(Error::SnapshotOutOfDate { index: 3, lowest: 4 })
+    ));
+    let old = storage.apply_snapshot(&snapshot(3, 1, voters(&[1])));
+    assert!(matches!(old, Err(Error::SnapshotOutOfDate { .. })));
+    drop(storage);
+    assert!(matches!(open(&disk, 3), Err(Error::Compacted { applied: 3, first: 5 })));
+    assert!(matches!(open(&disk, 6), Err(Error::BeyondLog { index: 6, last: 5 })));
+    assert!(matches!(open(&disk, 4), Ok((_, None, 4))));
+}
+
+#[test]
+fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
+    let (disk, storage) = founder();
+    storage.create_snapshot(2, b"two").expect("writes");
+    storage.close().expect("closes");
+    let other = options(&disk).open("/data", &mut Config::new(2));
+    assert!(matches!(other, Err(Error::OtherMember { owner: 1, given: 2 })));
+
+    let log = Path::new("/data/wal");
+    disk.list(log)
+        .expect("lists")
+        .iter()
+        .for_each(|name| disk.remove(&log.join(name)).expect("removes"));
+    assert!(matches!(open(&disk, 0), Err(Error::LogMissing { .. })));
+    assert!(matches!(open(&SimDisk::new(), 1), Err(Error::LogMissing { .. })));
+
+    drop(
+        wal::Options::new()
+            .segment_size(0)
+            .vfs(std::sync::Arc::new(disk.clone()))
+            .create(log, b"")
+            .expect("creates"),
+    );
+    assert!(matches!(open(&disk, 0), Err(Error::Foreign { .. })));
+}
+
+#[test]
+fn the_parts_of_a_ready_in_a_wrong_order_are_refused() {
+    let (storage, _, applied) = open(&SimDisk::new(), 0).expect("creates");
+    assert!(matches!(
+        storage.save(&[], Some(&hard_state(1, 0, 1))),
+        Err(Error::BeyondLog { index: 1, last: 0 })
+    ));
+    storage.initialize(voters(&[1])).expect("writes");
+    let mut raw = RawNode::new(&Config { applied, ..Config::new(1) }, storage.clone(), &logger())
+        .expect("valid");
+    raw.campaign().expect("a voter");
+    let ready = raw.ready();
+    storage.persist(&ready).expect("writes");
+    raw.advance(ready);
+    raw.propose(Vec::new(), "x".into()).expect("a leader");
+    let mut ready = raw.ready();
+    assert_eq!(ready.take_entries().len(), 1);
+    assert!(matches!(storage.persist(&ready), Err(Error::EntriesTaken)));
+}
+
+#[test]
+fn a_follower_acknowledges_no_entries_that_were_taken_out_of_a_ready_with_a_hard_state() {
+    for (term, commit) in [(1, 2), (2, 1)] {
+        let (_disk, storage) = founder();
+        let config = Config { applied: 1, ..Config::new(1) };
+        let mut raw = RawNode::new(&config, storage.clone(), &logger()).expect("valid");
+        let mut append = raft::eraftpb::Message::default();
+        append.set_msg_type(raft::eraftpb::MessageType::MsgAppend);
+        (append.from, append.to, append.term, append.commit) = (2, 1, term, commit);
+        (append.index, append.log_term) = (5, 1);
+        append.entries.push(entry(6, term, EntryNormal, 1));
+        raw.step(append).expect("of a leader");
+        let mut ready = raw.ready();
+        assert!(ready.hs().is_some() && ready.take_entries().len() == 1);
+        assert!(matches!(storage.persist(&ready), Err(Error::EntriesTaken)), "R1: term {term}");
+    }
+}
+
+#[test]
+fn a_first_snapshot_that_is_applied_at_every_start_removes_no_entry() {
+    let (disk, first) = (SimDisk::new(), snapshot(1, 1, voters(&[1])));
+    let (storage, ..) = open(&disk, 0).expect("creates");
+    storage
+        .apply_snapshot(&first)
+        .and_then(|()| storage.append(&[entry(2, 1, EntryNormal, 1)]))
+        .expect("writes");
+    let (storage, ..) = open(&disk.fork(), 0).expect("opens");
+    let refusal = storage.apply_snapshot(&first).expect_err("it would empty the log").to_string();
+    assert!(refusal.contains("call initialize"), "{refusal}");
+    storage.initialize(voters(&[1])).expect("the advice works");
+    assert_eq!(storage.last_index().ok(), Some(2));
+}
+
+#[test]
+fn the_largest_entry_is_stored_and_a_much_larger_one_is_refused() {
+    let (_disk, storage) = founder();
+    let largest = storage.max_entry_size() as usize;
+    storage.set_conf_state(3, &voters(&Vec::from_iter(1..=400))).expect("writes");
+    let refused = storage.append(&[entry(6, 1, EntryNormal, largest * 3)]);
+    assert!(matches!(refused, Err(Error::Log(wal::Error::TooLarge { .. }))), "{refused:?}");
+    let mut entry = entry(6, 1, EntryNormal, largest - 1);
+    entry.set_context([7].into_iter().collect());
+    storage.save(&[entry], Some(&hard_state(2, 1, 6))).expect("fits");
+}
+
+#[test]
+fn a_hard_state_that_comes_before_its_entries_commits_none_that_they_replace() {
+    let commit = |disk: &SimDisk| {
+        let (storage, ..) = open(&disk.fork(), 0).expect("opens");
+        let state = storage.initial_state().expect("known").hard_state;
+        (state.term, state.commit)
+    };
+    for last in [5, 6] {
+        let (disk, storage) = founder();
+        storage.set_hardstate(&hard_state(2, 0, last)).expect("writes");
+        assert_eq!(commit(&disk), (2, 1), "R1: entry 5 of term 1 counts as committed");
+        storage
+            .append(&Vec::from_iter((5..=last).map(|index| entry(index, 2, EntryNormal, 1))))
+            .expect("writes");
+        assert_eq!(commit(&disk), (2, last));
+    }
+    let (disk, storage) = founder();
+    storage.set_hardstate(&hard_state(2, 0, 5)).expect("writes");
+    drop(storage);
+    assert_eq!(commit(&disk), (2, 5), "no entries followed");
+}
