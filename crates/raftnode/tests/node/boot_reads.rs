@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot};
 use oarlock_raftnode::membership::{Cluster, ProposalId, UncommittedTail};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType};
-use oarlock_raftnode::raft::{GetEntriesContext, Storage};
 use oarlock_raftnode::testing::hard_state;
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
@@ -105,11 +104,12 @@ fn a_start_reads_what_is_not_committed_once() {
     node.shutdown();
 }
 
+/// The indexes of the conf changes that the boot has noted. Only a core asks for them, so they are taken from `Debug`.
 fn changes(recovered: &Recovered, log: &ReadThrough) -> Vec<u64> {
-    let view = recovered.view(log.reader(), LogView::DEFAULT_BUDGET).expect("checked");
-    let all = view.entries(1, recovered.last_index + 1, None, GetEntriesContext::empty(false));
-    let change = |entry: &&Entry| entry.get_entry_type() != EntryType::EntryNormal;
-    all.expect("there").iter().filter(change).map(|entry| entry.index).collect()
+    recovered.view(log.reader(), LogView::DEFAULT_BUDGET).expect("checked"); // it reads what the boot has not searched
+    let text = format!("{recovered:?}");
+    let (_, rest) = text.split_once("ConfChangeIndex { indexes: ").expect("a field");
+    serde_json::from_str(rest.split_inclusive(']').next().expect("a list")).expect("numbers")
 }
 
 /// A rescue appends conf changes, and may discard others. It needs no second pass either.
