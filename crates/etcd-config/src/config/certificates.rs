@@ -176,10 +176,13 @@ impl Certificates {
         else {
             return invalid(format!("--cipher-suites: {error}")); // all else was checked before
         };
-        let flags: Vec<_> =
-            self.files.iter().filter(|(file, _)| file == path).map(|(_, flag)| *flag).collect();
-        if !flags.is_empty() {
-            let failure = invalid(format!("{}: {error}", flags.join(", "))).at(path);
+        // The error has the absolute path, and the flag may have a relative one.
+        let is_it =
+            |file: &Path| file == path || std::path::absolute(file).is_ok_and(|file| file == *path);
+        let (files, flags): (Vec<_>, Vec<_>) =
+            self.files.iter().filter(|(file, _)| is_it(file)).cloned().unzip();
+        if let Some(file) = files.first() {
+            let failure = invalid(format!("{}: {error}", flags.join(", "))).at(file);
             return match error {
                 TlsError::Refused { fault: HandshakeFault::UnfitIssuer { .. }, .. } => failure.help(
                     "start the members with --ignore-ca-limits, renew or replace the CA, and start them without the \
