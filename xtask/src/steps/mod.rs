@@ -380,8 +380,8 @@ esac"#;
         steps.run_side_by_side(&[program]);
         assert_eq!(steps.tally, Tally { passed: 1, failed: 2, ignored: 1 });
         let error = steps.conclude().expect_err("two have failed");
-        assert!(error.contains("log: unsteady (exit status: 4)"), "{error}");
-        assert!(error.contains("log: lost (it did not run)"), "{error}");
+        assert!(error.contains("log: unsteady, all seeds (exit status: 4)"), "{error}");
+        assert!(error.contains("log: lost, all seeds (it did not run)"), "{error}");
     }
 
     #[test]
