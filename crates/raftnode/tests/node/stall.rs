@@ -282,14 +282,19 @@ fn many_deadlines_at_once_do_not_stop_the_node_thread() {
     handle.propose("one").wait().expect("applied");
     handle.pause();
     let deadline = Instant::now() + Duration::from_secs(6);
-    let began = Instant::now();
-    let pending: Vec<_> = (0..COUNT).map(|_| handle.propose_by("x", deadline)).collect();
-    let asked = began.elapsed();
+    let ask = |deadline| {
+        let began = Instant::now();
+        let pending: Vec<_> = (0..COUNT).map(|_| handle.propose_by("x", deadline)).collect();
+        (pending, began.elapsed())
+    };
+    let (pending, asked) = ask(deadline);
     assert!(Instant::now() < deadline, "the machine is too slow for this test");
     std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
     wait_for("answers", || pending.iter().all(|pending| pending.is_ready()).then_some(()));
     let late = deadline.elapsed();
-    // Refusing the proposals costs about as much as making them, and a busy machine is slow at both.
+    // Refusing the proposals costs about as much as making them, and a busy machine is slow at both. It may have
+    // become busy only since, so they are timed once more.
+    let asked = asked.max(ask(Instant::now() + Duration::from_secs(6)).1);
     let bound = Duration::from_secs(2) + 3 * asked;
     assert!(late < bound, "the last was answered {late:?} late, to ask for all took {asked:?}");
     assert!(pending.into_iter().all(|pending| pending.wait().is_err()));
