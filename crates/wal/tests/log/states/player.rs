@@ -180,7 +180,7 @@ impl Player {
         let rolls = self.log().stats().rolls;
         while self.log().stats().rolls == rolls {
             self.append(OwnedBatch {
-                metadata: Some(vec![7; 900].into()),
+                metadata: Some(vec![7; 400].into()), // leaves room for the largest batch of the checker
                 ..OwnedBatch::default()
             });
         }
