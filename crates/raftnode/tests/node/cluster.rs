@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
-use oarlock_raftnode::membership::{Change, ChangeError};
-use oarlock_raftnode::transport::{Identity, MemNetwork};
+use oarlock_raftnode::membership::{Change, ChangeError, Cluster};
+use oarlock_raftnode::transport::{Identity, MemNetwork, QUERY_MEMBERS};
 use oarlock_raftnode::{
-    ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
+    Bytes, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer, PeerStatus,
     ProposeError, ReadError, Role, TransferError,
 };
 
@@ -254,6 +254,15 @@ fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
     cluster.elect(leader);
     cluster.handle(leader).propose("a").wait().expect("applied");
     cluster.settle(1);
+    // The leader prefers the lowest id only among equal logs, so no entry or acknowledgement may be under way.
+    wait_for("all members to publish, and to acknowledge that", || {
+        let report = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
+        let report = Cluster::decode(&report).expect("a cluster");
+        let status = cluster.handle(leader).status();
+        let is_done =
+            |peer: &PeerStatus| report.birth(peer.id).is_some() && peer.matched == status.last_index;
+        status.peers.iter().all(is_done).then_some(())
+    });
     let first = cluster.ids()[1];
     cluster.handle(first).pause();
     let (patience, began) = (2 * PATIENCE, Instant::now());

@@ -35,6 +35,7 @@ fn the_receivers_limits_hold_for_the_sender() {
     let lens: Vec<usize> = second.heads(Lane::Append).iter().map(Bytes::len).collect();
     assert_eq!(lens, [MAX_FRAME, 1, 2]);
     eventually("both lanes are connected", || one.stats().peers[&2].connects == 2);
+    eventually("the sender counts, after its write", || one.stats().peers[&2].sent_frames >= 3);
     let stats = one.stats().peers[&2].clone();
     assert_eq!((stats.dropped, stats.sent_frames), (2, 3), "{stats:?}");
     assert!(two.stats().faults.is_empty());
