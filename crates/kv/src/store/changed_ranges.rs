@@ -57,6 +57,13 @@ impl ChangedRanges {
 }
 
 impl Store {
+    /// The revision that a new watch from `start` is told, if that is too early. After a restore it is the compacted
+    /// revision, as in etcd: clients read the keys there, and the next one may not exist yet.
+    pub(crate) fn compact_revision_for(&self, start: i64) -> i64 {
+        let is_unknown = self.level() >= crate::Level::History && self.changed_ranges.0.is_empty();
+        if is_unknown && start < self.compacted { self.compacted } else { self.first_change }
+    }
+
     /// The first revision that a watch of `span` from `revision` on has to read: the next one, if `revision` was
     /// compacted with its changes, and none of them was in `span`.
     pub(crate) fn first_needed(&self, span: &Span, revision: i64) -> i64 {

@@ -133,7 +133,9 @@ impl Stream {
             start => store.first_needed(&span, start),
         };
         if start != 0 && start < store.first_change() {
-            self.answers.push_back(compacted_response(id, store));
+            let compact_revision = store.compact_revision_for(start);
+            let canceled = WatchResponse { compact_revision, ..compacted_response(id, store) };
+            self.answers.push_back(canceled);
             self.watches.insert(id, None);
             return;
         }

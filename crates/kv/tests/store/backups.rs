@@ -307,3 +307,18 @@ fn a_backup_names_the_revision_of_its_store_though_no_change_of_it_is_left() {
     assert_eq!((status.revision, status.total_keys), (102, 1));
     assert_eq!(content(&read(&bytes).expect("as written")), content(&store));
 }
+
+/// Clients read the keys at the revision that they are told, so it must exist.
+#[test]
+fn a_watch_from_before_a_restore_is_told_the_compacted_revision() {
+    use oarlock_kv::pb::{WatchCreateRequest, watch_request::RequestUnion};
+
+    let mut store = Store::default();
+    store.skip_revisions(100).expect("far from the last one");
+    let shared = oarlock_kv::Shared::new(read(&write(&store)).expect("as written"), 1 << 20);
+    let mut stream = shared.watch(oarlock_kv::watch::Settings::default(), || {});
+    let create = WatchCreateRequest { key: "a".into(), start_revision: 2, ..Default::default() };
+    stream.receive(&RequestUnion::CreateRequest(create).into());
+    let mut answers = std::iter::from_fn(|| stream.next(std::time::Duration::ZERO));
+    assert_eq!(answers.find(|it| it.canceled).map(|it| it.compact_revision), Some(101));
+}
