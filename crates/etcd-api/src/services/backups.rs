@@ -28,11 +28,12 @@ const MAX_BACKUPS: usize = 4;
 /// How long a client may read nothing while others want a backup.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// The disk space in bytes that a backup leaves free: two segments of the log. A log without space ends the member.
-const MIN_FREE_BYTES: u64 = 128 << 20;
+/// A backup leaves as much disk space free as it takes, for the next snapshot, and at most this: two segments of the
+/// log.
+const MAX_MARGIN_BYTES: u64 = 128 << 20;
 
 /// The free space is checked whenever this many bytes were written.
-const CHECK_INTERVAL_BYTES: u64 = 16 << 20;
+const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The file's name between its creation and its unlinking. A crash in between leaves an empty file, which the next
 /// backup removes.
@@ -71,8 +72,7 @@ pub(crate) enum BackupFailure {
     Busy,
     /// There is no room for the file.
     #[error(
-        "oarlock: no room for a backup in the data directory: {0}; {left} MiB of it are left to the log",
-        left = MIN_FREE_BYTES >> 20
+        "oarlock: no room for a backup in the data directory: {0}; it needs up to twice its size"
     )]
     NoRoom(NoRoom),
     /// The file cannot be written or read.
@@ -124,7 +124,7 @@ impl Backups {
         is_wanted: impl Fn() -> bool,
     ) -> Result<u64, BackupFailure> {
         let file = self.file().map_err(BackupFailure::from)?;
-        let mut file = GuardedFile { file, unchecked: CHECK_INTERVAL_BYTES, is_wanted };
+        let mut file = GuardedFile { file, written: 0, next_check: 0, is_wanted };
         let len = store.backup(origin).write_to(&mut file)?;
         *slot.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
         Ok(len)
@@ -172,8 +172,9 @@ impl BackupSlot {
 /// A file whose writes fail when the disk is nearly full, or the client has gone.
 struct GuardedFile<W> {
     file: File,
-    /// The bytes written since the last check of the free space.
-    unchecked: u64,
+    written: u64,
+    /// The value of `written` from which the free space is checked again.
+    next_check: u64,
     is_wanted: W,
 }
 
@@ -182,15 +183,17 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
         if !(self.is_wanted)() {
             return Err(io::Error::other("nobody waits for the backup any more"));
         }
-        if self.unchecked >= CHECK_INTERVAL_BYTES {
+        let end = self.written + bytes.len() as u64;
+        if end > self.next_check {
             let disk = rustix::fs::fstatvfs(&self.file)?;
-            if disk.f_bavail.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES + CHECK_INTERVAL_BYTES {
+            let needed = end.min(MAX_MARGIN_BYTES) + bytes.len() as u64 + CHECK_INTERVAL_BYTES;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            self.unchecked = 0;
+            self.next_check = end + CHECK_INTERVAL_BYTES;
         }
         let written = self.file.write(bytes)?;
-        self.unchecked += written as u64;
+        self.written += written as u64;
         Ok(written)
     }
 

@@ -32,6 +32,24 @@ pub(super) const fn needs(method: Method) -> &'static str {
     }
 }
 
+/// Why others could forge the tokens that are signed with this file as their HMAC secret.
+pub(super) fn weakness(method: Method, file: &[u8]) -> Option<String> {
+    let Method::Hmac(hash) = method else { return None };
+    let is_public =
+        |block: &pem::Pem| block.tag().contains("PUBLIC KEY") || block.tag() == "CERTIFICATE";
+    let blocks = pem::parse_many(file).unwrap_or_default();
+    let needed = hash.digest_algorithm().output_len(); // RFC 7518, section 3.2
+    let fault = if !blocks.is_empty() && blocks.iter().all(is_public) || file.starts_with(b"ssh-") {
+        "is a public key"
+    } else if (1..needed).contains(&file.len()) || !file.is_empty() && file.trim_ascii().is_empty()
+    {
+        "is too short"
+    } else {
+        return None;
+    };
+    Some(format!("{fault}, so tokens can be forged: take {needed} random bytes or more"))
+}
+
 /// The private key in a file, as PKCS#8, PKCS#1 or SEC1, and its public half.
 pub(super) fn private(method: Method, file: &[u8]) -> Option<(SigningKey, VerifyingKey)> {
     let key = match method {

@@ -83,8 +83,8 @@ struct Header {
 
 #[derive(Deserialize)]
 struct Claims {
-    /// The end, in seconds since 1970.
-    exp: u64,
+    /// The end, in seconds since 1970, which may have a fraction (RFC 7519, section 2).
+    exp: f64,
     /// The beginning, which other issuers may set.
     nbf: Option<f64>,
     revision: u64,
@@ -109,8 +109,14 @@ impl Jwt {
             let (path, needs) = (path.to_owned(), keys::needs(method));
             JwtError::UnfitKey { path, half, needs }
         };
-        let pair = private_key
-            .map(|path| keys::private(method, &read(path)?).ok_or_else(|| unfit(path, "private")));
+        let pair = private_key.map(|path| {
+            let file = read(path)?;
+            if let Some(weakness) = keys::weakness(method, &file) {
+                let path = path.display();
+                log::warn!(target: "oarlock_server::api::users", "--auth-token: the secret in {path} {weakness}");
+            }
+            keys::private(method, &file).ok_or_else(|| unfit(path, "private"))
+        });
         let public = public_key
             .filter(|_| !matches!(method, Method::Hmac(_)))
             .map(|path| keys::public(method, &read(path)?).ok_or_else(|| unfit(path, "public")));
@@ -152,7 +158,7 @@ impl Jwt {
         // An empty name could stand for the server itself.
         let claims = decode(claims).filter(|Claims { username, .. }| !username.is_empty());
         let Claims { exp, nbf, revision, username } = claims.ok_or(TokenFault::Claims)?;
-        let expires = Duration::from_secs(exp);
+        let expires = Duration::try_from_secs_f64(exp.max(0.0)).unwrap_or(Duration::MAX);
         if expires <= now {
             return Err(TokenFault::Expired);
         }

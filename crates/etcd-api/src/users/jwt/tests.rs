@@ -115,6 +115,13 @@ fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
         claims[claim] = time.into();
         assert_eq!(user_with(&claims), None, "{claims}");
     }
+    for exp in [now as f64 + 300.5, 1e300] {
+        assert_eq!(
+            user_with(&json!({ "username": "ada", "revision": 7, "exp": exp })),
+            Some(ada()),
+            "{exp}"
+        );
+    }
     let server = json!({ "username": "", "revision": u64::MAX, "exp": now + 300 });
     assert_eq!(user_with(&server), None, "a token names the server");
 }
@@ -162,5 +169,25 @@ fn a_refused_token_has_its_cause() {
         (with("nbf", json!(now.as_secs() + 100)), TokenFault::NotYetValid),
     ] {
         assert_eq!(jwt.verify(token.as_bytes(), now).err(), Some(cause));
+    }
+}
+
+#[test]
+fn a_secret_that_others_can_know_is_named() {
+    let weakness =
+        |method, file: &[u8]| keys::weakness(Method::named(method).expect("served"), file);
+    let file = |name| fs::read(golden(name)).expect("checked in");
+    for (method, secret, words) in [
+        ("HS256", vec![b'\n'], "too short"),
+        ("HS256", vec![b' '; 40], "too short"),
+        ("HS512", vec![7; 63], "take 64"),
+        ("HS256", file("rsa.pub"), "public key"),
+        ("HS256", file("rsa.crt"), "public key"),
+    ] {
+        assert!(weakness(method, &secret).is_some_and(|it| it.contains(words)), "{words}");
+    }
+    for (method, secret) in [("HS256", vec![7; 32]), ("HS256", file("rsa.key")), ("RS256", vec![7])]
+    {
+        assert_eq!(weakness(method, &secret), None);
     }
 }
