@@ -403,7 +403,18 @@ impl Client {
     /// # Errors
     /// The server's error.
     pub fn members(&self) -> Result<Vec<ListedMember>, Status> {
-        let request = pb::MemberListRequest { linearizable: true };
+        self.list_members(pb::MemberListRequest { linearizable: true })
+    }
+
+    /// The members that this member knows of, also without a leader.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn members_serializable(&self) -> Result<Vec<ListedMember>, Status> {
+        self.list_members(pb::MemberListRequest { linearizable: false })
+    }
+
+    fn list_members(&self, request: pb::MemberListRequest) -> Result<Vec<ListedMember>, Status> {
         let answer: pb::MemberListResponse =
             self.call("/etcdserverpb.Cluster/MemberList", request)?;
         Ok(answer.members.into_iter().map(ListedMember::from).collect())

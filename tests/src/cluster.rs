@@ -5,6 +5,7 @@ use crate::scratch::Scratch;
 use crate::{
     Client, Credentials, Failure, Flags, Outcome, Process, eventually, http_get, server_binary,
 };
+use oarlock_raftnode::bootstrap::ask_members;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -131,6 +132,15 @@ impl Member {
     pub fn impatient_client(&self, deadline: Duration) -> Outcome<Client> {
         let client = Client::new(&self.flags.client_url(), deadline)?;
         Ok(client.with_credentials(self.credentials.clone()))
+    }
+
+    /// Whether the member knows its cluster's history id, and the directory ids of all voters.
+    #[must_use]
+    pub fn knows_history_and_voters(&self) -> bool {
+        let answer = ask_members(&[vec![self.flags.peer_url()]], CALL_TIMEOUT).pop().flatten();
+        answer.is_some_and(|known| {
+            known.history().is_some() && known.voters().all(|it| known.birth(it.id).is_some())
+        })
     }
 
     /// Everything it printed since it was first started.

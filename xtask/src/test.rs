@@ -12,7 +12,7 @@ use std::process::Command;
 
 /// The packages of the first tier, without the prefix `oarlock-`: the four libraries with their inner crates, except
 /// the simulator, and [`SMOKE`].
-const FIRST_TIER: [&str; 11] = [
+const FIRST_TIER: [&str; 12] = [
     "wal",
     "membership",
     "tls",
@@ -21,6 +21,7 @@ const FIRST_TIER: [&str; 11] = [
     "logstore",
     "wire",
     "core",
+    "admission",
     "sessions",
     "raftnode",
     SMOKE,

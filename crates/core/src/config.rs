@@ -87,6 +87,7 @@ impl Config {
             join_by_snapshot: false,
             learners_trail_leader: false,
             sync_commits_of: None,
+            frees_space: None,
             wait_for_founders: None,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
@@ -291,6 +292,13 @@ impl Config {
     /// `is_chosen` sees every command on the node's thread, so keep it short. Defaults to no commands.
     pub const fn sync_commits_of(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
         self.0.sync_commits_of = Some(is_chosen);
+        self
+    }
+
+    /// Chooses commands that a member accepts although its disk is nearly full, because they make the state smaller.
+    /// They use the log's reserve, so choose only short ones. Defaults to no commands.
+    pub const fn frees_space(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
+        self.0.frees_space = Some(is_chosen);
         self
     }
 

@@ -109,7 +109,8 @@ impl EtcdApi {
         let counts = Arc::new(ClientCounts::new(extensive_metrics));
         let (node, questions) = Node::new(node, Arc::clone(&counts));
         let (stop, stopping) = watch::channel(false);
-        let stream_shutdown = StreamShutdown::new(node.clone(), election_timeout, stopping);
+        let stream_shutdown =
+            StreamShutdown::new(node.clone(), election_timeout, stopping).shedding(node.shedding());
         let backups = Backups::new(backup_dir);
         let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
         api.counts = counts;
@@ -133,6 +134,7 @@ impl EtcdApi {
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
 
         tokio::spawn(node.purger().clone().run());
+        tokio::spawn(node.watch_fitness());
         tokio::spawn(level_warning::warn(node.clone()));
         tokio::spawn(compaction::auto_compact(node.clone(), retention));
         tokio::spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));
@@ -164,6 +166,7 @@ impl EtcdApi {
                 calls: None,
                 max_streams: ports.max_streams,
                 requests: self.api.requests.clone(),
+                shedding: self.node.shedding(),
                 thread: thread.clone(),
                 workers: self.workers.clone(),
             };
@@ -172,7 +175,8 @@ impl EtcdApi {
             tasks.batches.spawn_on(batch_loop, thread);
             to_clients.push(Service { calls: Some(queue), ..plain(client_routes) });
             to_http.push(plain(&self.routes.http));
-            to_monitors.push(plain(&self.monitor_routes));
+            to_monitors
+                .push(Service { shedding: watch::channel(false).1, ..plain(&self.monitor_routes) });
         }
         let (refusals, stopping) = (self.node.refused_clients(), self.stop.subscribe());
         ports.clients.serve(&to_clients, refusals, &stopping, &mut tasks.ports)?;

@@ -35,13 +35,14 @@ pub use offline::write_backup;
 
 mod replica;
 pub use replica::{
-    CommandResult, KvMachine, Preload, PublishedState, quota::used_bytes, snapshot_content,
+    CommandResult, KvMachine, MAX_LEVEL, Preload, PublishedState, quota::used_bytes,
+    snapshot_content,
 };
 
 mod services;
 
 mod tasks;
-pub use tasks::compaction::Retention;
+pub use tasks::compaction::{Retention, is_compaction};
 
 mod users;
 pub use users::{Jwt, JwtError, TokenKind, Tokens, UsersConfig, changes_users};

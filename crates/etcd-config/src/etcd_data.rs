@@ -6,11 +6,14 @@
 
 use std::path::{Path, PathBuf};
 
-pub use crate::data_dir::{RestoredMember, database, is_nested, keep_etcd_out};
+pub use crate::data_dir::{
+    RestoredMember, database, has_lost_imported_log, is_database_renamed, is_nested, keep_etcd_out,
+};
 use crate::{
-    config::Config,
+    config::{Config, InitialState},
     data_dir::{
-        barrier, can_serve, entries, etcd_logs, is_import_begun, may_have_log, read_log, segments,
+        NESTED, barrier, can_serve, entries, etcd_logs, is_import_begun, may_have_log, read_log,
+        segments,
     },
     error::{ConfigError, invalid},
 };
@@ -27,6 +30,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     if is_import_begun(&config.data_dir) {
         return check_not_run_since(config);
     }
+    check_not_restored_since(config)?;
     if let Some(found) = found_in(&config.data_dir) {
         log::warn!(
             target: "oarlock_server::etcd_data",
@@ -43,26 +47,34 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
 /// There is data of etcd that cannot be imported, or the flags do not fit it.
 pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError> {
     let data_dir = &config.data_dir;
-    let below = || entries(data_dir).into_iter().find_map(|dir| found_in(&dir));
+    // A joiner bootstraps nothing. Deleting `member/*` leaves the barrier, whose name begins with a dot.
+    let is_joiner = (config.self_repair || config.initial_state == InitialState::Existing)
+        && found_in(data_dir).is_none();
+    if let Some(barrier) =
+        barrier(data_dir).filter(|_| has_lost_imported_log(data_dir) && !is_joiner)
+    {
+        let own = data_dir.join("member").join(NESTED);
+        let error = format_args!(
+            "{} was imported before, and the log in {} with all later writes is gone",
+            data_dir.display(),
+            own.display()
+        );
+        let again = match database(data_dir).is_file() {
+            true => format!("delete {} and {}", own.display(), barrier.display()),
+            false => "restore it into an empty --data-dir".to_owned(),
+        };
+        return Err(invalid(error).at(&own).help(format!(
+            "nothing was changed. Put the log back, or replace the member, with an empty --data-dir. To begin again \
+             with the backup, and without these writes, {again}"
+        )));
+    }
+    let is_in_use = |dir: &PathBuf| !dir.ends_with("set-aside"); // by a repair
+    let below = || entries(data_dir).into_iter().filter(is_in_use).find_map(|dir| found_in(&dir));
     let beside = || config.etcd_default_dir.as_deref().and_then(found_in);
     let Some(found) = found_in(data_dir).or_else(below).or_else(beside) else { return Ok(None) };
     if found != database(data_dir) {
         let reason = format!("{} has none of oarlock's", data_dir.display());
         return Err(not_served(&found, &reason));
-    }
-    if let Some(barrier) = barrier(data_dir) {
-        let own = config.member_dir();
-        let error = format_args!(
-            "{} was imported before, and the log in {} with all later writes is gone",
-            found.display(),
-            own.display()
-        );
-        return Err(invalid(error).at(&own).help(format!(
-            "nothing was changed. Put the log back, or replace the member. To begin again with the backup, and \
-             without these writes, delete {} and {}",
-            own.display(),
-            barrier.display()
-        )));
     }
     let mut restored = None;
     for dir in etcd_logs(data_dir, config.wal_dir.as_deref()) {
@@ -147,6 +159,23 @@ fn check_not_run_since(config: &Config) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+/// Refuses a restore that was copied into a directory of oarlock's own: the operator expects it to be served (D6).
+fn check_not_restored_since(config: &Config) -> Result<(), ConfigError> {
+    let (dir, database) = (&config.data_dir, database(&config.data_dir));
+    let is_restore = |log: PathBuf| read_log(&log).is_ok_and(|member| member.is_some());
+    if !database.is_file() || !etcd_logs(dir, config.wal_dir.as_deref()).any(is_restore) {
+        return Ok(());
+    }
+    let error = format_args!(
+        "{} is a restore beside oarlock's own log, and would not be served",
+        database.display()
+    );
+    Err(invalid(error).at(&database).help(
+        "nothing was changed. To serve the backup, restore it into a new or empty --data-dir. To go on with oarlock's \
+         data, move this one file away",
+    ))
 }
 
 fn check_default_dir(config: &Config) -> Result<(), ConfigError> {

@@ -98,6 +98,12 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
     }
 }
 
+/// Whether one of the two directories holds nothing of any member.
+pub fn has_lost_one_disk(data_dir: &Path, wal_dir: &Path) -> bool {
+    let has_no_log = holds_any_log(wal_dir).is_ok_and(|it| !it) && !wal_dir.join(ID_FILE).exists();
+    has_no_log || matches!(data_dir.join("member").try_exists(), Ok(false))
+}
+
 /// Whether `dir` has a log of etcd, or one of ours: directly, or below it as after an import.
 fn holds_any_log(dir: &Path) -> Result<bool, ConfigError> {
     Ok(has_log(dir)? || has_log(&dir.join(NESTED))? || etcd_data::found_in(dir).is_some())

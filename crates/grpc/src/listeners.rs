@@ -121,6 +121,7 @@ mod tests {
             calls: None,
             max_streams: None,
             requests: crate::RequestBudget::new(usize::MAX),
+            shedding: watch::channel(false).1,
             workers: thread.clone(),
             thread,
         };

@@ -15,7 +15,7 @@ mod head;
 pub use head::HeadError;
 
 mod history;
-pub use history::History;
+pub use history::{History, RescueProof};
 
 mod initial;
 use initial::founding_members;
@@ -61,6 +61,7 @@ pub struct Cluster {
     /// See [`Cluster::awaits_promotion`].
     pub(crate) future_voters: BTreeSet<u64>,
     pub(crate) history: Option<History>,
+    pub(crate) rescue_proof: Option<Box<RescueProof>>,
 }
 
 /// Why a change is refused. Nothing was changed, and every member refuses it for the same reason.
@@ -195,6 +196,7 @@ impl Cluster {
             profiles: BTreeMap::new(),
             future_voters: BTreeSet::new(),
             history: None,
+            rescue_proof: None,
         }
     }
 

@@ -60,8 +60,8 @@ pub use configuration::{Configuration, ConfigurationError};
 mod cluster;
 pub use cluster::{
     Applied, AppliedEntry, ChangeError, ChangeRequest, Cluster, Disagreement, HeadError, History,
-    InitialError, JoinError, Levels, NotReady, ParseLevelsError, Profile, UrlFault, check_peer_url,
-    match_peers, parse_initial_cluster,
+    InitialError, JoinError, Levels, NotReady, ParseLevelsError, Profile, RescueProof, UrlFault,
+    check_peer_url, match_peers, parse_initial_cluster,
 };
 
 mod url;

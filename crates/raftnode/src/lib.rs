@@ -37,13 +37,13 @@ pub use waiter::{Abandoned, Pending};
 
 pub mod sessions;
 
-mod ask;
-mod survey;
-
 #[cfg(feature = "wal")]
 mod setup;
 #[cfg(feature = "wal")]
-pub use setup::{NodeSetup, SetupError, StartMode};
+pub use {
+    oarlock_admission::setup::SetupError,
+    setup::{NodeSetup, StartMode},
+};
 
 // The crates below, by name: a glob would also publish the seams between them.
 
@@ -80,16 +80,15 @@ pub use oarlock_wire::{
 /// Before a member bootstraps with an empty log, let a [`Survey`](bootstrap::Survey) ask its peers whether it has run
 /// before.
 pub mod bootstrap {
+    pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
     pub use oarlock_core::bootstrap::{
         Admission, Answer, Boot, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
-        Recovered, Standalone, Unwelcome, boot, boot_or_restart, check_not_bootstrapped,
-        check_welcome, forget_promises, found_from_backup, found_from_state, is_initialised,
-        plan_standalone, plan_standalone_with_data, record_own_data,
+        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot, boot_or_restart,
+        check_not_bootstrapped, check_welcome, forget_promises, found_from_backup,
+        found_from_state, is_initialised, plan_standalone, plan_standalone_with_data,
+        record_own_data, record_verdict,
     };
     pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
-
-    pub use crate::ask::{ask_members, ask_members_with};
-    pub use crate::survey::{Survey, SurveyError};
 }
 
 /// A node without threads, for multi-Raft programs that run many nodes, such as `oarlock-host`.

@@ -52,12 +52,22 @@ pub(crate) struct Failure {
     help: Option<String>,
     file: Option<PathBuf>,
     offset: Option<u64>,
+    /// Whether the member's own data is damaged or outdated, so that `--self-repair` applies.
+    pub(crate) is_repairable: bool,
 }
 
 impl Failure {
     /// A failure with the text of an error.
     pub(crate) fn new(kind: Kind, error: impl fmt::Display) -> Self {
-        Self { kind, error: error.to_string(), words: None, help: None, file: None, offset: None }
+        Self {
+            kind,
+            error: error.to_string(),
+            words: None,
+            help: None,
+            file: None,
+            offset: None,
+            is_repairable: false,
+        }
     }
 
     /// A failure with the text of an error and its sources, separated by colons. A source that the text before contains
@@ -106,6 +116,12 @@ impl Failure {
         if self.offset.is_some() && self.file.as_deref().is_some_and(alone) {
             self.file = self.file.map(|file| dir.join(file));
         }
+        self
+    }
+
+    /// Says whether `--self-repair` applies.
+    pub(crate) fn repairable(mut self, is_repairable: bool) -> Self {
+        self.is_repairable = is_repairable;
         self
     }
 

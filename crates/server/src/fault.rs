@@ -2,20 +2,20 @@
 
 use std::{io, path::Path, sync::Arc};
 
+use oarlock_admission::setup::SetupError;
 use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, etcd_data};
 use oarlock_grpc::TooFewFiles;
 use oarlock_raftnode::{
     LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
-    bootstrap::{BootError, ReplayError, Unwelcome},
+    bootstrap::{BootError, Remedy, ReplayError, Unwelcome, Verdict},
 };
 use oarlock_wal::{Error as WalError, NoRoom, snapshot::Error as FileError};
 
 use crate::exit::{Failure, Kind};
 
-/// What to do with a member whose data is not reliable.
-pub(crate) const REPLACE: &str = "keep the directory for inspection; remove this member from its cluster (etcdctl \
-    member remove) and add it again with an empty --data-dir; if it is the only copy there is, `oarlock wal repair` \
-    shows what can be kept";
+/// What to do before a member whose data is not reliable is replaced.
+pub(crate) const KEEP: &str = "keep the directory for inspection. If it is the only copy there is, restore a \
+    backup, or let `oarlock wal repair` show what can be kept. Otherwise the others have the data";
 
 /// What to do if a disk fails.
 const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start again: nothing acknowledged is lost as \
@@ -55,14 +55,58 @@ impl From<TooFewFiles> for Failure {
     }
 }
 
+impl From<SetupError> for Failure {
+    fn from(error: SetupError) -> Self {
+        let (kind, remedy) = match (&error, error.remedy()) {
+            (SetupError::Boot { source, .. }, _) => return boot(source),
+            (SetupError::Start(error), _) => return start(error),
+            (SetupError::Replay { source, .. }, _) => return replay(source),
+            (SetupError::InUse { url }, _) => {
+                let error = format!(
+                    "the member at {url} has already been bootstrapped, and its data is not here"
+                );
+                let help = "with --self-repair, all members need that flag, and this one in their --initial-cluster";
+                return Self::new(Kind::NotMember, error).help(help).remedy(Remedy::PutBack);
+            }
+            (SetupError::NothingToRescue { .. }, _) => {
+                return Self::from_error(Kind::Usage, &error);
+            }
+            (_, None) => return Self::from_error(Kind::Io, &error),
+            (_, Some(Remedy::Wait)) => (Kind::InUse, Remedy::Wait),
+            (_, Some(remedy)) => (Kind::NotMember, remedy),
+        };
+        Self::from_error(kind, &error).remedy(remedy)
+    }
+}
+
+/// The member's own data is not reliable, for a cause that may be no damage.
+fn unreliable(error: &(dyn std::error::Error + 'static)) -> Failure {
+    Failure::from_error(Kind::Damaged, error).help(KEEP).remedy(Remedy::Replace)
+}
+
+/// The member's own data is damaged.
+fn damage(error: &(dyn std::error::Error + 'static)) -> Failure {
+    unreliable(error).repairable(true)
+}
+
+/// An earlier run, or this one, has found that the member's data must take no part any more (M19).
+fn verdict(id: u64, verdict: Verdict) -> Failure {
+    let failure = Failure::new(Kind::NotMember, format_args!("member {id:x} {verdict}"));
+    match verdict.remedy() {
+        // If the others were reverted too, it may have writes that they lack.
+        Remedy::Replace => {
+            failure.help("keep this data directory").remedy(Remedy::Replace).repairable(true)
+        }
+        remedy => failure.remedy(remedy),
+    }
+}
+
 /// The log or the snapshots in `member_dir` could not be opened.
 pub(crate) fn store(error: &WalStoreError, member_dir: &Path) -> Failure {
     match error {
         WalStoreError::Log(error) => log(error, &member_dir.join("wal")),
         WalStoreError::Snapshots(error) => snapshot_file(error),
-        WalStoreError::LogMissing { .. } => {
-            Failure::from_error(Kind::Damaged, error).at(member_dir.join("wal"), None).help(REPLACE)
-        }
+        WalStoreError::LogMissing { .. } => damage(error).at(member_dir.join("wal"), None),
         other => Failure::from_error(Kind::Internal, other),
     }
 }
@@ -70,15 +114,14 @@ pub(crate) fn store(error: &WalStoreError, member_dir: &Path) -> Failure {
 /// The log in `dir` could not be opened or read.
 pub(crate) fn log(error: &WalError, dir: &Path) -> Failure {
     match error {
-        WalError::Corrupt { segment, offset, .. } => Failure::from_error(Kind::Damaged, error)
+        WalError::Corrupt { segment, offset, .. } => damage(error)
             .context(format_args!("the log in {} is damaged", dir.display()))
-            .at(dir.join(segment.to_string()), Some(*offset))
-            .help(REPLACE),
+            .at(dir.join(segment.to_string()), Some(*offset)),
         WalError::UnknownVersion { segment, offset, .. } => {
             Failure::from_error(Kind::Damaged, error)
                 .context(format_args!("the log in {} is of a newer version", dir.display()))
                 .at(dir.join(segment.to_string()), Some(*offset))
-                .help("start the version of oarlock that wrote it")
+                .remedy(Remedy::Upgrade)
         }
         WalError::Locked { path, .. } => {
             Failure::from_error(Kind::InUse, error).at(path, None).help(
@@ -107,12 +150,10 @@ pub(crate) fn log(error: &WalError, dir: &Path) -> Failure {
 
 pub(crate) fn snapshot_file(error: &FileError) -> Failure {
     match error {
-        FileError::Corrupt { path, offset, .. } => {
-            Failure::from_error(Kind::Damaged, error).at(path, Some(*offset)).help(REPLACE)
+        FileError::Corrupt { path, offset, .. } => damage(error).at(path, Some(*offset)),
+        FileError::UnknownVersion { path, .. } => {
+            Failure::from_error(Kind::Damaged, error).at(path, None).remedy(Remedy::Upgrade)
         }
-        FileError::UnknownVersion { path, .. } => Failure::from_error(Kind::Damaged, error)
-            .at(path, None)
-            .help("start the version of oarlock that wrote it"),
         FileError::Io { source, .. } => io_failure(error, source),
         other => Failure::from_error(Kind::Io, other).help(LOOK_AT_DISK),
     }
@@ -162,9 +203,10 @@ pub(crate) fn boot(error: &BootError) -> Failure {
     match error {
         BootError::Log(error) => log_error(error),
         BootError::Snapshot(error) => snapshot_error(error),
+        BootError::Verdict { id, verdict: found, .. } => verdict(*id, *found),
         BootError::Removed { .. } | BootError::AlreadyStarted { .. } => {
             Failure::from_error(Kind::NotMember, error)
-                .help("delete its data and add it again as a new member (etcdctl member add)")
+                .remedy(error.remedy().unwrap_or(Remedy::Replace))
         }
         BootError::AlreadyInitialised { .. } | BootError::NotInitialised | BootError::ZeroId => {
             Failure::from_error(Kind::Usage, error)
@@ -175,7 +217,11 @@ pub(crate) fn boot(error: &BootError) -> Failure {
         }
         BootError::Unfinished(_) => Failure::from_error(Kind::Damaged, error)
             .help("delete the data directory, and run `oarlock snapshot restore` again"),
-        other => Failure::from_error(Kind::Damaged, other).help(REPLACE),
+        other => match other.remedy() {
+            Some(Remedy::Replace) => damage(other),
+            Some(remedy) => Failure::from_error(Kind::Damaged, other).remedy(remedy),
+            None => unreliable(other),
+        },
     }
 }
 
@@ -199,20 +245,14 @@ pub(crate) fn start(error: &StartError) -> Failure {
         | StartError::OtherSnapshots { .. }
         | StartError::ForeignSnapshots { .. }
         | StartError::Restore(_)
-        | StartError::StateMachineAhead { .. } => {
-            Failure::from_error(Kind::Damaged, error).help(REPLACE)
+        | StartError::StateMachineAhead { .. } => unreliable(error),
+        StartError::Duplicate { .. } => {
+            Failure::from_error(Kind::NotMember, error).remedy(Remedy::SaveAndReplace)
         }
-        StartError::Duplicate { .. } => Failure::from_error(Kind::NotMember, error).help(JOIN_ANEW),
         StartError::Transport(_) | StartError::Thread(_) => Failure::from_error(Kind::Io, error),
         other => Failure::from_error(Kind::Internal, other),
     }
 }
-
-const JOIN_ANEW: &str = "keep this data directory, since it may hold the only copy of acknowledged writes: `oarlock \
-    snapshot export` saves them, and if the others have lost their data, stop them and start this member with \
-    --force-new-cluster. To be a member of the others' cluster instead, remove this one there if it has run in it \
-    (etcdctl member remove), add it (etcdctl member add), and start it with another, empty --data-dir and \
-    --initial-cluster-state existing";
 
 /// The end of the node: without an error, or a failure.
 pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
@@ -229,46 +269,42 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
 
 /// This member was removed from its cluster. The words are etcd's, for which scripts wait.
 pub(crate) fn removed() -> Failure {
-    Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster").help(
-        "its data directory is of no further use and can be deleted; to come back it has to be added again \
-         (etcdctl member add) and started with an empty --data-dir and --initial-cluster-state existing; if it has \
-         already been added again, only start it in this way",
-    )
+    Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster")
+        .help("its data directory is of no further use and can be deleted; if another member has run at its URL since, \
+             remove that one (etcdctl member remove)")
+        .remedy(Remedy::Join)
 }
 
-/// The failure for an objection of the other members, with advice in terms of flags.
+/// The failure for an objection of the other members. The help names the likely mistake, and then the remedy.
 pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
-    let help = match error {
+    let failure = Failure::from_error(Kind::NotMember, error);
+    let mistake = match error {
         Unwelcome::Removed { .. } => return removed(),
+        Unwelcome::Verdict { id, verdict: found, .. } => return verdict(*id, *found),
         Unwelcome::AlreadyBootstrapped { .. } => {
-            "if the data directory was moved, give its --data-dir; if it is lost, remove the member (etcdctl member \
-             remove), add it again and start it with --initial-cluster-state existing. If the directory holds writes \
-             that this member has served alone, save them first with `oarlock snapshot export`"
+            "if the data directory was moved, give its --data-dir; if it holds writes that this member has served \
+             alone, save them with `oarlock snapshot export`"
         }
         Unwelcome::ListedElsewhere { .. } => {
-            "give all founders the same --initial-cluster and --initial-cluster-token; if that cluster has added this \
-             member, join it with --initial-cluster-state existing instead of founding another one"
+            "to found a cluster, give all founders the same --initial-cluster and --initial-cluster-token"
         }
         Unwelcome::Strangers { .. } => {
-            "check --initial-cluster, --initial-cluster-token and --data-dir; to become a member of theirs, `etcdctl \
-             member add` it and start it with an empty directory and --initial-cluster-state existing. Members that \
-             were restored from different backups are strangers, too: restore all of them from the same file, with the \
-             same options. So is a founder that began at other levels while it could not reach the others: if it has \
-             never served, delete its data and start it while they run"
+            "check --initial-cluster, --initial-cluster-token and --data-dir. Members that were restored from \
+             different backups are strangers, too: restore all of them from the same file, with the same options. So \
+             is a founder that began at other levels while it could not reach the others: if it has never served, \
+             delete its data and start it while they run"
         }
         Unwelcome::NotItsPlace { .. } => {
-            "check --data-dir: it belongs to the other member's place, or is a copy of its data; if the member has \
-             moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
+            "if the member has moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
         }
         Unwelcome::OtherCluster { .. } => {
-            "to replace that cluster, start all its machines with an empty directory and the same new \
-             --initial-cluster-token; to be a member of it, add this member (etcdctl member add), and start it with \
-             --initial-cluster-state existing"
+            "to be a member of that cluster, add this one (etcdctl member add), and start it with \
+             --initial-cluster-state existing; to replace it, give all its machines an empty directory and the same \
+             new --initial-cluster-token"
         }
-        Unwelcome::OtherHistory { .. } | Unwelcome::NotJoined { .. } => JOIN_ANEW,
-        _ => "see what the other members log",
+        _ => return failure.remedy(error.remedy()),
     };
-    Failure::from_error(Kind::NotMember, error).help(help)
+    failure.help(mistake).remedy(error.remedy())
 }
 
 fn node(error: &NodeError) -> Failure {
@@ -277,7 +313,7 @@ fn node(error: &NodeError) -> Failure {
         NodeError::Snapshot(error) => snapshot_error(error),
         NodeError::Unwelcome(reason) => unwelcome(reason),
         NodeError::Restore { .. } | NodeError::BadEntry { .. } | NodeError::BadSnapshot { .. } => {
-            Failure::from_error(Kind::Damaged, error).help(REPLACE)
+            unreliable(error)
         }
         other => Failure::from_error(Kind::Internal, other)
             .help("this is a bug: please report it with the log; starting again is safe"),
@@ -287,7 +323,7 @@ fn node(error: &NodeError) -> Failure {
 fn log_error(error: &LogError) -> Failure {
     match error {
         LogError::Corrupt { place, .. } => {
-            let failure = Failure::from_error(Kind::Damaged, error).help(REPLACE);
+            let failure = damage(error);
             match place {
                 Some((file, offset)) => failure.at(file, Some(*offset)),
                 None => failure,
@@ -309,9 +345,7 @@ fn log_error(error: &LogError) -> Failure {
 
 fn snapshot_error(error: &SnapshotError) -> Failure {
     match error {
-        SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_) => {
-            Failure::from_error(Kind::Damaged, error).help(REPLACE)
-        }
+        SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_) => damage(error),
         SnapshotError::Io { source, .. } | SnapshotError::NoSpace { source } => {
             io_failure(error, source)
         }

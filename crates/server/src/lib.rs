@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+mod advice;
 mod cluster;
 mod fault;
 mod serve;

@@ -89,6 +89,15 @@ impl<S: Service> Setup<S> {
         self
     }
 
+    /// As [`replace_if_lost`](Self::replace_if_lost), and a member whose directory is damaged, or is an older copy, is
+    /// replaced too. Set it on all members. Its data is kept in `set-aside` in its directory; while that exists, a
+    /// further repair is refused. An older copy shows only when the member runs: the member then ends, and its next
+    /// start repairs it. [`StartMode::Repair`] says what is never repaired.
+    pub const fn repair_if_damaged(mut self) -> Self {
+        self.mode = StartMode::Repair;
+        self
+    }
+
     /// Starts this member as the only member of its cluster, after the majority was lost for good, like etcd's
     /// `--force-new-cluster`. The member keeps its whole log, including commands whose outcome was unknown. Commands
     /// that only the other members had are lost. The URLs of the former members count as invited, so those members can

@@ -1,13 +1,10 @@
 //! A closed log with one bit flipped or one sector zeroed is refused, with file and offset. The server never starts
 //! with fewer keys.
 
-use crate::util::{EX_DATAERR, SOON, segments};
+use crate::util::{EX_DATAERR, FRAMES_OFFSET, SOON, segments};
 use oarlock_tests::{Cluster, Outcome, scenario};
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// Where the frames of a segment begin: after the three blocks of the header and the mark slots.
-const FRAMES_OFFSET: usize = 12288;
 
 const SECTOR: usize = 512;
 

@@ -15,6 +15,8 @@ mod operations;
 mod partitions;
 mod peer_port;
 mod random_requests;
+mod refusals;
+mod repair;
 mod rescue;
 mod snapshots;
 mod stops;

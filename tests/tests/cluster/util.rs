@@ -11,6 +11,9 @@ use tonic::Status;
 /// A generous bound for what happens within a second or two on an idle machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
+/// Where the frames of a segment begin: after the three blocks of the header and the mark slots.
+pub(crate) const FRAMES_OFFSET: usize = 12288;
+
 // The server's exit codes, from BSD's `sysexits.h`.
 pub(crate) const EX_USAGE: i32 = 64;
 pub(crate) const EX_DATAERR: i32 = 65;

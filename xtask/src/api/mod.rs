@@ -57,7 +57,9 @@ fn is_unstable(code: &str) -> bool {
 /// The crate whose module checks `library`. An inner crate is read with the crate that re-exports it.
 fn facade(library: &str) -> &str {
     match library.trim_start_matches("oarlock_") {
-        "core" | "linearizability" | "logstore" | "sessions" | "sim" | "wire" => "oarlock_raftnode",
+        "admission" | "core" | "linearizability" | "logstore" | "sessions" | "sim" | "wire" => {
+            "oarlock_raftnode"
+        }
         "tls" => "oarlock_transport",
         "etcd_proto" => "oarlock_server",
         _ => library,

@@ -41,9 +41,10 @@ const LAYERS: &[Layer] = &[
     layer("grouplog", &["logstore"]),
     layer("wire", &["logstore", "transport"]),
     layer("core", &["wire"]),
+    layer("admission", &["core"]),
     layer("sessions", &["core"]),
     layer("sim", &["core", "linearizability"]),
-    Layer { brings: &["prometheus"], ..layer("raftnode", &["sessions", "sim"]) },
+    Layer { brings: &["prometheus"], ..layer("raftnode", &["admission", "sessions", "sim"]) },
     layer("host", &["raftnode", "grouplog"]),
     layer("service", &["raftnode"]),
     Layer { brings: ASYNC, ..layer("etcd-proto", &["kv"]) },
@@ -54,7 +55,8 @@ const LAYERS: &[Layer] = &[
 ];
 
 /// The crates whose users can bring a log of their own, and the arguments that then leave ours out.
-const LOG_IS_OPTIONAL: &[&str] = &["logstore", "wire", "core", "sessions", "sim", "raftnode"];
+const LOG_IS_OPTIONAL: &[&str] =
+    &["logstore", "wire", "core", "admission", "sessions", "sim", "raftnode"];
 const WITHOUT_LOG: &[&str] = &["--no-default-features", "--features", "protobuf-codec"];
 
 /// The crates that have `prometheus` only if their user asks for it.

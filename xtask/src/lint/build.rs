@@ -49,6 +49,7 @@ const PROST_LANE: Lane<'_> = Lane {
         "--package=oarlock-logstore",
         "--package=oarlock-wire",
         "--package=oarlock-core",
+        "--package=oarlock-admission",
         "--package=oarlock-sessions",
         "--package=oarlock-sim",
         "--package=oarlock-api",

@@ -9,7 +9,7 @@ use std::path::Path;
 /// Each beginning of targets, with the crates that have to use it.
 const PREFIXES: &[(&str, &[&str])] = &[
     ("oarlock_transport", &["tls"]),
-    ("oarlock_raftnode", &["logstore", "wire", "core", "sessions", "sim"]),
+    ("oarlock_raftnode", &["logstore", "wire", "core", "admission", "sessions", "sim"]),
     ("oarlock_server", &["grpc", "etcd-api", "etcd-config"]),
 ];
 

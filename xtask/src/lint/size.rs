@@ -9,21 +9,21 @@ use std::path::Path;
 const MAX_CRATE_LINES: usize = 9000;
 
 /// The same for the server, which only connects the other crates. That includes its subcommands, which share its exit
-/// codes and its advice for each error.
-const MAX_SERVER_LINES: usize = 3200;
+/// codes and its advice for each error, and the directories and flags that it gives to the library's rescue and repair.
+const MAX_SERVER_LINES: usize = 3400;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
-/// share, and they read the private state of the boot and of the log. So are the answers to slow and full disks.
-const MAX_CORE_LINES: usize = 10_300;
+/// share, and they read the private state of the boot and of the log. So are the answers to slow and full disks,
+/// and the verdicts.
+const MAX_CORE_LINES: usize = 10_650;
 
 /// The same for the API. Its services, their admission and the JSON gateway in front of them are tested together,
 /// against one backend without a cluster, so that no path to a method escapes the admission.
 const MAX_API_LINES: usize = 9500;
 
-/// The same for the node. `NodeSetup` is released there, and its ways to start share the node's private queries and
-/// weak handles, so that services and plain state machines get the same guards. Its metrics read the state that its
-/// threads share, so that they neither wait for a thread nor keep the node running.
-const MAX_RAFTNODE_LINES: usize = 10_800;
+/// The same for the node. `NodeSetup` is released there. Its metrics read the state that its threads share, so that
+/// they neither wait for a thread nor keep the node running.
+const MAX_RAFTNODE_LINES: usize = 9800;
 
 /// The same for the host. A rescue stops, marks and boots members under the private claims of the table of groups, and
 /// shares the host's record with splits and removals.

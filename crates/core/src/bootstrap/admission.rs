@@ -6,7 +6,7 @@
 use oarlock_membership::{Cluster, Member};
 
 use super::backup::cluster_of_backup;
-use super::objections::RunningMember;
+use super::objections::{RunningMember, has_run};
 use super::{BootError, Recovered};
 use crate::SnapshotView;
 use crate::error::Unwelcome;
@@ -197,10 +197,19 @@ impl Founder {
         for known in clusters {
             let (is_ours, is_predecessor) = (self.is_ours(known), self.is_predecessor(known));
             if known.is_removed(id) {
-                return Err(Unwelcome::Removed { id });
+                // If its successor has run too, this one would be refused as a joiner (M21).
+                let successor = self.at_own_address(known).filter(|it| has_run(known, it.id));
+                return Err(successor.map_or(Unwelcome::Removed { id }, |it| {
+                    Unwelcome::AlreadyBootstrapped { id: it.id }
+                }));
             }
-            if !is_ours && !is_predecessor && self.at_own_address(known).is_some() {
-                return Err(Unwelcome::ListedElsewhere { theirs: known.id() });
+            if let Some(listed) = self.at_own_address(known).filter(|_| !is_ours && !is_predecessor)
+            {
+                // A member that has run would be refused as a joiner too (M21).
+                return Err(match has_run(known, listed.id) {
+                    true => Unwelcome::AlreadyBootstrapped { id: listed.id },
+                    false => Unwelcome::ListedElsewhere { theirs: known.id() },
+                });
             }
             if is_ours && has_run(known, id) {
                 return Err(Unwelcome::AlreadyBootstrapped { id });
@@ -262,12 +271,6 @@ impl Founder {
             && known.members().all(is_replaced)
             && !self.cluster.members().any(is_common)
     }
-}
-
-/// Members that read only library level 0 may have published client URLs without a data directory id.
-fn has_run(known: &Cluster, id: u64) -> bool {
-    known.birth(id).is_some()
-        || known.member(id).is_some_and(|member| !member.client_urls.is_empty())
 }
 
 /// Refuses to found a cluster that exists. Its members would treat this one as the member that it was before it lost

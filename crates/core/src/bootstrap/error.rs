@@ -8,6 +8,7 @@ use oarlock_membership::record::RecordError;
 use oarlock_wire::SnapshotHeadError;
 
 use super::MetadataError;
+use crate::error::{Remedy, Verdict};
 
 /// Why a node cannot start from the data on disk. Nothing was written, except perhaps with [`Log`](Self::Log).
 #[derive(thiserror::Error)]
@@ -225,6 +226,49 @@ pub enum BootError {
     /// The state machine's own data does not belong to this log, so the member was not rescued.
     #[error(transparent)]
     OwnData(Box<crate::StartError>),
+    /// An earlier run has stored a verdict on this data directory. Only a rescue lifts it.
+    #[error("member {id:x} {verdict}: {}", verdict.remedy())]
+    #[non_exhaustive]
+    Verdict {
+        /// The id of the member.
+        id: u64,
+        /// What that run has found.
+        verdict: Verdict,
+    },
+}
+
+impl BootError {
+    /// What the operator does about the data. `None` if the fault is in the call or in the machine.
+    #[must_use]
+    pub const fn remedy(&self) -> Option<Remedy> {
+        Some(match self {
+            Self::Removed { .. } => Remedy::Join,
+            Self::Verdict { verdict, .. } => verdict.remedy(),
+            Self::ForeignLog { .. } | Self::ForeignSnapshot { .. } => Remedy::PutBack,
+            Self::Metadata(MetadataError::Version(_))
+            | Self::Entry { .. }
+            | Self::Level { .. }
+            | Self::Change { .. }
+            | Self::SnapshotHead {
+                source: SnapshotHeadError::Version(_) | SnapshotHeadError::Level { .. },
+                ..
+            } => Remedy::Upgrade,
+            Self::AlreadyStarted { .. }
+            | Self::LogShorterThanCommit { .. }
+            | Self::Gap { .. }
+            | Self::SnapshotMissing { .. }
+            | Self::NotContiguous { .. }
+            | Self::TermGoesBack { .. }
+            | Self::TermBehindLog { .. }
+            | Self::SnapshotDisagrees(_)
+            | Self::SnapshotHead { source: SnapshotHeadError::Checksum, .. }
+            | Self::Log(LogError::Corrupt { .. })
+            | Self::Snapshot(SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_)) => {
+                Remedy::Replace
+            }
+            _ => return None,
+        })
+    }
 }
 
 oarlock_logstore::debug_as_message!(BootError);

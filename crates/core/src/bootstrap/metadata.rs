@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_membership::{Member, record};
+use oarlock_membership::{Member, RescueProof, record};
 use prost::Message;
+
+use crate::error::Verdict;
 
 /// The owner of a log, and its present incarnation. Each start writes a record, and the latest one counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub enum MetadataError {
 }
 
 const VERSION: u32 = 1;
+/// The version of a record with a verdict, which earlier releases must not pass over (M19).
+const VERSION_WITH_VERDICT: u32 = 2;
 
 #[derive(Clone, PartialEq, Message)]
 struct MetadataRecord {
@@ -99,6 +103,49 @@ pub(super) fn with_max_learners(record: &[u8], max_learners: Option<u64>) -> Byt
     [record, &LearnerLimit { max_learners }.encode_to_vec()].concat().into()
 }
 
+/// Another such field: the proof of this member's rescues (M14). Earlier releases drop it at their start.
+#[derive(Clone, PartialEq, Message)]
+struct Rescues {
+    #[prost(message, optional, tag = "18")]
+    proof: Option<RescueProof>,
+}
+
+pub(super) fn rescue_proof(record: &[u8]) -> Option<RescueProof> {
+    Rescues::decode(record).ok()?.proof
+}
+
+/// The fields of a verdict. Of a number that occurs twice the last counts, so these replace the record's version.
+#[derive(Clone, PartialEq, Message)]
+struct VerdictFields {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint32, tag = "19")]
+    kind: u32,
+    #[prost(uint64, repeated, tag = "20")]
+    numbers: Vec<u64>,
+}
+
+pub(super) fn verdict(record: &[u8]) -> Option<Verdict> {
+    let VerdictFields { kind, numbers, .. } = VerdictFields::decode(record).ok()?;
+    match (kind, &numbers[..]) {
+        (1, &[acknowledged, last_index]) => Some(Verdict::LostEntries { acknowledged, last_index }),
+        (2, &[commit]) => Some(Verdict::Diverged { commit }),
+        (3, &[by]) => Some(Verdict::LeftOut { by }),
+        _ => None,
+    }
+}
+
+/// An encoded record that has no verdict yet, with this one.
+pub(super) fn with_verdict(record: &[u8], verdict: Verdict) -> Bytes {
+    let (kind, numbers) = match verdict {
+        Verdict::LostEntries { acknowledged, last_index } => (1, vec![acknowledged, last_index]),
+        Verdict::Diverged { commit } => (2, vec![commit]),
+        Verdict::LeftOut { by } => (3, vec![by]),
+    };
+    let fields = VerdictFields { version: VERSION_WITH_VERDICT, kind, numbers };
+    [record, &fields.encode_to_vec()].concat().into()
+}
+
 impl Metadata {
     /// The record of a member's first start, without contacts. None of the numbers may be 0.
     #[must_use]
@@ -116,7 +163,14 @@ impl Metadata {
 
     /// Encodes the record that replaces `previous`, and keeps the fields of `previous` that this type does not have.
     pub(super) fn encode_over(&self, previous: &[u8]) -> Bytes {
-        let record = with_max_learners(&self.encode(), max_learners(previous));
+        let record = self.encode_rescued(previous, rescue_proof(previous));
+        verdict(previous).map_or_else(|| record.clone(), |verdict| with_verdict(&record, verdict))
+    }
+
+    /// As [`encode_over`](Self::encode_over), with this proof, and without a verdict.
+    pub(super) fn encode_rescued(&self, previous: &[u8], proof: Option<RescueProof>) -> Bytes {
+        let record = [&self.encode()[..], &Rescues { proof }.encode_to_vec()].concat();
+        let record = with_max_learners(&record, max_learners(previous));
         if has_own_data(previous) { with_own_data(&record) } else { record }
     }
 
@@ -141,8 +195,9 @@ impl Metadata {
     /// # Errors
     /// The bytes are no such record, or a newer version wrote it.
     pub fn decode(bytes: Bytes) -> Result<Self, MetadataError> {
+        let version = if verdict(&bytes).is_some() { VERSION_WITH_VERDICT } else { VERSION };
         let record = MetadataRecord::decode(bytes)?;
-        if record.version != VERSION {
+        if record.version != version {
             return Err(MetadataError::Version(record.version));
         }
         for (number, what) in [

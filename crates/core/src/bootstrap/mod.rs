@@ -12,7 +12,7 @@ use bytes::Bytes;
 use oarlock_logstore::{
     LogBatch, LogError, LogReader, LogState, LogStore, SnapshotId, SnapshotMark, SnapshotStore,
 };
-use oarlock_membership::{Cluster, Levels, Member, StandalonePlan};
+use oarlock_membership::{Cluster, Levels, Member, RescueProof, StandalonePlan};
 use oarlock_transport::Identity;
 use oarlock_wire::levels::Rises;
 use oarlock_wire::{SnapshotHead, Window};
@@ -37,9 +37,9 @@ pub use welcome::{Place, check_birth, check_max_learners, check_welcome};
 
 mod objections;
 #[doc(hidden)]
-pub use objections::RunningMember;
+pub use objections::{RunningMember, has_run};
 
-pub use crate::error::Unwelcome;
+pub use crate::error::{Remedy, Unwelcome, Verdict};
 
 mod checks;
 
@@ -49,7 +49,8 @@ mod seal;
 pub use seal::FieldChanged;
 
 mod start;
-pub(crate) use start::inspect;
+#[doc(hidden)]
+pub use start::inspect;
 
 mod backup;
 pub use backup::{found_from_backup, found_from_state};
@@ -175,6 +176,7 @@ pub struct Recovered {
     pub(crate) is_bare: bool,
     /// The limit of learners that the log is kept with; `None` if its metadata has none yet.
     kept_max_learners: Option<u64>,
+    rescue_proof: Option<RescueProof>,
     /// The public fields as the boot returned them; `None` until it returns.
     seal: Option<Box<seal::Seal>>,
 }
@@ -215,6 +217,13 @@ impl Recovered {
         let is_settled =
             self.ids.is_committed(commit) && self.known_births().contains_key(&self.id);
         HistoryState { history: self.ids.history(), is_settled, commit }
+    }
+
+    /// The proof of this member's rescues, for its reports (M14).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rescue_proof(&self) -> Option<RescueProof> {
+        self.rescue_proof.clone()
     }
 
     /// Whether the snapshot is a head without content.
@@ -377,6 +386,37 @@ pub fn record_own_data(store: &mut dyn LogStore) -> Result<(), LogError> {
         store.sync()?;
     }
     Ok(())
+}
+
+/// Stores a verdict durably, so that later boots fail with [`BootError::Verdict`]. The first verdict stays. A node
+/// makes this call; make it yourself for [`Quarantine::verdict`](crate::Quarantine::verdict) if you drive a
+/// [`Core`](crate::Core).
+///
+/// # Errors
+/// The log could not be read or written.
+pub fn record_verdict(store: &mut dyn LogStore, verdict: Verdict) -> Result<(), LogError> {
+    if let Some((_, record)) = stored_metadata(store)?
+        && metadata::verdict(&record).is_none()
+    {
+        let metadata = Some(metadata::with_verdict(&record, verdict));
+        store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+        store.sync()?;
+    }
+    Ok(())
+}
+
+/// The verdict that is stored with a log.
+#[doc(hidden)]
+#[must_use]
+pub fn stored_verdict(state: &LogState) -> Option<Verdict> {
+    metadata::verdict(&state.metadata)
+}
+
+/// How often the member of a log has been rescued.
+#[doc(hidden)]
+#[must_use]
+pub fn stored_rescues(state: &LogState) -> u64 {
+    Metadata::decode(state.metadata.clone()).map_or(0, |metadata| metadata.rescue_epoch)
 }
 
 /// The log's metadata and its bytes; `None` if the log has no owner.

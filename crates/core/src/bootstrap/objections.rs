@@ -9,7 +9,7 @@ use oarlock_membership::{Cluster, Levels, cluster_id};
 use oarlock_wire::levels::LIBRARY;
 
 use super::Recovered;
-use crate::error::Unwelcome;
+use crate::error::{Unwelcome, Verdict};
 use crate::log_view::HistoryState;
 
 /// The levels at which later versions of a program found the cluster that an earlier version founded at 0.0, as the
@@ -28,6 +28,8 @@ pub struct RunningMember {
     birth: u64,
     /// Its applied members, with the data directory ids of its whole log.
     cluster: Cluster,
+    /// Its peer URLs.
+    urls: Vec<String>,
     /// The voters: those of `cluster`, or for a joiner those that it was told.
     voters: BTreeSet<u64>,
     /// Its history.
@@ -47,6 +49,7 @@ impl RunningMember {
             id: recovered.id,
             birth: recovered.birth,
             cluster: recovered.cluster.clone().with_births(recovered.known_births()),
+            urls: recovered.identity().urls,
             voters: recovered.contacts.iter().filter(|it| it.is_voter()).map(|it| it.id).collect(),
             history: recovered.history(),
             has_leader: false,
@@ -63,7 +66,14 @@ impl RunningMember {
             Some(_) => cluster.voters().map(|voter| voter.id).collect(),
             None => self.voters.clone(),
         };
-        Self { cluster, voters, history, has_leader, ..*self }
+        let urls = cluster.member(self.id).map_or(&self.urls, |own| &own.peer_urls).clone();
+        Self { cluster, urls, voters, history, has_leader, ..*self }
+    }
+
+    /// Whether the log has the id of this data directory, which takes a leader.
+    #[must_use]
+    pub fn has_published(&self) -> bool {
+        self.cluster.birth(self.id) == Some(self.birth)
     }
 
     /// Whether this member has bootstrapped an empty cluster alone, and has always been alone. A restored cluster has
@@ -105,8 +115,27 @@ impl RunningMember {
         self.is_listed_as_removed(known) && (may_be_ours || self.shares_history(known))
     }
 
+    /// Whether `peer` itself has answered, and shows a rescue from this member's history.
+    fn is_left_out_by(&self, peer: u64, known: &Cluster) -> bool {
+        let proof = known.rescue_proof().filter(|proof| proof.member == peer);
+        proof
+            .zip(self.history.settled())
+            .is_some_and(|(proof, own)| proof.continued.contains(&own.id))
+    }
+
+    /// Whether an objection says something about this member. Strangers that know nothing of it may only have taken
+    /// over outdated addresses, and a cluster that has run at its address before it may be about to be replaced.
+    fn is_concerned_by(&self, known: &Cluster) -> bool {
+        if known.id() == self.cluster.id() {
+            return known.member(self.id).is_some() || known.is_removed(self.id);
+        }
+        let mut listed = self.urls.iter().filter_map(|url| known.member_by_peer_url(url));
+        listed.any(|listed| self.has_published() || !has_run(known, listed.id))
+    }
+
     /// Why the member at the address of `peer` and this one refuse each other, if they do.
-    fn objection(&self, peer: u64, known: &Cluster) -> Option<Unwelcome> {
+    #[must_use]
+    pub fn objection(&self, peer: u64, known: &Cluster) -> Option<Unwelcome> {
         let is_peer_replaced =
             self.cluster.birth(peer).zip(known.birth(peer)).is_some_and(|(was, is)| was != is);
         if known.id() != self.cluster.id() {
@@ -129,6 +158,11 @@ impl RunningMember {
     /// The member has to end.
     pub fn check(&self, answers: &BTreeMap<u64, Cluster>) -> Result<BTreeSet<u64>, Unwelcome> {
         let Self { id, cluster, voters, .. } = self;
+        if let Some((&by, _)) =
+            answers.iter().find(|(peer, known)| self.is_left_out_by(**peer, known))
+        {
+            return Err(Unwelcome::Verdict { id: *id, verdict: Verdict::LeftOut { by } });
+        }
         let objections: BTreeMap<_, _> = answers
             .iter()
             .filter_map(|(peer, known)| Some((*peer, self.objection(*peer, known)?)))
@@ -142,17 +176,15 @@ impl RunningMember {
             || is_majority(&|voter| {
                 voter == id || answers.contains_key(voter) && !objections.contains_key(voter)
             });
-        let has_published = cluster.birth(*id) == Some(self.birth);
         for known in answers.values() {
             let is_same_cluster =
                 known.id() == cluster.id() || is_variant(cluster.id(), known.id());
             let is_credible = self.shares_history(known)
                 || is_same_cluster && !self.has_leader && !self.history.is_settled;
-            if is_credible && !has_published && self.is_other_directory(known) {
+            if is_credible && !self.has_published() && self.is_other_directory(known) {
                 return Err(Unwelcome::AlreadyBootstrapped { id: *id });
             }
-            let is_left_out_of_rescue = known.epoch() > cluster.epoch() && known.is_removed(*id);
-            if self.is_removed_by(known) || is_left_out_of_rescue && !has_majority {
+            if self.is_removed_by(known) {
                 return Err(Unwelcome::Removed { id: *id });
             }
         }
@@ -161,7 +193,8 @@ impl RunningMember {
             let is_alone = known.members().len() == 1 && known.removed().is_empty();
             is_variant(known.id(), cluster.id()) || known.id() == cluster.id() && is_alone
         };
-        let counted = |voter: &u64| objections.get(voter).filter(|_| !gives_way(&answers[voter]));
+        let counts = |known: &Cluster| self.is_concerned_by(known) && !gives_way(known);
+        let counted = |voter: &u64| objections.get(voter).filter(|_| counts(&answers[voter]));
         match voters.iter().find_map(counted) {
             Some(reason) if !has_majority && !is_majority(&|voter| counted(voter).is_none()) => {
                 Err(reason.clone())
@@ -219,6 +252,13 @@ impl RunningMember {
             _ => Ok(()),
         }
     }
+}
+
+/// Members that read only library level 0 may have published client URLs without a data directory id.
+#[must_use]
+pub fn has_run(known: &Cluster, id: u64) -> bool {
+    known.birth(id).is_some()
+        || known.member(id).is_some_and(|member| !member.client_urls.is_empty())
 }
 
 /// Whether the cluster's id is derived from this member alone. The id also hashes the founding levels, which no

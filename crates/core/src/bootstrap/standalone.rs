@@ -3,7 +3,9 @@
 //! This is etcd's `--force-new-cluster`, with the differences documented at [`StandalonePlan`].
 
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
-use oarlock_membership::{LogSpan, Member, PlanError, StandalonePlan, Survivor, UncommittedTail};
+use oarlock_membership::{
+    LogSpan, Member, PlanError, RescueProof, StandalonePlan, Survivor, UncommittedTail,
+};
 use oarlock_wire::levels::HISTORY;
 use oarlock_wire::{Payload, history};
 use raft::eraftpb::{Entry, EntryType};
@@ -129,8 +131,10 @@ pub(super) fn rescue(
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
     let planned = &plan.hard_state;
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
-    let levels =
-        recovered.rises.up_to(plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1));
+    let kept = plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1);
+    let (levels, continued) = (recovered.rises.up_to(kept), recovered.ids.history_at(kept));
+    let proof = RescueProof::after(recovered.rescue_proof.take(), metadata.id, continued);
+    recovered.rescue_proof = Some(proof).filter(|proof| !proof.continued.is_empty());
     // Another copy of this directory may be rescued too, and would get the same cluster id (M11).
     let new_history =
         (levels.library >= HISTORY).then(|| history::entry_data(levels, recovered.nonce));
@@ -151,7 +155,7 @@ pub(super) fn rescue(
     };
     // In one batch, so that a crash leaves the log either of the old member or of the rescued one.
     let batch = LogBatch {
-        metadata: Some(metadata.encode_over(&state.metadata)),
+        metadata: Some(metadata.encode_rescued(&state.metadata, recovered.rescue_proof())),
         entries: &entries,
         hard_state: Some(hard_state.clone()),
         ..LogBatch::default()

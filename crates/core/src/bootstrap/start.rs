@@ -10,7 +10,7 @@ use oarlock_wire::{Payload, SnapshotHead, Window};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
-use super::metadata::{max_learners, with_max_learners};
+use super::metadata::{max_learners, rescue_proof, verdict, with_max_learners};
 use super::{BootError, Metadata, Recovered};
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::util::failpoint::fail_point;
@@ -93,6 +93,9 @@ pub(super) fn restart(
 ) -> Result<Recovered, BootError> {
     let state = store.state()?;
     let mut metadata = read_metadata(&state)?;
+    if let Some(verdict) = verdict(&state.metadata) {
+        return Err(BootError::Verdict { id: metadata.id, verdict }); // M19
+    }
     let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
     // A rescue brings a removed survivor back with entries after the snapshot.
     let rescued_since = metadata.rescue_epoch > recovered.cluster.epoch();
@@ -127,7 +130,7 @@ pub(super) fn restart(
 }
 
 /// Makes the checks of a restart, also for a member that was removed, and writes nothing.
-pub(crate) fn inspect(
+pub fn inspect(
     store: &dyn LogStore,
     snapshots: &dyn SnapshotStore,
 ) -> Result<Recovered, BootError> {
@@ -203,6 +206,7 @@ pub(super) fn recover(
         nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare,
+        rescue_proof: rescue_proof(&state.metadata),
         seal: None,
     })
 }
@@ -313,6 +317,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         joined_levels: Levels::ZERO,
         is_bare: false,
         kept_max_learners: None,
+        rescue_proof: None,
         seal: None,
         promised: metadata.promised,
     }

@@ -9,10 +9,13 @@ impl Config {
         // The pattern names every field, so a new setting has to be put into one of the lists.
         macro_rules! check {
             (fixed $($fixed:ident)*; lower $($lower:ident)*; free $($free:ident)*) => {
-                let Settings { $($fixed,)* $($lower,)* $($free: _,)* sync_commits_of } = next.0;
+                let Settings { $($fixed,)* $($lower,)* $($free: _,)* sync_commits_of, frees_space } = next.0;
                 // Equal functions may have different addresses.
                 if sync_commits_of.is_some() != self.sync_commits_of.is_some() {
                     return Err(ConfigError::Fixed { setting: "sync_commits_of" });
+                }
+                if frees_space.is_some() != self.frees_space.is_some() {
+                    return Err(ConfigError::Fixed { setting: "frees_space" });
                 }
                 $(if $fixed != self.$fixed {
                     return Err(ConfigError::Fixed { setting: stringify!($fixed) });

@@ -40,6 +40,7 @@ pub struct Settings {
     pub learners_trail_leader: bool,
     pub wait_for_founders: Option<bool>,
     pub sync_commits_of: Option<fn(&[u8]) -> bool>,
+    pub frees_space: Option<fn(&[u8]) -> bool>,
     pub request_timeout: Option<Duration>,
     pub stop_timeout: Duration,
     pub write_mode: WriteMode,

@@ -7,15 +7,17 @@ use std::collections::BTreeSet;
 
 use oarlock_logstore::Space;
 use oarlock_wire::Payload;
-use raft::eraftpb::{EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::Core;
 use super::proposals::Queued;
-use crate::{Busy, ProposeError};
+use crate::{Busy, Config, ProposeError};
 
 #[derive(Debug, Default)]
 pub(super) struct FullDisk {
     space: Space,
+    /// See [`Config::frees_space`].
+    frees_space: Option<fn(&[u8]) -> bool>,
     /// For so many more ticks a leader that has refused a command looks for a successor.
     search_ticks: usize,
     /// The followers that have answered a heartbeat during that search. Older answers say nothing about their disks.
@@ -23,6 +25,14 @@ pub(super) struct FullDisk {
 }
 
 impl FullDisk {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { frees_space: config.frees_space, ..Self::default() }
+    }
+
+    fn is_let_through(&self, payload: Option<Payload>) -> bool {
+        matches!((payload, self.frees_space), (Some(Payload::Application { data, .. }), Some(frees)) if frees(&data))
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.space != Space::Enough
     }
@@ -33,10 +43,12 @@ impl FullDisk {
 
     /// Whether to drop an append, which the leader repeats.
     pub(super) fn sheds(&self, append: &Message) -> bool {
-        let mut entries = append.entries.iter();
-        self.space == Space::Exhausted
-            && entries
-                .any(|it| it.get_entry_type() == EntryType::EntryNormal && !it.data.is_empty())
+        let needs_space = |entry: &Entry| {
+            entry.get_entry_type() == EntryType::EntryNormal
+                && !entry.data.is_empty()
+                && !self.is_let_through(Payload::of(entry).ok())
+        };
+        self.space == Space::Exhausted && append.entries.iter().any(needs_space)
     }
 
     pub(super) fn note_answer(&mut self, message: &Message) {
@@ -64,7 +76,9 @@ impl Core {
             return;
         }
         let is_command = |it: &Queued| {
-            matches!(Payload::decode(&it.forward.data), Ok(Payload::Application { .. }))
+            let payload = Payload::decode(&it.forward.data).ok();
+            matches!(payload, Some(Payload::Application { .. }))
+                && !self.full_disk.is_let_through(payload)
         };
         let (commands, others): (Vec<_>, Vec<_>) =
             self.proposals.waiting.drain(..).partition(is_command);

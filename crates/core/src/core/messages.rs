@@ -5,8 +5,6 @@ use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
-use crate::Quarantine;
-use crate::effects::Event;
 
 /// The number of read rounds that a leader may have open for other members. Each member has one at a time, and another
 /// if that takes long. raft-rs keeps all of them until a majority has answered.
@@ -37,25 +35,6 @@ pub enum StepError {
     NotNamed,
 }
 
-/// What a leader remembers of another member's log.
-#[derive(Clone, Copy, Debug)]
-pub struct Acknowledged {
-    /// The leader's term.
-    pub term: u64,
-    /// The last entry that the member has acknowledged to it.
-    pub index: u64,
-    /// The leader's commit index.
-    pub commit: u64,
-}
-
-impl Acknowledged {
-    /// The entry that the log must still reach while its member is in `term` (M1). In a later term than the leader's,
-    /// another leader may have replaced what was acknowledged, unless it is committed.
-    pub(crate) fn must_reach(self, term: u64) -> u64 {
-        if self.term < term { self.index.min(self.commit) } else { self.index }
-    }
-}
-
 impl Core {
     /// A message from peer `from`, as the transport has authenticated it; not a `MsgSnapshot`, for which see
     /// [`handle_snapshot`](Self::handle_snapshot).
@@ -64,7 +43,7 @@ impl Core {
     /// Why it was not given to raft-rs. [`Refused::LogLost`] puts the node into quarantine.
     pub fn handle_message(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
         let may_change_history = self.check_history(&mut message)?;
-        self.check(from, &message)?;
+        self.check(from, &message, !may_change_history)?;
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return Err(StepError::Stale); // without its content on disk it must not be stepped (O25)
         }
@@ -121,8 +100,8 @@ impl Core {
     /// # Errors
     /// Why it was not accepted; [`StepError::Stale`] if the log already has what it holds.
     pub fn handle_snapshot(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
-        self.check_history(&mut message)?;
-        self.check(from, &message)?;
+        let may_change_history = self.check_history(&mut message)?;
+        self.check(from, &message, !may_change_history)?;
         self.keep_promise(&message)?;
         let index = message.get_snapshot().get_metadata().index;
         if index <= self.raw.raft.raft_log.committed {
@@ -150,7 +129,12 @@ impl Core {
         }
     }
 
-    fn check(&mut self, from: u64, message: &Message) -> Result<(), StepError> {
+    fn check(
+        &mut self,
+        from: u64,
+        message: &Message,
+        has_same_history: bool,
+    ) -> Result<(), StepError> {
         if !self.is_driven() {
             return Err(StepError::Inert);
         }
@@ -171,32 +155,14 @@ impl Core {
         };
         if let Err(refused) = validate(from, message, &view) {
             if let Refused::LogLost { commit, last } = refused {
-                let quarantine = Quarantine { commit, last_index: last };
-                self.quarantined = Some(quarantine);
-                self.events.push_back(Event::Quarantined(quarantine));
+                self.note_lost_entries(commit, last, has_same_history);
             }
             return Err(refused.into());
         }
+        if has_same_history {
+            self.check_divergence(message)?;
+        }
         Ok(())
-    }
-
-    /// The leader of `term`, whose commit index is `commit`, remembers that this node acknowledged `index`. If the log
-    /// ends earlier, it has lost entries: it was replaced by an older copy, or the disk lost synced data.
-    ///
-    /// Unless an acknowledged entry is committed, entries of a later leader may replace it. So for a leader of an
-    /// earlier term than this node's, only its commit index counts. While a snapshot is being installed, the log ends
-    /// earlier because the snapshot replaces it; the sender of the snapshot was compared before.
-    pub fn handle_acknowledged(&mut self, term: u64, index: u64, commit: u64) {
-        if self.installing() {
-            return;
-        }
-        let last_index = self.durable_index();
-        let certain = Acknowledged { term, index, commit }.must_reach(self.raw.raft.term);
-        if self.is_driven() && last_index < certain {
-            let quarantine = Quarantine { commit: certain, last_index };
-            self.quarantined = Some(quarantine);
-            self.events.push_back(Event::Quarantined(quarantine));
-        }
     }
 
     /// A message to this peer was lost: raft-rs probes until it answers.

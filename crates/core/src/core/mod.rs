@@ -30,7 +30,9 @@ pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 // Inputs.
 mod history;
 mod messages;
-pub use messages::{Acknowledged, StepError};
+pub use messages::StepError;
+mod quarantine;
+pub use quarantine::Acknowledged;
 mod stale_terms;
 mod support;
 mod ticks;
@@ -152,6 +154,7 @@ pub struct Core {
     /// member may still be undone by them.
     rescue_epoch: u64,
     quarantined: Option<Quarantine>,
+    commit_at_start: u64,
 
     ticks: ticks::Ticks,
     support: support::Support,
@@ -258,11 +261,12 @@ impl Core {
             removed: false,
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,
+            commit_at_start: recovered.hard_state.commit,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
             support: support::Support::default(),
             stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
-            full_disk: full_disk::FullDisk::default(),
+            full_disk: full_disk::FullDisk::new(config),
             stuck: stuck_followers::StuckFollowers::new(config),
             pipeline: pipeline::Pipeline::new(
                 raw.raft.raft_log.last_index(),

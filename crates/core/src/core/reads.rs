@@ -56,6 +56,11 @@ impl Reads {
         [self.id, self.incarnation, attempt].iter().flat_map(|part| part.to_be_bytes()).collect()
     }
 
+    /// Whether this incarnation has made the try with this id.
+    pub(super) fn is_own(&self, context: &[u8]) -> bool {
+        context.starts_with(&self.context(0)[..2 * size_of::<u64>()])
+    }
+
     pub(super) const fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.round.is_none()
     }

@@ -16,6 +16,8 @@ impl Core {
             leader: raft.leader_id,
             commit: raft.raft_log.committed,
             applied: self.applied,
+            is_quarantined: self.quarantined.is_some(),
+            is_disk_full: self.full_disk.is_full(),
         }
     }
 
@@ -23,7 +25,7 @@ impl Core {
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
-        let Vitals { term, role, leader, commit, applied } = self.vitals();
+        let Vitals { term, role, leader, commit, applied, .. } = self.vitals();
         let ids = |ids: &BTreeSet<u64>| ids.iter().copied().collect();
         let mut peers: Vec<PeerStatus> = Vec::new();
         if role == Role::Leader {

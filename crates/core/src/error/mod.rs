@@ -3,6 +3,9 @@
 mod node;
 pub use node::{NodeEnd, NodeError, StartError};
 
+mod remedy;
+pub use remedy::Remedy;
+
 mod request;
 pub use request::{
     AskError, Busy, ChangeMembersError, HeldBack, LevelError, ProposeError, ReadError,
@@ -11,3 +14,6 @@ pub use request::{
 
 mod unwelcome;
 pub use unwelcome::Unwelcome;
+
+mod verdict;
+pub use verdict::Verdict;

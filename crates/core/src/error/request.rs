@@ -57,7 +57,7 @@ pub enum ProposeError {
     NotMember,
     /// This node's log has lost entries, so it takes no part in the cluster: see
     /// [`Status::quarantined`](crate::Status::quarantined).
-    #[error("the node is in quarantine: its log has lost entries")]
+    #[error("the node is in quarantine: its log has lost entries, or has diverged")]
     Quarantined,
     /// The node has stopped, or was stopping when the proposal arrived. `NodeHandle::end`
     /// says why.
@@ -173,7 +173,7 @@ pub enum ReadError {
     #[error("busy: {0}")]
     Busy(Busy),
     /// The log of the node has lost entries. Its state may stay outdated for ever.
-    #[error("the node is in quarantine: its log has lost entries")]
+    #[error("the node is in quarantine: its log has lost entries, or has diverged")]
     Quarantined,
     /// The node has stopped.
     #[error("the node has stopped")]

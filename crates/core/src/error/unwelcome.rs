@@ -2,6 +2,8 @@
 
 use oarlock_membership::Member;
 
+use super::{Remedy, Verdict};
+
 /// Why the other members reject this one as a member of their cluster.
 #[doc(alias = "MembershipError")]
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +96,39 @@ pub enum Unwelcome {
         /// The id of the contacts' cluster.
         theirs: u64,
     },
+    /// Members of its own history have shown that this data directory must take no part any more.
+    #[error("member {id:x} {verdict}: {}", verdict.remedy())]
+    #[non_exhaustive]
+    Verdict {
+        /// The id of the member.
+        id: u64,
+        /// The finding, which is stored with the log.
+        verdict: Verdict,
+    },
+}
+
+impl Unwelcome {
+    /// What the operator does about it.
+    #[must_use]
+    pub const fn remedy(&self) -> Remedy {
+        match self {
+            Self::Removed { .. } | Self::ListedElsewhere { .. } => Remedy::Join,
+            Self::AlreadyBootstrapped { .. } | Self::MaxLearners { .. } => Remedy::Replace,
+            Self::NotItsPlace { .. } => Remedy::PutBack,
+            Self::OtherCluster { .. } => Remedy::Wait,
+            Self::Strangers { .. } | Self::OtherHistory { .. } | Self::NotJoined { .. } => {
+                Remedy::SaveAndReplace
+            }
+            Self::Verdict { verdict, .. } => verdict.remedy(),
+        }
+    }
+
+    /// The end of the member `id` for this verdict.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn by_verdict(id: u64, verdict: Verdict) -> Self {
+        Self::Verdict { id, verdict }
+    }
 }
 
 oarlock_logstore::debug_as_message!(Unwelcome);

@@ -51,6 +51,12 @@ pub struct Vitals {
     pub commit: u64,
     /// The highest index applied.
     pub applied: u64,
+    /// Whether the node is in [quarantine](Quarantine). Its state must not be served then.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_quarantined: bool,
+    /// Whether the disk is nearly full, so that the node refuses commands.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_full: bool,
 }
 
 /// What a leader knows about a member.
@@ -173,17 +179,22 @@ pub enum PeerState {
 }
 
 /// The state of a node whose log lacks entries that it has acknowledged, because the disk was lost, replaced or rolled
-/// back.
+/// back; or whose log has diverged from its leader's.
 ///
 /// Such a node must not vote or append again, because it has lost votes or acknowledged entries. Remove it from the
 /// cluster, and add it as a new member with an empty data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Quarantine {
-    /// The last entry that this node acknowledged, as far as a leader remembers it.
+    /// The last entry that this node acknowledged, as far as a leader remembers it; its commit index if it has
+    /// diverged.
     pub commit: u64,
     /// The end of this log.
     pub last_index: u64,
+    /// The verdict to [store](crate::bootstrap::record_verdict). There is one if the leader shares this member's
+    /// settled history id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<crate::error::Verdict>,
 }
 
 /// The complete status of a node.
@@ -282,7 +293,7 @@ macro_rules! debug {
     };
 }
 
-debug!(Vitals { ids leader; lists; rest term role commit applied });
+debug!(Vitals { ids leader; lists; rest term role commit applied is_quarantined is_disk_full });
 debug!(PeerStatus {
     ids id;
     lists;

@@ -113,6 +113,9 @@ impl Admission {
             .push((std::any::type_name::<R>(), caller.peer().map(|peer| peer.address())));
 
         let needs = request.needs();
+        if member.vitals.is_quarantined && (needs.voter || needs.own_state) {
+            return Err(Error::CannotFollow); // M20
+        }
         if needs.voter && member.is_learner {
             return Err(Error::NotSupportedForLearner);
         }
@@ -192,7 +195,8 @@ impl MemberState {
         let needs = request.needs();
         let lacks_leader =
             needs.leader_if_asked && caller.requires_leader && self.vitals.leader == 0;
-        let is_refused = lacks_leader || needs.voter && self.is_learner;
+        let is_refused =
+            lacks_leader || self.vitals.is_quarantined || needs.voter && self.is_learner;
         self.is_replaying || self.is_behind && needs.own_state && !is_refused
     }
 }

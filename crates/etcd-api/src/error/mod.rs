@@ -76,6 +76,9 @@ pub(crate) enum Error {
     /// The disk of this member or of the leader is nearly full. Another member may take the request.
     #[error("oarlock: the disk is nearly full: try another member, and free some space")]
     DiskFull,
+    /// This member is in quarantine, or is full while the others are not. The request had no effect.
+    #[error("oarlock: this member cannot follow its cluster: try another member")]
+    CannotFollow,
     /// The lease would last longer than etcd allows.
     #[error("etcdserver: too large lease TTL")]
     LeaseTooLong,
@@ -177,6 +180,7 @@ impl Error {
             | Self::Stopped
             | Self::Unhealthy
             | Self::DiskFull
+            | Self::CannotFollow
             | Self::ChangePending
             | Self::LeaderTooOld(_)
             | Self::Level(_) => Code::Unavailable,

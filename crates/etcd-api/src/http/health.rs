@@ -70,6 +70,8 @@ async fn health<B: Backend>(
     let mut alarms = alarms.iter().map(|alarm| alarm.alarm().as_str_name());
     let reason = if let Some(alarm) = alarms.find(|alarm| !asked(&format!("exclude={alarm}"))) {
         format!("ALARM {alarm}")
+    } else if backend.vitals().is_quarantined {
+        "QUARANTINED".to_owned()
     } else if asked("serializable=true") {
         String::new()
     } else if backend.vitals().leader == 0 {
@@ -143,6 +145,8 @@ async fn run<B: Backend>(
 enum CheckError {
     #[error("alarm activated: CORRUPT")]
     Corrupt,
+    #[error("the member has lost entries, or has diverged")]
+    Quarantined,
     #[error(transparent)]
     Read(Error),
     #[error("not supported for learner")]
@@ -164,6 +168,10 @@ impl Check {
         let Checked { backend, quota } = checked;
         let id = backend.vitals().member_id;
         match self {
+            Self::DataCorruption if backend.vitals().is_quarantined => Err(CheckError::Quarantined),
+            Self::LinearizableRead if backend.sheds_clients() => {
+                Err(CheckError::Read(Error::CannotFollow))
+            }
             Self::DataCorruption => {
                 let alarms = quota::alarms(backend.kv(), *quota, id);
                 let is_corrupt =

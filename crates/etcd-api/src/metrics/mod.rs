@@ -39,6 +39,7 @@ pub struct Metrics {
     quota_bytes: Option<u64>,
     refused_clients: RefusalCounters,
     refusals: Refusals,
+    repairs: IntCounter,
 }
 
 /// The values of the other metrics at the time of the request.
@@ -79,7 +80,14 @@ impl Metrics {
         let fsync = Histogram::with_opts(options)?;
         let (started, refused_clients) = (SystemTime::now(), RefusalCounters::default());
         let refusals = Refusals::default();
-        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals })
+        let help = "Times that this process has replaced its member by a new one (--self-repair).";
+        let repairs = IntCounter::new("oarlock_self_repairs_total", help)?;
+        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals, repairs })
+    }
+
+    /// Counts that the member has repaired itself.
+    pub fn count_repair(&self) {
+        self.repairs.inc();
     }
 
     /// Counts the clients that are refused.
@@ -101,12 +109,13 @@ impl Metrics {
         self.page(reading)?.0.take().into_iter().try_for_each(|it| registry.register(it))?;
         let mut text = Vec::new();
         TextEncoder::new().encode(&registry.gather(), &mut text)?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
+        Ok(node::without_twin_counters(&String::from_utf8_lossy(&text)))
     }
 
     fn page(&self, reading: &Reading<'_>) -> prometheus::Result<Page> {
         let page = Page(RefCell::default());
         page.add(self.fsync.clone());
+        page.add(self.repairs.clone());
         page.calls(reading.clients)?;
         page.clients(reading.clients, reading.applied)?;
         page.server(reading)?;

@@ -25,6 +25,21 @@ const HELP: [(&str, &str); 3] = [
     ),
 ];
 
+/// The beginning of the names that exist with and without `_total`: etcd's lack the suffix, which earlier releases had.
+const TWINS: &str = "etcd_network_snapshot_";
+
+/// Declares those counters as untyped. Readers add `_total` to a counter, or take it off, and would see each twice. The
+/// encoder does not know that type.
+pub(super) fn without_twin_counters(page: &str) -> String {
+    let is_twin =
+        |head: &&str| head.strip_prefix("# TYPE ").is_some_and(|name| name.starts_with(TWINS));
+    let parts = |line| match str::strip_suffix(line, "counter\n").filter(is_twin) {
+        Some(head) => [head, "untyped\n"],
+        None => [line, ""],
+    };
+    page.split_inclusive('\n').flat_map(parts).collect()
+}
+
 /// A metric whose values were read already.
 struct Collected(Desc, MetricFamily);
 
@@ -53,8 +68,7 @@ impl Page {
             }
             let help =
                 HELP.iter().find(|(of, _)| of == name).map_or(&*about.help, |(_, help)| help);
-            // etcd's names lack the suffix, which earlier releases had.
-            let alias = name.starts_with("etcd_network_snapshot_").then(|| format!("{name}_total"));
+            let alias = name.starts_with(TWINS).then(|| format!("{name}_total"));
             for name in alias.into_iter().chain([name.clone()]) {
                 family.set_name(name.clone());
                 family.set_help(help.to_owned());

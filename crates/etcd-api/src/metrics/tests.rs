@@ -120,3 +120,11 @@ fn the_table_in_the_docs_lists_every_metric() {
         "docs/metrics.md is outdated: run this test with OARLOCK_BLESS=1. It lacks {missing:#?}"
     );
 }
+
+#[test]
+fn a_counter_with_two_names_is_untyped() {
+    let page = |kind| {
+        format!("# TYPE a_total counter\n# TYPE etcd_network_snapshot_send_success {kind}\nb 1\n")
+    };
+    assert_eq!(node::without_twin_counters(&page("counter")), page("untyped"));
+}

@@ -24,6 +24,8 @@ pub(crate) struct Vitals {
     pub(crate) leader: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
+    /// Whether the member has lost entries or has diverged, and so serves nothing.
+    pub(crate) is_quarantined: bool,
 }
 
 impl Vitals {
@@ -97,6 +99,11 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 
     /// The present values.
     fn vitals(&self) -> Vitals;
+
+    /// Whether this member cannot follow, and sends its clients to the others.
+    fn sheds_clients(&self) -> bool {
+        false
+    }
 
     /// Texts about problems of the node, except a missing leader.
     fn problems(&self) -> impl Future<Output = Vec<String>> + Send;

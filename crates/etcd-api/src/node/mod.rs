@@ -17,16 +17,19 @@ use bytes::Bytes;
 use oarlock_grpc::RefusalCounters;
 use oarlock_kv::{Reply, Shared};
 use oarlock_membership::{Change, Cluster};
-use oarlock_raftnode::{LinkStatus, NodeHandle, ProposeError, Question, Results, Status};
+use oarlock_raftnode::{
+    LinkStatus, NodeHandle, ProposeError, Question, Results, Status, bootstrap::Verdict,
+};
 use oarlock_transport::Transport;
 use oarlock_wal::Wal;
 use serde::Serialize;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{mpsc::UnboundedReceiver, watch};
 
 use crate::{
     error::Error,
     metrics::{ClientCounts, Metrics, Reading},
     replica::{CommandResult, LeaseDeadlines, PublishedState, Purger, quota},
+    tasks::shedding,
 };
 
 /// The additional time after which a request fails here. Normally the node ends every request by its deadline. Only in
@@ -77,6 +80,7 @@ struct Inner {
     clients: Arc<ClientCounts>,
     /// The upper limit for waiting for the node.
     timeout: Duration,
+    shedding: watch::Sender<bool>,
 }
 
 impl Node {
@@ -89,14 +93,38 @@ impl Node {
             parts;
         let timeout = request_timeout.saturating_add(GRACE);
         let node_metrics = handle.metrics();
-        let inner =
-            Inner { handle, transport, wal, published, metrics, node_metrics, clients, timeout };
+        let shedding = watch::Sender::new(false);
+        let inner = Inner {
+            handle,
+            transport,
+            wal,
+            published,
+            metrics,
+            node_metrics,
+            clients,
+            timeout,
+            shedding,
+        };
         (Self(Arc::new(inner)), questions)
     }
 
     /// The handle of the library.
     pub(crate) fn handle(&self) -> &NodeHandle<CommandResult> {
         &self.0.handle
+    }
+
+    /// Set while this member sends its clients to the others.
+    pub(crate) fn shedding(&self) -> watch::Receiver<bool> {
+        self.0.shedding.subscribe()
+    }
+
+    /// The task that decides that.
+    pub(crate) fn watch_fitness(&self) -> impl Future<Output = ()> + use<> {
+        shedding::watch_fitness(
+            self.0.handle.clone(),
+            Arc::clone(&self.0.transport),
+            self.0.shedding.clone(),
+        )
     }
 
     /// Counts the clients that are refused.
@@ -209,16 +237,22 @@ impl Backend for Node {
             leader: vitals.leader,
             committed: vitals.commit,
             applied: vitals.applied,
+            is_quarantined: vitals.is_quarantined,
         }
+    }
+
+    fn sheds_clients(&self) -> bool {
+        *self.0.shedding.borrow()
     }
 
     async fn problems(&self) -> Vec<String> {
         let Some(status) = self.status().await else { return Vec::new() };
-        let lost = status.quarantined.map(|lost| {
-            format!(
+        let lost = status.quarantined.map(|lost| match lost.verdict {
+            Some(verdict @ Verdict::Diverged { .. }) => format!("oarlock: this member {verdict}: {}", verdict.remedy()),
+            _ => format!(
                 "oarlock: this member's log ends at {} and it once acknowledged {}: remove it and add it as a new one",
                 lost.last_index, lost.commit
-            )
+            ),
         });
         let stalled = status.disk_stalled.then(|| "oarlock: the disk has stalled".to_owned());
         // With a leader, refusals do not matter: they may be old ones, of a peer that is gone.

@@ -37,7 +37,7 @@ pub(crate) mod quota;
 const READER_HISTORY_BYTES: u64 = 64 << 20;
 
 /// The highest level of commands and images that this program reads: that of [`Level::LeaseCheckpoints`].
-const MAX_LEVEL: u32 = 4;
+pub const MAX_LEVEL: u32 = 4;
 
 /// The result of a command: a reply, or a refusal, which is the same on every member.
 pub type CommandResult = Result<Reply, Rejection>;
@@ -72,6 +72,12 @@ pub(crate) struct AppliedPosition {
 }
 
 impl PublishedState {
+    /// Whether clients have to log in.
+    #[must_use]
+    pub fn are_users_enabled(&self) -> bool {
+        self.store.with(|store| store.users().is_enabled())
+    }
+
     /// Calls `look` with the state and its position in the log.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Store, AppliedPosition) -> R) -> R {
         let applied = self.applied.lock(); // no entry is applied meanwhile

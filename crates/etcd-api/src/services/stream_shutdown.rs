@@ -1,4 +1,5 @@
-//! Ends long-lived streams at a stop or without a leader, so that their clients move to another member.
+//! Ends long-lived streams at a stop, without a leader, or on a member that cannot follow, so that their clients move
+//! to another member.
 
 use std::{future::pending, pin::Pin, time::Duration};
 
@@ -17,6 +18,7 @@ pub(super) type Ended = Pin<Box<dyn Future<Output = Error> + Send>>;
 pub(crate) struct StreamShutdown {
     stopping: watch::Receiver<bool>,
     leaderless: watch::Receiver<bool>,
+    shedding: watch::Receiver<bool>,
     /// Has a receiver for each [`Cleanup`].
     cleanups: watch::Sender<()>,
 }
@@ -43,7 +45,17 @@ impl StreamShutdown {
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         });
-        Self { stopping, leaderless, cleanups: watch::Sender::new(()) }
+        Self {
+            stopping,
+            leaderless,
+            shedding: watch::channel(false).1,
+            cleanups: watch::Sender::new(()),
+        }
+    }
+
+    /// Also ends streams while `shedding` is set.
+    pub(crate) fn shedding(self, shedding: watch::Receiver<bool>) -> Self {
+        Self { shedding, ..self }
     }
 
     pub(super) fn cleanup(&self) -> Cleanup {
@@ -57,7 +69,7 @@ impl StreamShutdown {
 
     /// Resolves with the error for the client when a stream has to end.
     pub(super) fn ended(&self, requires_leader: bool) -> impl Future<Output = Error> + use<> {
-        let Self { mut stopping, mut leaderless, .. } = self.clone();
+        let Self { mut stopping, mut leaderless, mut shedding, .. } = self.clone();
         async move {
             let is_lost = async {
                 if !requires_leader || leaderless.wait_for(|lost| *lost).await.is_err() {
@@ -66,6 +78,7 @@ impl StreamShutdown {
             };
             tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => Error::Stopped,
+                true = async { shedding.wait_for(|sheds| *sheds).await.is_ok() } => Error::CannotFollow,
                 () = is_lost => Error::NoLeader,
             }
         }

@@ -112,6 +112,7 @@ impl Served {
             calls: Some(queue),
             max_streams: None,
             requests: requests.clone(),
+            shedding: tokio::sync::watch::channel(false).1,
             thread: runtime.clone(),
             workers: runtime,
         };

@@ -155,6 +155,13 @@ async fn measure_history(store: &Shared, purger: &Purger) -> Option<HistorySize>
     })
 }
 
+/// Whether `command` is a compaction, which a member with a full disk still accepts. It looks at the first byte:
+/// protobuf's key of field 4, which has a length.
+#[must_use]
+pub fn is_compaction(command: &[u8]) -> bool {
+    command.first() == Some(&(4 << 3 | 2))
+}
+
 #[cfg(test)]
 mod tests {
     use oarlock_kv::{Answer, Store, pb::PutRequest};

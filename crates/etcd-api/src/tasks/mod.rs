@@ -6,3 +6,4 @@ pub(crate) mod corruption;
 pub(crate) mod level_warning;
 pub(crate) mod quota_warning;
 pub(crate) mod readiness;
+pub(crate) mod shedding;

@@ -43,6 +43,8 @@ const ONLY_OURS: &[&str] = &[
     "keep-cluster-id",
     "max-levels",
     "moved-members",
+    "self-repair",
+    "skip-rescue-check",
     "strict-auth-check",
     "uncommitted-tail",
 ];

@@ -257,11 +257,20 @@ pub struct ServeFlags {
     /// address a name of their own cannot use it then.
     #[arg(long, value_name = "HOSTS", default_value = "*")]
     pub host_whitelist: String,
-    /// Turn this member into a one-member cluster, because the majority is lost for good. This happens once: the next
-    /// start ignores the flag.
+    /// If this member's data is lost, damaged or an old copy, set it aside, and join again as a new member. Give it to
+    /// all members. A new cluster then begins only when all its founders run.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub self_repair: bool,
+    /// Turn this member into a one-member cluster, because the majority is lost for good. It is refused while a
+    /// majority answers. After that, or a rescue, the flag is ignored until the member has started without it.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
     #[arg(default_missing_value = "true", default_value = "false")]
     pub force_new_cluster: bool,
+    /// With --force-new-cluster, ask no other member first. Those that run are ended by the rescue.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    pub skip_rescue_check: bool,
     /// How a rescue is made.
     #[command(flatten)]
     pub plan: PlanFlags,

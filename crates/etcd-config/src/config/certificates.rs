@@ -159,6 +159,10 @@ impl Certificates {
             .map_err(|error| self.failure(&error))
     }
 
+    pub(super) const fn is_self_signed(&self) -> bool {
+        self.self_signed.is_some()
+    }
+
     /// As [`load`](Self::load), but writes nothing: files that a start would make may be missing.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         match &self.self_signed {

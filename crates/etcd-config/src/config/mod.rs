@@ -164,6 +164,10 @@ pub struct Config {
     pub host_whitelist: Vec<String>,
     /// The order for a rescue, if there is one.
     pub force_new: Option<ForceNew>,
+    /// Whether a rescue asks no other member first.
+    pub skip_rescue_check: bool,
+    /// Whether this member repairs itself, and replaces others that ask for it.
+    pub self_repair: bool,
     /// Whether writes are acknowledged without waiting for the disk.
     pub unsafe_no_fsync: bool,
     /// The certificates of the ports for clients and metrics.
@@ -308,6 +312,8 @@ impl Config {
             cors_origins: cors_origins(&flags.cors)?,
             host_whitelist: allow_list(&flags.host_whitelist),
             force_new: force_new(flags)?,
+            skip_rescue_check: flags.skip_rescue_check,
+            self_repair: flags.self_repair,
             unsafe_no_fsync: flags.unsafe_no_fsync,
             etcd_default_dir: match flags.data_dir {
                 Some(_) => None,
@@ -385,6 +391,12 @@ impl Config {
     pub fn has_default_client_url(&self) -> bool {
         let default = ListenAddress::Tcp(([127, 0, 0, 1], 2379).into());
         self.listen_client.iter().any(|listen| listen.address == default)
+    }
+
+    /// Whether only holders of a certificate of the trusted CA reach the peer ports.
+    pub fn checks_peers(&self) -> bool {
+        self.peer_certificates.as_ref().is_some_and(|it| !it.is_self_signed())
+            && self.listen_peer.iter().all(|it| it.url.starts_with("https://"))
     }
 
     /// The peer URLs of the other founding members.
@@ -506,6 +518,7 @@ fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {
             ("--uncommitted-tail", plan.uncommitted_tail.is_some()),
             ("--keep-cluster-id", plan.keep_cluster_id),
             ("--dry-run", plan.dry_run),
+            ("--skip-rescue-check", flags.skip_rescue_check),
         ];
         return match stray.iter().find(|(_, set)| *set) {
             Some((flag, _)) => {

@@ -1,6 +1,6 @@
 //! Where a member's files lie in a data directory, also in one that etcd's `snapshot restore` has made.
 //!
-//! There etcd's files stay where they are, and its snapshots are named like ours. So ours lie one level down, in
+//! There etcd's log and snapshot stay, and its snapshots are named like ours. So ours lie one level down, in
 //! `member/oarlock`. A runbook that moves, replaces or deletes `member` then does the same to them.
 
 use std::{
@@ -25,6 +25,9 @@ pub(crate) const WAL_DIR_ID: &str = "wal-dir.id";
 /// etcd tests whether it may write to `member` by creating a file of this name (`IsDirWriteable` in
 /// `client/pkg/fileutil`), so a directory there ends every start of an etcd.
 const BARRIER: &str = "member/.touch";
+
+/// A file in [`BARRIER`], once the imported database has been renamed. Any later [`database`] is of another restore.
+const RENAMED: &str = "database-renamed";
 
 /// For the operator who follows etcd's error to [`BARRIER`].
 const NOTE: &str = "oarlock has imported the backup in this data directory, and keeps all later writes in \
@@ -75,8 +78,20 @@ pub(crate) fn barrier(data_dir: &Path) -> Option<PathBuf> {
     Some(data_dir.join(BARRIER)).filter(|barrier| barrier.is_dir())
 }
 
-/// Keeps etcd from starting in a directory that was imported, durably. Call it once the import is durable, and before
-/// the member serves. Other directories are left alone.
+/// Whether the imported database has been renamed, which earlier releases did not do.
+pub fn is_database_renamed(data_dir: &Path) -> bool {
+    data_dir.join(BARRIER).join(RENAMED).exists()
+}
+
+/// Whether a directory was imported, and has lost our log. A new restore in it is no loss.
+pub fn has_lost_imported_log(data_dir: &Path) -> bool {
+    let is_restored_again = is_database_renamed(data_dir) && database(data_dir).is_file();
+    barrier(data_dir).is_some() && !may_have_log(&member_dir(data_dir)) && !is_restored_again
+}
+
+/// Keeps etcd from starting in a directory that was imported, and renames its database, which backup jobs would take
+/// for current. Call it once the import of that database is durable, and before the member serves. Other directories
+/// are left alone.
 ///
 /// # Errors
 /// The directory cannot be written.
@@ -93,7 +108,17 @@ pub fn keep_etcd_out(data_dir: &Path) -> Result<(), ConfigError> {
             fs::create_dir_all(&path)?;
             fs::write(path.join("README"), NOTE)?;
         }
-        File::open(data_dir.join("member"))?.sync_all()
+        File::open(data_dir.join("member"))?.sync_all()?;
+        let database = database(data_dir);
+        if database.exists() {
+            fs::rename(&database, database.with_file_name("imported.db"))?; // D5
+            File::open(data_dir.join("member/snap"))?.sync_all()?;
+        }
+        if !is_database_renamed(data_dir) {
+            File::create(path.join(RENAMED))?;
+            File::open(&path)?.sync_all()?;
+        }
+        Ok(())
     };
     create().map_err(|error| unusable(&path, &error))
 }

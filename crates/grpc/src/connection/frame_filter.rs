@@ -71,6 +71,32 @@ impl<T: AsyncRead + Unpin> FrameFilter<T> {
         self.cleared += FRAME_HEADER;
         Ok(true)
     }
+
+    /// Waits for the beginning of an HTTP/2 request, which later reads still return. Returns `false` if the client
+    /// sends much else, or nothing more. Call it only after [`speaks_http2`](Self::speaks_http2).
+    pub(super) async fn sends_request(&mut self) -> io::Result<bool> {
+        let mut at = PREFACE.len();
+        while at < MAX_HEADER_BYTES {
+            match self.pending.get(at..at + 4) {
+                Some([.., HEADERS]) => {
+                    let mut rest = self.pending.split_off(self.cleared);
+                    let Cleared { ready, len } = self.parser.clear(&mut rest);
+                    self.pending.extend_from_slice(&rest[..len]);
+                    self.cleared += ready;
+                    return Ok(true);
+                }
+                Some(&[a, b, c, _]) => {
+                    at += FRAME_HEADER + u32::from_be_bytes([0, a, b, c]) as usize;
+                }
+                _ => {
+                    if self.inner.read_buf(&mut self.pending).await? == 0 {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for FrameFilter<T> {

@@ -22,6 +22,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
     task::JoinSet,
+    time::timeout,
 };
 
 pub use call::{Call, CallSink};
@@ -33,6 +34,9 @@ use crate::{accept::Socket, budget::ResponseBudget, peer::Peer};
 
 /// The limit for the headers of a request, in bytes. Proxies allow about as much.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
+
+/// How long a server that sheds its clients waits for the first request of an HTTP/2 connection.
+const EAGER_REQUEST: Duration = Duration::from_secs(1);
 
 /// Serves all connections until `stopping` is set, and then finishes the requests in progress.
 pub(crate) async fn serve<L, S: CallSink>(
@@ -64,6 +68,23 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
     drop(stopping.wait_for(|stop| *stop).await);
 }
 
+/// Resolves when the server stops, or begins to shed its clients. `was_shedding` says whether the connection was
+/// accepted although it did.
+async fn sent_away(
+    stopping: watch::Receiver<bool>,
+    mut shedding: watch::Receiver<bool>,
+    was_shedding: bool,
+) {
+    let begins = async {
+        let has_ended = !was_shedding || shedding.wait_for(|sheds| !sheds).await.is_ok();
+        has_ended && shedding.wait_for(|sheds| *sheds).await.is_ok()
+    };
+    tokio::select! {
+        () = stopped(stopping) => {}
+        true = begins => {}
+    }
+}
+
 /// A connection that can be told to end when its requests are answered.
 trait GracefulConnection: Future<Output = Result<(), Self::Error>> {
     type Error: std::fmt::Display;
@@ -85,8 +106,17 @@ async fn connection<S: CallSink>(
         speaks = io.speaks_http2() => speaks,
         () = stopped(stopping.clone()) => return,
     };
+    let was_shedding = *service.shedding.borrow();
+    let stopping = sent_away(stopping, service.shedding.clone(), was_shedding);
     match speaks_http2 {
         Ok(true) => {
+            // Clients that balance between servers use a connection only once the server has spoken. The others have
+            // no choice, and get their answers.
+            if was_shedding
+                && !matches!(timeout(EAGER_REQUEST, io.sends_request()).await, Ok(Ok(true)))
+            {
+                return;
+            }
             let http2 = Http2::new(io, service, peer.clone());
             until_closed(http2, &peer, stopping).await;
         }
@@ -121,12 +151,12 @@ async fn connection<S: CallSink>(
 async fn until_closed<S: GracefulConnection>(
     connection: S,
     peer: &Peer,
-    stopping: watch::Receiver<bool>,
+    sent_away: impl Future<Output = ()>,
 ) {
     let mut connection = pin!(connection);
     let address = peer.address();
     let mut evicted = pin!(peer.budget().evicted());
-    let mut stop = pin!(stopped(stopping));
+    let mut stop = pin!(sent_away);
     let mut stops = false;
     loop {
         tokio::select! {

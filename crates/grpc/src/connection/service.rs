@@ -14,7 +14,7 @@ use axum::{
     response::Response,
 };
 use hyper::body::{Frame, SizeHint};
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::watch};
 use tonic::codegen::Service as _;
 
 use crate::{
@@ -37,6 +37,8 @@ pub struct Service<S> {
     pub max_streams: Option<u32>,
     /// The memory for the bodies of requests, which the routes share.
     pub requests: RequestBudget,
+    /// While it is set, clients that can choose another server are sent away.
+    pub shedding: watch::Receiver<bool>,
     /// The thread that serves the connections.
     pub thread: Handle,
     /// The runtime for long work, which must not block that thread.
@@ -45,12 +47,13 @@ pub struct Service<S> {
 
 impl<S> Clone for Service<S> {
     fn clone(&self) -> Self {
-        let Self { app, calls, max_streams, requests, thread, workers } = self;
+        let Self { app, calls, max_streams, requests, shedding, thread, workers } = self;
         Self {
             app: app.clone(),
             calls: calls.clone(),
             max_streams: *max_streams,
             requests: requests.clone(),
+            shedding: shedding.clone(),
             thread: thread.clone(),
             workers: workers.clone(),
         }

@@ -69,6 +69,14 @@ async fn served(limits: BudgetLimits) -> SocketAddr {
 }
 
 fn served_on(workers: Handle, limits: BudgetLimits) -> SocketAddr {
+    served_with(workers, limits, watch::channel(false).1)
+}
+
+fn served_with(
+    workers: Handle,
+    limits: BudgetLimits,
+    shedding: watch::Receiver<bool>,
+) -> SocketAddr {
     let app = Router::new()
         .route("/status", get(|| async { "well" }))
         .route("/wait", get(std::future::pending::<String>))
@@ -84,6 +92,7 @@ fn served_on(workers: Handle, limits: BudgetLimits) -> SocketAddr {
             calls: None,
             max_streams: None,
             requests: crate::RequestBudget::new(usize::MAX),
+            shedding,
             thread: Handle::current(),
             workers,
         };
@@ -217,4 +226,35 @@ async fn answers_that_nobody_reads_are_bounded_and_give_way() {
         assert!(BUILT.load(Ordering::Relaxed) <= 9);
     }
     assert!(begun.elapsed() < BOUND);
+}
+
+/// S3.
+#[tokio::test]
+async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
+    let (sheds, shedding) = watch::channel(false);
+    let address = served_with(Handle::current(), BudgetLimits::default(), shedding);
+    let is_answered = async |client: &SendRequest<Bytes>| {
+        bounded("an answer", ask(client, "/status").await).await.is_ok()
+    };
+    let hears_server = async || {
+        let mut socket = TcpStream::connect(address).await.expect("listens");
+        socket
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+            .await
+            .expect("sent");
+        bounded("a byte, or the end", socket.read_u8()).await.is_ok()
+    };
+    let earlier = connect(address).await;
+    assert!(is_answered(&earlier).await);
+    sheds.send_replace(true);
+    let is_sent_away = async {
+        while earlier.clone().ready().await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    bounded("GOAWAY", is_sent_away).await;
+    assert!(!hears_server().await, "a balancing client takes the connection for ready");
+    assert!(is_answered(&connect(address).await).await);
+    sheds.send_replace(false);
+    assert!(hears_server().await);
 }

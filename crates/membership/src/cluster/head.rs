@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::record::{self, ClusterRecord};
-use crate::{Cluster, History, Member, Profile};
+use crate::{Cluster, History, Member, Profile, RescueProof};
 
 /// Why the bytes of a snapshot's head cannot be read as a cluster.
 ///
@@ -59,12 +59,14 @@ struct Extension {
     future_voters: Vec<u64>,
     #[prost(message, optional, tag = "19")]
     history: Option<History>,
+    #[prost(message, optional, tag = "20")]
+    rescue_proof: Option<RescueProof>,
 }
 
 impl Cluster {
     /// Encodes this cluster as a [`ClusterRecord`], for the head (metadata) of a snapshot. Equal clusters give equal
     /// bytes. Profiles, awaited promotions and the history follow the record. In a report, so do the [ids of data
-    /// directories](Self::birth).
+    /// directories](Self::birth) and the [proof of a rescue](Self::rescue_proof).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
@@ -73,6 +75,7 @@ impl Cluster {
             profiles: self.profiles.clone(),
             future_voters: self.future_voters.iter().copied().collect(),
             history: self.history,
+            rescue_proof: self.rescue_proof().cloned(),
         };
         bytes.extend(extension.encode_to_vec());
         bytes
@@ -84,9 +87,11 @@ impl Cluster {
     /// [`HeadError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let cluster: Self = ClusterRecord::decode(bytes)?.try_into()?;
-        let Extension { births, profiles, future_voters, history } = Extension::decode(bytes)?;
+        let Extension { births, profiles, future_voters, history, rescue_proof } =
+            Extension::decode(bytes)?;
         let future_voters = future_voters.into_iter().collect();
-        Ok(Self { births, profiles, future_voters, history, ..cluster })
+        Ok(Self { births, profiles, future_voters, history, ..cluster }
+            .with_rescue_proof(rescue_proof))
     }
 }
 

@@ -35,7 +35,45 @@ impl fmt::Display for History {
     }
 }
 
+/// The histories that a member has continued by its rescues. It shows their other members that they were left out.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct RescueProof {
+    /// The id of the rescued member.
+    #[prost(fixed64, tag = "1")]
+    pub member: u64,
+    /// The history ids before its rescues, oldest first.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub continued: Vec<u64>,
+}
+
+impl RescueProof {
+    /// The most histories that a proof names. It is stored with the log, whose metadata has to stay small.
+    const MAX_CONTINUED: usize = 16;
+
+    /// The proof of `member` after a rescue from `history`, with that of its `earlier` rescues.
+    #[must_use]
+    pub fn after(earlier: Option<Self>, member: u64, history: Option<History>) -> Self {
+        let mut continued = earlier.unwrap_or_default().continued;
+        continued.extend(history.map(|history| history.id));
+        continued.drain(..continued.len().saturating_sub(Self::MAX_CONTINUED));
+        Self { member, continued }
+    }
+}
+
 impl Cluster {
+    /// The proof in the report of a member that was rescued. Always `None` in the applied membership.
+    #[must_use]
+    pub fn rescue_proof(&self) -> Option<&RescueProof> {
+        self.rescue_proof.as_deref()
+    }
+
+    /// The same cluster as the report of a member with this proof.
+    #[must_use]
+    pub fn with_rescue_proof(self, proof: Option<RescueProof>) -> Self {
+        Self { rescue_proof: proof.map(Box::new), ..self }
+    }
+
     /// The history in force, as of the last entry applied. A cluster has one from library level 5 on.
     #[must_use]
     pub const fn history(&self) -> Option<History> {

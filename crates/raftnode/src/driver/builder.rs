@@ -96,6 +96,7 @@ pub struct NodeBuilder {
     configured_urls: Vec<String>,
     url_overrides: UrlOverrides,
     data_dir: Option<PathBuf>,
+    ends_at_lost_entries: bool,
 }
 
 impl std::fmt::Debug for NodeBuilder {
@@ -129,6 +130,7 @@ impl NodeBuilder {
             configured_urls: Vec::new(),
             url_overrides: UrlOverrides::default(),
             data_dir: None,
+            ends_at_lost_entries: false,
         }
     }
 
@@ -218,19 +220,23 @@ impl NodeBuilder {
         self
     }
 
-    /// Answers the queries of one kind, and leaves the others to the handler that was set before.
+    /// Answers queries, and leaves those without an answer to the handler that was set before.
     #[cfg(feature = "wal")]
-    pub(crate) fn answer_query(
+    pub(crate) fn answer_first(
         mut self,
-        kind: &'static str,
-        answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
+        answer: impl Fn(&str, &[u8]) -> Option<Bytes> + Send + Sync + 'static,
     ) -> Self {
         let others = self.queries.take();
-        self.queries(
-            move |asked, payload| {
-                if asked == kind { answer(payload) } else { others.as_ref()?(asked, payload) }
-            },
-        )
+        self.queries(move |kind, payload| {
+            answer(kind, &payload).or_else(|| others.as_ref()?(kind, payload))
+        })
+    }
+
+    /// Whether the node ends when it has stored that its log has lost entries, so that the next start repairs it.
+    #[cfg(feature = "wal")]
+    pub(crate) const fn ends_at_lost_entries(mut self, ends: bool) -> Self {
+        self.ends_at_lost_entries = ends;
+        self
     }
 
     /// The directory of this member's data, which log lines name if the other members do not accept that data.
@@ -394,6 +400,7 @@ impl NodeBuilder {
             configured_urls,
             url_overrides,
             data_dir,
+            ends_at_lost_entries,
         } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
@@ -417,6 +424,7 @@ impl NodeBuilder {
             NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
         (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
+        shared.ends_at_lost_entries = ends_at_lost_entries;
         if !shared.is_hosted {
             shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
             let listed = recovered.identity().urls;

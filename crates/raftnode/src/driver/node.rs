@@ -132,8 +132,8 @@ pub(super) struct Node {
     own_urls_compared: bool,
     /// When this node, if it leads then, begins the next comparison of states.
     next_comparison: Instant,
-    /// While the disk is nearly full: when the log is compacted next, and the pause after that.
-    full_disk_compaction: Option<(Instant, std::time::Duration)>,
+    /// Set while the disk is nearly full.
+    full_disk_compaction: Option<compaction::FullDiskCompaction>,
     fingerprint: Option<comparison::OwnFingerprint>,
     /// When to send or expire the waiting questions next.
     next_questions: Instant,

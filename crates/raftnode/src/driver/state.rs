@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_utils::CachePadded;
 use oarlock_core::bootstrap::Recovered;
@@ -14,7 +14,7 @@ use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitError};
 use oarlock_logstore::{SnapshotId, SnapshotStore};
-use oarlock_membership::{Cluster, Profile, ProposalId};
+use oarlock_membership::{Cluster, Profile, ProposalId, RescueProof};
 use oarlock_transport::Transport;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
@@ -64,6 +64,8 @@ pub(crate) struct NodeState {
     pub(crate) max_request_bytes: AtomicUsize,
     /// See [`StateMachine::keeps_own_data`](crate::StateMachine::keeps_own_data).
     pub(crate) keeps_own_data: bool,
+    /// Whether a verdict of lost entries ends the node, instead of leaving it in quarantine.
+    pub(crate) ends_at_lost_entries: bool,
     /// `None` for a node without threads, which asks nobody.
     pub(super) membership_check: Option<Box<membership_check::MembershipCheck>>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
@@ -143,6 +145,7 @@ pub(crate) struct Published {
     pub(crate) history: HistoryState,
     /// The data directory ids in the whole log.
     pub(crate) births: BTreeMap<u64, u64>,
+    rescue_proof: Option<Box<RescueProof>>,
     pub(crate) cluster: Arc<Cluster>,
     /// Removed members, whose connections are refused.
     pub(crate) removed: BTreeSet<u64>,
@@ -161,6 +164,7 @@ impl Published {
         Cluster::clone(&self.cluster)
             .with_births(self.births.clone())
             .with_history(self.history.settled())
+            .with_rescue_proof(self.rescue_proof.as_deref().cloned())
     }
 }
 
@@ -183,6 +187,8 @@ impl NodeState {
         let mut vitals = Vitals::default();
         (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
         vitals.applied = recovered.applied();
+        let start_nonce = runtime.random().max(1);
+        let sequence = sequence_base(recovered.incarnation, is_hosted.then_some(start_nonce));
         Self {
             id: recovered.id,
             is_hosted,
@@ -194,6 +200,7 @@ impl NodeState {
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
+            ends_at_lost_entries: false,
             membership_check: None,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
@@ -202,7 +209,7 @@ impl NodeState {
             config,
             incarnation: recovered.incarnation,
             birth: recovered.birth,
-            start_nonce: runtime.random().max(1),
+            start_nonce,
             log_bytes: AtomicU64::new(0),
             counters: Counters::default(),
             snapshots,
@@ -225,7 +232,7 @@ impl NodeState {
             profile: Mutex::default(),
             questions: OutgoingQuestions::default(),
             answers: IncomingQuestions::default(),
-            sequence: CachePadded::default(),
+            sequence: CachePadded::new(AtomicU64::new(sequence)),
             published: Mutex::new(Published {
                 vitals,
                 applied_by_loop: 0,
@@ -236,6 +243,7 @@ impl NodeState {
                 stuck: BTreeMap::new(),
                 history: recovered.history(),
                 births: recovered.known_births(),
+                rescue_proof: recovered.rescue_proof().map(Box::new),
                 cluster: Arc::new(recovered.cluster.clone()),
                 removed: BTreeSet::new(), // the node thread knows
                 comparison: Comparison::default(),
@@ -285,7 +293,7 @@ impl NodeState {
         self.max_pending_bytes.store(limit, Ordering::Relaxed);
     }
 
-    /// An id that no other proposal has ever had (O22): each start has an incarnation of its own.
+    /// An id that no other proposal has ever had (O22): each start has an incarnation, or a base, of its own.
     pub(crate) fn next_id(&self) -> ProposalId {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         ProposalId { origin: self.id, incarnation: self.incarnation, sequence }
@@ -405,5 +413,19 @@ impl NodeState {
                 }
             }
         }
+    }
+}
+
+/// Where the sequence numbers of a start begin (O22). An older copy of a directory repeats an incarnation. With the
+/// same numbers, the earlier run's entries would answer its proposals, which would then count as duplicates.
+///
+/// The time makes its numbers higher, so that they take effect. A hosted node has only its caller's `nonce`.
+fn sequence_base(incarnation: u64, nonce: Option<u64>) -> u64 {
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    // A multiple of the span keeps the window in snapshots as short as from 0.
+    if incarnation > 1 {
+        nonce.unwrap_or_else(now) % (1 << 44) * oarlock_wire::Window::SPAN
+    } else {
+        0
     }
 }

@@ -1,40 +1,36 @@
 //! [`NodeSetup`]: starts a member on disk and TCP in one call.
 
+use std::cell::Cell;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use oarlock_core::bootstrap::{
-    Admission, Boot, BootError, Recovered, Unwelcome, boot, found_from_backup, is_initialised,
+use oarlock_admission::setup::{
+    Applicant, Application, Asker, DataDir, JoinHandler, JoinRules, Repair, RescueMarker,
+    RescueNeed, SetupError, has_only_snapshots, supported_levels,
 };
-use oarlock_core::driver::admission::supported_levels;
+use oarlock_admission::{Survey, SurveyError};
+use oarlock_core::bootstrap::{
+    Admission, Boot, BootError, Recovered, Remedy, Standalone, Unwelcome, boot, found_from_backup,
+    is_initialised,
+};
+use oarlock_core::driver::after;
 use oarlock_core::{ApplyError, Config, SnapshotView, StartError, StateMachine};
 use oarlock_logstore::{LogStore, WalOptions, WalStore};
-use oarlock_membership::{Cluster, Levels, check_peer_url, same_url};
+use oarlock_membership::{Cluster, Levels, UncommittedTail, check_peer_url, same_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
-use crate::survey::{Survey, SurveyError};
 use crate::{NodeBuilder, NodeHandle};
 
-mod error;
-pub use error::SetupError;
+mod mode;
+pub use mode::StartMode;
 
-mod join;
-use join::{JoinHandler, JoinRequest, JoinRules};
-
-mod peers;
-use peers::{Application, Asker, QUERY_APPLICATION, json};
-
-mod replay;
-
-mod rescue;
-use rescue::{LogEnd, QUERY_LOG_END};
-
-mod start;
-pub use start::StartMode;
+mod sponsor;
 
 const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the first start of a joiner waits for its promotion.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Customize = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder + Send>;
 type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>;
@@ -199,12 +195,15 @@ impl NodeSetup {
     ) -> Result<NodeHandle<M::Output>, SetupError> {
         let peers = checked_urls(peers)?;
         self.joins.listed.clone_from(&peers);
-        self.joins.replaces = mode == StartMode::Replace;
+        self.joins.replaces = matches!(mode, StartMode::Replace | StartMode::Repair);
+        // The state machine's own data would be ahead of the new member's log.
+        self.joins.repairs =
+            mode == StartMode::Repair && !machine.keeps_own_data() && machine.applied_index() == 0;
         if mode == StartMode::Rescue {
             return self.rescue(machine);
         }
-        self.enter(&peers, machine, |setup, others, request, asker| {
-            setup.join_or_found(&peers, others, &request, asker)
+        self.enter(&peers, machine, |setup, applicant, others| {
+            applicant.join_or_found(others, Some(setup.founders(&peers)?))
         })
     }
 
@@ -242,9 +241,7 @@ impl NodeSetup {
         members: &[impl AsRef<str>],
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        self.enter(&checked_urls(members)?, machine, |setup, others, request, asker| {
-            request.send(others, asker, setup.join_timeout.unwrap_or(DEFAULT_JOIN_TIMEOUT))
-        })
+        self.enter(&checked_urls(members)?, machine, |_, applicant, others| applicant.join(others))
     }
 
     /// Restarts the member, unless it is not of the cluster of these `peers`, or begins as the others tell `ask`.
@@ -252,18 +249,44 @@ impl NodeSetup {
         self,
         peers: &[String],
         machine: M,
-        ask: impl FnOnce(&Self, &[String], JoinRequest, &Asker) -> Result<Boot, SetupError>,
+        ask: impl Fn(&Self, &Applicant<'_>, &[String]) -> Result<Boot, SetupError>,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        let members = self.others(peers);
-        let mut log = self.open()?;
-        let first = || {
-            // A member that cannot run must not be added.
+        let (members, applicant) = (self.others(peers), self.applicant(&machine));
+        // A member that cannot run must not be added.
+        let can_run = || {
             self.config.validate().map_err(StartError::from)?;
-            self.check_port()?;
-            let request = JoinRequest::new(&self.url, self.reads(&machine));
-            ask(&self, &members, request, &self.asker(&machine))
+            Ok::<_, SetupError>(self.check_port()?)
         };
-        let recovered = self.boot(&mut log, first)?;
+        let open_and_boot = || {
+            if has_only_snapshots(&self.dir) {
+                can_run()?;
+                applicant.drop_snapshots_for_join(&members)?;
+            }
+            let mut log = self.open()?;
+            let recovered =
+                self.boot(&mut log, || can_run().and_then(|()| ask(&self, &applicant, &members)))?;
+            Ok::<_, SetupError>((log, recovered))
+        };
+        let repair = self.joins.repairs.then(|| {
+            let is_data =
+                |name: &_| ["wal", "snap", "owner", "rescued"].iter().any(|it| name == *it);
+            Repair::new(&self.dir, DataDir { path: self.dir.clone(), is_data }, None)
+        });
+        repair.as_ref().map_or(Ok(false), Repair::resume)?;
+        let (log, recovered) = match (open_and_boot(), &repair) {
+            (Err(damage @ (SetupError::Open { .. } | SetupError::Boot { .. })), Some(repair))
+                if damage.remedy() == Some(Remedy::Replace) =>
+            {
+                can_run()?;
+                repair.run(&applicant, &members, &damage)?;
+                open_and_boot()?
+            }
+            (booted, _) => booted?,
+        };
+        drop(applicant);
+        repair.map_or(Ok(()), |repair| {
+            repair.record_owner(&recovered).and_then(|()| repair.cancel())
+        })?;
         if recovered.incarnation > 1 {
             self.admit(
                 Admission::rejoin(&recovered, std::slice::from_ref(&self.url), &members),
@@ -273,9 +296,47 @@ impl NodeSetup {
         let (is_new, url) = (recovered.incarnation == 1, self.url.clone());
         let node = self.run(log, recovered, machine)?;
         if is_new {
-            join::catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
+            catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
         }
         Ok(node)
+    }
+
+    /// Rescues the member, or restarts it. The URLs of the members that it removes are added to those that it invites.
+    fn rescue<M: StateMachine>(mut self, machine: M) -> Result<NodeHandle<M::Output>, SetupError> {
+        self.config.validate().map_err(StartError::from)?;
+        let no_data = || SetupError::NothingToRescue { dir: self.dir.clone() };
+        let exists = WalOptions::new(&self.dir).exists();
+        if !self.dir.as_os_str().is_empty() && matches!(exists, Ok(false)) {
+            return Err(no_data());
+        }
+        let mut log = self.open()?;
+        if !self.holds_member(&log)? {
+            return Err(no_data());
+        }
+        let (applicant, marker) = (self.applicant(&machine), RescueMarker::of(&self.dir));
+        let survivor = applicant.survivor(&log)?;
+        let (needed, reads) = (survivor.levels(), applicant.reads);
+        if !reads.covers(needed) {
+            return Err(StartError::Level { needed, reads }.into());
+        }
+        let mut how = Boot::Restart;
+        if applicant.check_rescue(&survivor, &self.joins.listed, Some(&marker))?
+            == RescueNeed::Rescue
+        {
+            let rescue = Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) };
+            how = match machine.keeps_own_data() {
+                true => Boot::StandaloneWithData { rescue, applied: machine.applied_index() },
+                false => Boot::Standalone(rescue),
+            };
+            marker.set_former_urls(&self.others(&Vec::from_iter(survivor.urls())))?;
+        } else {
+            marker.set()?;
+        }
+        drop(applicant);
+        self.joins.listed.extend(marker.former_urls()?);
+        let snapshots = log.snapshots();
+        let recovered = boot(&mut log, &*snapshots, &how).map_err(|it| self.not_booted(it))?;
+        self.run(log, recovered, machine)
     }
 
     /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
@@ -319,11 +380,25 @@ impl NodeSetup {
         founders: &[String],
         machine: &impl StateMachine,
     ) -> Result<(), SetupError> {
-        self.asker(machine).ask_fellows(&self.others(founders), |_| Ok(())).map(drop)
+        self.asker(machine).check_applications(&self.others(founders))
     }
 
     fn others(&self, urls: &[String]) -> Vec<String> {
         urls.iter().filter(|url| !same_url(url, &self.url)).cloned().collect()
+    }
+
+    fn applicant(&self, machine: &impl StateMachine) -> Applicant<'_> {
+        Applicant {
+            dir: self.dir.clone(),
+            urls: vec![self.url.clone()],
+            reads: self.reads(machine),
+            asker: self.asker(machine),
+            bind: Box::new(|identity| self.bind(identity)),
+            founding_delay: self.founding_delay,
+            timeout: self.join_timeout,
+            replaces: self.joins.replaces,
+            is_replacement: Cell::new(false),
+        }
     }
 
     fn asker(&self, machine: &impl StateMachine) -> Asker {
@@ -349,6 +424,7 @@ impl NodeSetup {
                 Unwelcome::AlreadyBootstrapped { .. } | Unwelcome::ListedElsewhere { .. },
             ) if expects_new_url => SetupError::InUse { url: self.url.clone() },
             SurveyError::Unwelcome(reason) => SetupError::Unwelcome(reason),
+            other => StartError::Transport(other.into()).into(),
         })
     }
 
@@ -381,7 +457,7 @@ impl NodeSetup {
         let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
         let snapshots = log.snapshots();
         let recovered = boot(log, &*snapshots, &how).map_err(|error| self.not_booted(error))?;
-        self.allow_rescue()?;
+        RescueMarker::of(&self.dir).clear()?;
         Ok(recovered)
     }
 
@@ -422,30 +498,49 @@ impl NodeSetup {
             .clone()
             .max_levels(self.max_levels())
             .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
-        let (snapshots, reader) = (log.snapshots(), log.reader());
-        let (cluster, id) = (recovered.cluster.id(), recovered.id);
+        let (asker, has_tls) = (self.asker(&machine), self.url.starts_with("https://"));
+        let joins =
+            JoinHandler::new(JoinRules { has_tls, ..self.joins }, asker, &recovered, log.reader());
+        let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
-        let (asker, has_tls) = (self.asker(&machine), self.url.starts_with("https://"));
-        let application = asker.application.as_ref().map(json);
-        let joins = Arc::new(JoinHandler::new(self.joins, asker, has_tls));
-        let answering = Arc::clone(&joins);
-        let node = (self.customize)(builder)
-            .answer_query(join::QUERY, move |request| answering.answer(&request))
-            .answer_query(QUERY_APPLICATION, move |_| application.clone())
-            .answer_query(QUERY_LOG_END, move |_| Some(json(&LogEnd::of(cluster, id, &*reader)?)))
+        (self.customize)(builder)
             .data_dir(&self.dir)
-            .start(machine, |handler| {
+            .start_sponsoring(joins, machine, |handler| {
                 transport.start(handler)?;
                 Ok(Arc::new(transport))
             })
             .map_err(|error| match error {
                 StartError::Duplicate { .. } => SetupError::Superseded { dir: self.dir },
                 error => error.into(),
-            })?;
-        joins.serve(&node);
-        Ok(node)
+            })
     }
+}
+
+/// Waits until a new member has the role that it is to have, or a while. Fails with the reason if it hears no leader.
+fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
+    let deadline = after(CATCH_UP_TIMEOUT);
+    let is_done = |cluster: &Cluster| {
+        cluster.member(node.id()).is_some() && !cluster.awaits_promotion(node.id())
+    };
+    let mut events = node.subscribe();
+    while !is_done(&node.cluster()) {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() || events.wait(left).is_err() {
+            break;
+        }
+    }
+    if let Some(end) = node.end() {
+        return Err(format!("the node has ended: {end}"));
+    }
+    if node.vitals().commit > 0 || node.leader() != 0 {
+        return Ok(());
+    }
+    let refusal = node.status().links.into_iter().find_map(|link| link.refused);
+    Err(refusal.map_or_else(
+        || "check that the URL leads here, and that a majority runs".into(),
+        |it| it.reason,
+    ))
 }
 
 fn checked_urls(urls: &[impl AsRef<str>]) -> Result<Vec<String>, SetupError> {

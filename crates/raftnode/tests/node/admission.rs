@@ -64,6 +64,31 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
     propose(&cluster, 1);
 }
 
+/// O22. After a restart of all members, none remembers what the copy has acknowledged.
+#[test]
+fn an_older_copy_that_nobody_notices_gets_no_answers_of_its_earlier_run() {
+    let mut cluster = TestCluster::new(3, config());
+    let away = cluster.follower();
+    cluster.handle(away).propose("first").wait().expect("applied");
+    cluster.stop(away);
+    let (older, snapshots) =
+        (cluster.nodes[&away].store.crash(), cluster.nodes[&away].snapshots.clone());
+    cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
+    for _ in 0..3 {
+        cluster.handle(away).propose("earlier").wait().expect("applied");
+    }
+    cluster.settle(4);
+    cluster.ids().into_iter().for_each(|id| _ = cluster.stop(id));
+    cluster.boot(away, older.crash(), snapshots, &Boot::Restart);
+    let later = cluster.handle(away).propose("later");
+    cluster.ids().into_iter().filter(|id| *id != away).for_each(|id| cluster.restart(id));
+    later.wait().expect("applied");
+    assert!(
+        cluster.nodes[&away].lines().iter().any(|line| line.contains("later")),
+        "O22: answered, and lost"
+    );
+}
+
 /// If the majority needs a member that cannot be dialled, the cluster commits nothing any more, not even that member's
 /// removal.
 #[test]

@@ -7,8 +7,8 @@ use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
 use oarlock_raftnode::membership::{Change, ChangeError, Cluster};
 use oarlock_raftnode::transport::{Identity, MemNetwork, QUERY_MEMBERS};
 use oarlock_raftnode::{
-    Bytes, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer, PeerStatus,
-    ProposeError, ReadError, Role, TransferError,
+    Bytes, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
+    PeerStatus, ProposeError, ReadError, Role, TransferError,
 };
 
 use crate::support::{self, Journal, PATIENCE, TestCluster, config, member, wait_for};
@@ -259,8 +259,9 @@ fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
         let report = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&report).expect("a cluster");
         let status = cluster.handle(leader).status();
-        let is_done =
-            |peer: &PeerStatus| report.birth(peer.id).is_some() && peer.matched == status.last_index;
+        let is_done = |peer: &PeerStatus| {
+            report.birth(peer.id).is_some() && peer.matched == status.last_index
+        };
         status.peers.iter().all(is_done).then_some(())
     });
     let first = cluster.ids()[1];

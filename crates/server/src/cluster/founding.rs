@@ -15,6 +15,11 @@ pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 /// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
 const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
 
+/// The levels at which the first founder begins.
+pub(crate) fn levels(max_levels: Levels) -> Levels {
+    POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default()
+}
+
 /// The cluster that the member `id` founds with `founders`, once `admit` has asked the others. If some of them have
 /// begun, it takes their levels.
 ///
@@ -27,8 +32,7 @@ pub(crate) fn cluster(
     admit: impl FnOnce(&mut Admission) -> Result<(), Failure>,
 ) -> Result<Cluster, Failure> {
     let at = |levels| founders.clone().founded_at(levels);
-    let own =
-        at(POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default());
+    let own = at(levels(max_levels));
     let mut admission = Admission::found(id, &own).or_any_of(POSSIBLE.map(at));
     admit(&mut admission)?;
     let cluster = admission.planned().map_or(own, |(_, begun)| begun.clone());

@@ -1,5 +1,8 @@
-//! The other members, as a starting member sees them: founding or joining with them, and their addresses.
+//! The other members, as a starting member sees them: founding or joining with them, going on without them, being
+//! replaced by them, and their addresses.
 
+pub(crate) mod force;
 pub(crate) mod founding;
 pub(crate) mod moved_members;
 pub(crate) mod peers;
+pub(crate) mod repair;

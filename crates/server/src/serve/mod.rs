@@ -10,13 +10,15 @@ mod start;
 
 use std::{io, pin::Pin, thread, time::Duration};
 
-use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, NodeParts, UsersConfig};
+use oarlock_admission::setup::Repair;
+use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, Metrics, NodeParts, UsersConfig};
 use oarlock_etcd_config::{Config, ListenUrl, etcd_data, wal_dir};
 use oarlock_grpc::{ConnectionSlots, ConnectionThreads};
 use oarlock_raftnode::NodeHandle;
 use tokio::{runtime, sync::oneshot, time::timeout};
 
 use crate::{
+    cluster::repair,
     exit::{Failure, Kind},
     fault,
 };
@@ -52,7 +54,44 @@ pub(crate) trait Owner {
 /// # Errors
 /// What prevented the start, or ended the node; see [`Kind`].
 pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
-    let users = check(config)?;
+    let metrics = Metrics::new(config.quota_bytes)
+        .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
+    // A rescue wants this member's own data, and its dry run changes nothing.
+    let repair = repair::of(config).filter(|_| config.force_new.is_none());
+    repair.as_ref().map_or(Ok(false), Repair::resume)?;
+    let mut is_begun = repair.as_ref().is_some_and(Repair::is_begun);
+    let users = check_flags(config)?;
+    let damage = check_data(config).err();
+    let mut run = Run { config: config.clone(), users, metrics, stop: None, damage };
+    // A repair that is refused ends the loop, and one that has set data aside refuses the next.
+    loop {
+        // An interrupted repair may have removed the member, before its damage shows again.
+        let is_repairable =
+            |it: &mut Failure| it.is_repairable || it.kind() == Kind::NotMember && is_begun;
+        if let Some(failure) = run.damage.take_if(|it| repair.is_none() || !is_repairable(it)) {
+            return Err(failure);
+        }
+        is_begun &= run.damage.is_none();
+        match run_once(owner, &mut run) {
+            Ok(()) => return Ok(()),
+            Err(failure) => run.damage = Some(failure),
+        }
+    }
+}
+
+/// What the runs of a member share. After a repair, it runs again.
+struct Run {
+    config: Config,
+    users: UsersConfig,
+    metrics: Metrics,
+    stop: Option<StopRequest>,
+    damage: Option<Failure>,
+}
+
+fn run_once<O: Owner>(
+    owner: &mut O,
+    Run { config, users, metrics, stop, damage }: &mut Run,
+) -> Result<(), Failure> {
     let mut runtime = runtime::Builder::new_multi_thread();
     if let Some(workers) = O::WORKERS {
         runtime.worker_threads(workers);
@@ -60,12 +99,16 @@ pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Fa
     let runtime = runtime.thread_name("oarlock-api").enable_all().build().map_err(no_threads)?;
     let slots = owner.slots()?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
-    let mut config = config.clone();
-    let (peer_ports, client_ports) = ports::open(&mut config, slots)?;
+    let (peer_ports, client_ports) = ports::open(config, slots)?;
     // From here on, so that a stop also works while a long log is being read.
-    let mut stop = runtime.block_on(async { owner.stop_request() })?;
-    let (booted, tokens) = (config.clone(), users.tokens.clone());
-    let boot = runtime.spawn_blocking(move || start::start(&booted, tokens, peer_ports));
+    let mut stop = match stop {
+        Some(stop) => stop,
+        None => stop.insert(runtime.block_on(async { owner.stop_request() })?),
+    };
+    let (booted, tokens, metrics, damage) =
+        (config.clone(), users.tokens.clone(), metrics.clone(), damage.take());
+    let boot =
+        runtime.spawn_blocking(move || start::start(&booted, tokens, peer_ports, metrics, damage));
     let started = runtime.block_on(async {
         tokio::select! {
             started = boot => started.map(Some),
@@ -88,18 +131,29 @@ pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Fa
     };
     let Some(node) = node else { return Ok(()) };
     let handle = node.handle.clone();
-    let result = runtime.block_on(serve(owner, &config, (node, users), client_ports, stop));
+    let result = runtime.block_on(serve(owner, config, (node, users.clone()), client_ports, stop));
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(SHUTDOWN);
     result
 }
 
-/// Makes the checks of a start that open no port and write nothing, and loads the keys for tokens.
-pub(crate) fn check(config: &Config) -> Result<UsersConfig, Failure> {
+/// Makes the checks of a start that open no port and write nothing.
+pub(crate) fn check(config: &Config) -> Result<(), Failure> {
+    check_flags(config).and_then(|_| check_data(config))
+}
+
+/// Also loads the keys for tokens.
+fn check_flags(config: &Config) -> Result<UsersConfig, Failure> {
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
-    etcd_data::check(config)?;
-    wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
     api_config::users(&config.users)
+}
+
+fn check_data(config: &Config) -> Result<(), Failure> {
+    let is_lost = etcd_data::has_lost_imported_log(&config.data_dir);
+    etcd_data::check(config).map_err(|error| Failure::from(error).repairable(is_lost))?;
+    let (data_dir, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
+    let is_lost = wal_dir.is_some_and(|dir| wal_dir::has_lost_one_disk(data_dir, dir));
+    wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
 }
 
 /// The failure to start a thread.
@@ -112,7 +166,7 @@ async fn serve<O: Owner>(
     config: &Config,
     (node, users): (NodeParts, UsersConfig),
     client_ports: ClientPorts,
-    mut stop: StopRequest,
+    mut stop: &mut StopRequest,
 ) -> Result<(), Failure> {
     let handle = node.handle.clone();
     let api = EtcdApi::start(node, api_config::of(config, users));
@@ -131,6 +185,9 @@ async fn serve<O: Owner>(
                 is_ready = true;
                 log::info!("ready to serve client requests"); // etcd's words, for which scripts wait
                 owner.ready(config);
+                if let Some(Err(error)) = repair::of(config).map(|repair| repair.cancel()) {
+                    log::warn!("{error}");
+                }
             }
             end = &mut ended => break end.unwrap_or(Ok(())),
             Some(Err(error)) = tasks.batches.join_next() => {
@@ -164,7 +221,8 @@ async fn serve<O: Owner>(
     verdict?;
     let end = end
         .map_err(|error| Failure::new(Kind::Internal, format_args!("stopping failed: {error}")))?;
-    fault::end(&end)?;
+    // The member was told to stop, so its repair waits for the next start.
+    fault::end(&end).map_err(|failure| failure.repairable(false))?;
     log::info!("stopped");
     Ok(())
 }

@@ -8,12 +8,17 @@ use std::{
     time::Duration,
 };
 
-use oarlock_etcd_api::{KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens, changes_users};
+use oarlock_admission::setup::{
+    Applicant, JoinHandler, RescueMarker, has_only_snapshots, set_snapshots_aside,
+};
+use oarlock_etcd_api::{
+    KvMachine, Metrics, NodeParts, Preload, TokenKind, Tokens, changes_users, is_compaction,
+};
 use oarlock_etcd_config::{Config, InitialState, etcd_data, wal_dir};
 use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{
-    NodeBuilder, WalOptions, WalStore, WalView,
-    bootstrap::{Admission, Boot, Recovered, boot, is_initialised},
+    LogStore, NodeBuilder, WalOptions, WalStore, WalView,
+    bootstrap::{Admission, Boot, Recovered, Standalone, boot, is_initialised},
 };
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
 use oarlock_wal::{PacedVfs, Vfs, Wal};
@@ -21,7 +26,7 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::ports::PeerPorts;
 use crate::{
-    cluster::{founding, moved_members, peers},
+    cluster::{force, founding, moved_members, peers, repair},
     exit::{Failure, Kind},
     fault, tools,
 };
@@ -30,7 +35,8 @@ use crate::{
 const SHORT_REPLAY: Duration = Duration::from_millis(50);
 
 /// Starts the node for `config`: founds or joins a cluster, imports what etcd's restore has written, continues with
-/// existing data, or makes a rescue. `None` if only the plan of a rescue was requested.
+/// existing data, or makes a rescue. `None` if only the plan of a rescue was requested. With the `damage` that has
+/// ended the last run, it repairs the member first.
 ///
 /// # Errors
 /// What prevents the start. Nothing is written before the flags are checked and the peers have answered.
@@ -38,10 +44,18 @@ pub(crate) fn start(
     config: &Config,
     tokens: TokenKind,
     peer_listeners: PeerPorts,
+    metrics: Metrics,
+    damage: Option<Failure>,
 ) -> Result<Option<NodeParts>, Failure> {
-    let metrics = Metrics::new(config.quota_bytes)
-        .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
-    let dir = config.member_dir();
+    check_data_dir(&config.data_dir)?;
+    tools::unfinished(&config.data_dir)?;
+    let network = peers::options(config)?;
+    let is_repaired = damage.is_some();
+    if let Some(damage) = damage {
+        repair::run(config, &peers::applicant(config, &network, &peer_listeners), damage)?;
+    }
+    let (dir, applicant) =
+        (config.member_dir(), peers::applicant(config, &network, &peer_listeners));
     let vfs = PacedVfs::spawn()
         .map_err(|error| Failure::new(Kind::Io, error).context("cannot start a thread"))?;
     let vfs: Arc<dyn Vfs> = Arc::new(vfs);
@@ -57,9 +71,6 @@ pub(crate) fn start(
             "--unsafe-no-fsync: acknowledged writes WILL be lost with the power; never for data that you need"
         );
     }
-    check_data_dir(&config.data_dir)?;
-    tools::unfinished(&config.data_dir)?;
-    let network = peers::options(config)?;
     let attach = || wal_dir::attach(&config.data_dir, config.wal_dir.as_deref());
     // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
     let has_log = match &config.wal_dir {
@@ -77,9 +88,11 @@ pub(crate) fn start(
         let initialised = view.as_ref().map_or(Ok(false), |view| is_initialised(view));
         return match view {
             Some(view) if initialised.map_err(|error| fault::boot(&error.into()))? => {
-                tools::show_plan(&view, tools::standalone(force)).map(|()| None)
+                let again = RescueMarker::of(&dir).has_restarted(&view)?;
+                tools::show_plan(&view, Standalone { again, ..tools::standalone(force) })
+                    .map(|()| None)
             }
-            _ => boot_first(config, &network, &peer_listeners).map(|_| None), // reports that there is no data to rescue
+            _ => boot_first(config, &applicant).map(|_| None), // reports that there is no data to rescue
         };
     }
     let preload = exists.then(|| Preload::begin(&dir.join("snap"))).flatten();
@@ -95,11 +108,18 @@ pub(crate) fn start(
     } else {
         tools::Import::read(config)?
     };
-    let boot_as = if initialised || import.is_some() {
-        boot_again(config)
-    } else {
-        boot_first(config, &network, &peer_listeners)?
-    };
+    if has_only_snapshots(&dir) && config.force_new.is_none() {
+        let may_join = config.self_repair || config.initial_state == InitialState::Existing;
+        let others = || config.with_discovered_members().map(|config| config.other_peer_urls());
+        if import.is_some() {
+            set_snapshots_aside(&dir)?;
+        } else if may_join && !applicant.drop_snapshots_for_join(&others()?)? && config.self_repair
+        {
+            opened(options().create())?; // reports the missing log, for the repair
+        }
+    }
+    let first =
+        (!initialised && import.is_none()).then(|| boot_first(config, &applicant)).transpose()?;
     let mut store = match found {
         Some(store) => store,
         None => {
@@ -114,8 +134,21 @@ pub(crate) fn start(
         None if initialised => etcd_data::keep_etcd_out(&config.data_dir)?, // after a crash
         None => {}
     }
+    // With existing data, the initial-* flags are ignored, as in etcd. Only an order for a rescue counts.
+    let boot_as = match config.force_new {
+        Some(order) => force::boot(config, order, &store, &applicant)?,
+        None => first.unwrap_or(Boot::Restart),
+    };
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &boot_as).map_err(|error| fault::boot(&error))?;
+    if config.force_new.is_none() {
+        RescueMarker::of(&dir).record_restart(recovered.rescue_epoch)?;
+    }
+    repair::of(config).map_or(Ok(()), |repair| repair.record_owner(&recovered))?;
+    if is_repaired || applicant.is_replacement.get() {
+        log::warn!(target: "oarlock_server::start", "the member is repaired, and joins with the id {:x}", recovered.id);
+        metrics.count_repair();
+    }
     // Other members ask their own peers while they run.
     if matches!(config.initial_state, InitialState::Existing)
         && initialised
@@ -123,34 +156,33 @@ pub(crate) fn start(
     {
         let mut admission =
             Admission::rejoin(&recovered, &config.advertise_peer, &config.other_peer_urls());
-        peers::admit(&mut admission, config, &network, &peer_listeners)?;
+        peers::admit(&mut admission, config, &applicant)?;
     }
     let machine = KvMachine::with_preload(preload.filter(|_| recovered.snapshot.is_some()));
     let machine = machine.with_tokens(Tokens::new(tokens, recovered.last_index));
-    run(config, machine, recovered, store, (peer_listeners, network), metrics).map(Some)
-}
-
-/// With existing data, the initial-* flags are ignored, as in etcd. Only an order for a rescue counts.
-fn boot_again(config: &Config) -> Boot {
-    match config.force_new {
-        Some(force) => Boot::Standalone(tools::standalone(force)),
-        None => Boot::Restart,
-    }
+    let rules = repair::rules(config, machine.published());
+    let joins = JoinHandler::new(rules, applicant.asker.clone(), &recovered, store.reader());
+    drop(applicant);
+    run(config, machine, recovered, store, (peer_listeners, network, joins), metrics).map(Some)
 }
 
 /// Without data: founds a cluster or joins one, after asking the other members.
-fn boot_first(config: &Config, network: &TcpOptions, ports: &PeerPorts) -> Result<Boot, Failure> {
+fn boot_first(config: &Config, applicant: &Applicant<'_>) -> Result<Boot, Failure> {
     if config.force_new.is_some() {
         let error = format_args!(
             "--force-new-cluster, but there is no data in {}",
             config.data_dir.display()
         );
-        return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of the survivor"));
+        return Err(Failure::new(Kind::Usage, error)
+            .help("give the --data-dir of the survivor, or take the flag out"));
     }
     let config = &config.with_discovered_members()?;
     config.check_initial()?;
     config.check_can_dial()?;
-    match config.initial_state {
+    let others = config.other_peer_urls();
+    let is_self_repairing = config.self_repair && !others.is_empty();
+    let has_served = etcd_data::has_lost_imported_log(&config.data_dir); // D5
+    match if has_served { InitialState::Existing } else { config.initial_state } {
         InitialState::New => {
             let cluster = Cluster::from_initial(&config.token, &config.initial_cluster)
                 .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
@@ -160,14 +192,16 @@ fn boot_first(config: &Config, network: &TcpOptions, ports: &PeerPorts) -> Resul
                     Failure::new(Kind::Internal, "a listed member is not in the cluster")
                 })?
                 .id;
-            let admit = |admission: &mut _| peers::admit(admission, config, network, ports);
+            if is_self_repairing {
+                let plan = (id, cluster.founded_at(founding::levels(config.max_levels)));
+                return Ok(applicant.join_or_found(&others, Some(plan))?);
+            }
+            let admit = |admission: &mut _| peers::admit(admission, config, applicant);
             let cluster = founding::cluster(&cluster, id, config.max_levels, admit)?;
             Ok(Boot::New { id, cluster })
         }
-        InitialState::Existing => {
-            let (own, cluster) = peers::join(config, network)?;
-            Ok(Boot::Join { id: own.id, cluster })
-        }
+        InitialState::Existing if is_self_repairing => Ok(applicant.join_or_found(&others, None)?),
+        InitialState::Existing => peers::join(config, applicant),
     }
 }
 
@@ -230,7 +264,7 @@ fn run(
     machine: KvMachine,
     recovered: Recovered,
     store: WalStore,
-    (peer_listeners, network): (PeerPorts, TcpOptions),
+    (peer_listeners, network, joins): (PeerPorts, TcpOptions, JoinHandler),
     metrics: Metrics,
 ) -> Result<NodeParts, Failure> {
     if !config.max_levels.covers(recovered.levels()) {
@@ -266,7 +300,7 @@ fn run(
         .moved_members(move |member| moved_members::new_urls(&moved, member))
         .observer(Arc::new(moved_members::Advice))
         .answer_questions(move |question| drop(asked.send(question)))
-        .start(machine, |handler| {
+        .start_sponsoring(joins, machine, |handler| {
             transport.start(handler)?;
             Ok(Arc::clone(&transport))
         })
@@ -302,6 +336,7 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .snapshot_catchup_entries(config.snapshot_catchup)
         .shared_passes(true)
         .sync_commits_of(changes_users) // U10
+        .frees_space(is_compaction)
         .max_levels(config.max_levels)
         .max_learners(config.max_learners)
         .comparison_interval(config.corrupt_check)

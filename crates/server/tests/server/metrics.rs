@@ -184,6 +184,9 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
                 assert_eq!(page.sum(name, &[]), expected, "{name}");
             }
             for (name, kind) in page.types() {
+                let is_twin = name.starts_with("etcd_network_snapshot_");
+                assert_eq!(kind == "untyped", is_twin, "{name}");
+                let kind = if is_twin { "counter" } else { kind };
                 assert!(docs.contains(&format!("| `{name}` | {kind} |")), "the docs lack {name}");
             }
             assert_eq!(http_get(member.flags.client_port, "/health")?.status, 200);

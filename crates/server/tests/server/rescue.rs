@@ -154,9 +154,9 @@ fn forcing_without_data_is_a_contradiction() {
     });
 }
 
-/// Another cluster uses the peers' addresses now, and the data does not belong to it.
+/// Another cluster uses a peer's address now, and knows nothing of this member. The address may just be outdated.
 #[test]
-fn member_among_strangers_stops() {
+fn member_among_strangers_waits_for_its_peers() {
     scenario("foreign cluster", |scratch| {
         let mut ours = Cluster::start(scratch, 2)?;
         ours.members.iter_mut().for_each(Member::kill);
@@ -166,9 +166,9 @@ fn member_among_strangers_stops() {
         stranger.initial_cluster = stranger.as_initial();
         let mut stranger = Member::new(scratch, stranger)?;
         stranger.start()?;
-        let end = ours.members[0].spawn()?.wait(BOUND)?;
-        assert_eq!(end.code(), Some(EX_CONFIG), "{}", ours.members[0].log_text());
-        assert!(ours.members[0].log_text().contains("all the peers belong to another one"));
-        Ok(())
+        ours.members[0].spawn()?.wait_for_log("is of another cluster or history", BOUND)?;
+        stranger.kill();
+        ours.members[1].start()?;
+        ours.members[0].wait_healthy(BOUND)
     });
 }

@@ -318,3 +318,27 @@ fn with_tls_the_holder_of_a_certificate_replaces_its_predecessor() {
     let replaced = replace_outside_the_list(&sites, |site| sites.at(site).tls(&cert, &key, &ca));
     assert_eq!(replaced.expect("it is replaced"), 1);
 }
+
+/// M22.
+#[test]
+fn a_damaged_member_is_repaired_only_on_request_and_only_once() {
+    let sites = Sites::new(3);
+    let repairing = |site| sites.at::<Tally>(site).repair_if_damaged();
+    let mut nodes = start_all(&sites, 3, repairing);
+    nodes[0].propose(1).wait().expect("it is applied");
+    let damage = |node: Node<Tally>| {
+        let id = node.handle().id();
+        drop(node);
+        std::fs::write(sites.dir(2).join("wal/00000001.wal"), vec![7; 64 << 10]).expect("written");
+        id
+    };
+    let (old, aside) = (damage(nodes.pop().expect("three")), sites.dir(2).join("set-aside"));
+    fails(sites.at::<Tally>(2).replace_if_lost().start(&sites.urls).wait(), "cannot open");
+    assert!(!aside.exists());
+
+    let repaired = started(repairing(2).start(&sites.urls));
+    until_voters(&repaired, 3);
+    assert!(total(&repaired) == 1 && aside.join("wal/00000001.wal").exists());
+    assert_ne!(damage(repaired), old);
+    fails(repairing(2).start(&sites.urls).wait(), "holds the data of an earlier repair");
+}

@@ -104,7 +104,7 @@ impl Admission {
         let is_member = core.cluster().member(peer.id).is_some();
         admission::check_levels(peer, is_member, gate)?;
         if extension.acknowledged > core.durable_index() && !self.is_first_release {
-            core.handle_acknowledged(hello.term, extension.acknowledged, extension.commit);
+            core.handle_hello(hello.term, &extension);
         }
         self.admitted.insert(peer.id, extension.start_nonce);
         Ok(())

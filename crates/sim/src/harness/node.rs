@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::Write as _;
 use std::sync::Arc;
 
-use oarlock_core::bootstrap::{Recovered, forget_promises, record_own_data};
+use oarlock_core::bootstrap::{Recovered, forget_promises, record_own_data, record_verdict};
 use oarlock_core::driver::apply::{Applier, Machine};
 use oarlock_core::driver::snapshot::{Compactor, SnapshotSchedule};
 use oarlock_core::driver::{admission, levels};
 use oarlock_core::{
-    Config, Core, Event, Fetch, Held, ProposeError, Role, StateMachine, StepError, prune_messages,
+    Config, Core, Event, Fetch, Held, ProposeError, Quarantine, Role, StateMachine, StepError,
+    prune_messages,
 };
 use oarlock_logstore::{LogError, LogStore, SnapshotStore};
-use oarlock_membership::{Cluster, Levels};
+use oarlock_membership::{Cluster, Levels, RescueProof};
 use oarlock_wire::{self as wire, levels::Gate};
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -77,6 +78,7 @@ pub struct Node<P: Process> {
     pub observed_leading: bool,
     /// See [`Member::is_intact`](super::Member::is_intact).
     pub(super) is_intact: bool,
+    rescue_proof: Option<RescueProof>,
     pub(super) sequence: u64,
     pub(super) reads: BTreeMap<u64, Read>,
     pub(super) applier: Option<Applier>,
@@ -141,6 +143,7 @@ impl<P: Process> Node<P> {
             observed_commit: recovered.applied(),
             observed_leading: false,
             is_intact,
+            rescue_proof: recovered.rescue_proof(),
             sequence: 0,
             reads: BTreeMap::new(),
             recipients: Recipients::default(),
@@ -171,6 +174,9 @@ impl<P: Process> Node<P> {
             }
             Event::SnapshotWanted(wish) => self.recipients.wanted_by(wish.to),
             Event::PromisesKept { longest } => forget_promises(&mut self.store, *longest)?,
+            Event::Quarantined(Quarantine { verdict: Some(verdict), .. }) => {
+                record_verdict(&mut self.store, *verdict)?;
+            }
             Event::Disagreement { index, reason } => {
                 return Err(Error::Violation(format!("disagreement at {index}: {reason}")));
             }
@@ -280,7 +286,9 @@ impl<P: Process> Node<P> {
     /// The node's answer to the query for the members.
     pub fn reported_members(&self) -> Cluster {
         let cluster = Cluster::clone(self.core.cluster()).with_births(self.core.known_births());
-        cluster.with_history(self.core.history().settled())
+        cluster
+            .with_history(self.core.history().settled())
+            .with_rescue_proof(self.rescue_proof.clone())
     }
 
     /// The last step of an orderly stop: refuses what waits, and finishes the writes in hand. Sends nothing.

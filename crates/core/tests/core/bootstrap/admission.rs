@@ -51,13 +51,14 @@ fn a_founder_that_has_run_is_refused_also_while_it_waits() {
 #[test]
 fn the_own_token_a_larger_cluster_and_a_place_that_never_served_are_judged_at_once() {
     let restored = has_run(founders("new", "abc"), 7).founded_with(&[1; 32]);
-    for known in [has_run(founders("old", "abcd"), 7), restored, founders("old", "abc")] {
-        let theirs = known.id();
-        assert_eq!(
-            rounds(&[[Answer::Member(known), Answer::Silent]]),
-            Err(Unwelcome::ListedElsewhere { theirs })
-        );
+    let judge = |known| rounds(&[[Answer::Member(known), Answer::Silent]]);
+    // As a joiner, a member that has run would be refused too (M21).
+    for known in [has_run(founders("old", "abcd"), 7), restored] {
+        let id = known.member_by_name("a").expect("listed").id;
+        assert_eq!(judge(known), Err(Unwelcome::AlreadyBootstrapped { id }));
     }
+    let unused = founders("old", "abc");
+    assert_eq!(judge(unused.clone()), Err(Unwelcome::ListedElsewhere { theirs: unused.id() }));
 }
 
 fn booted(names: &str) -> Recovered {

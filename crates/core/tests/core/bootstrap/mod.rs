@@ -7,6 +7,7 @@ mod life;
 mod place;
 mod replay;
 mod standalone;
+mod verdicts;
 mod welcome;
 
 use std::time::Duration;

@@ -173,3 +173,13 @@ async fn compaction_needs_level_1() {
     assert_status(answer, Code::Unavailable, &Refusal::LevelTooLow.to_string());
     assert_eq!(served.fake.0.proposals.load(Ordering::Relaxed), 1, "nothing was proposed");
 }
+
+#[test]
+fn a_compaction_is_told_from_other_commands() {
+    use oarlock_kv::pb::{Compaction, PutRequest, command::Op};
+
+    let is_one = |op| crate::is_compaction(&oarlock_kv::command::encode(op).expect("a command"));
+    assert!(
+        is_one(Op::Compaction(Compaction::default())) && !is_one(Op::Put(PutRequest::default()))
+    );
+}

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::forget_promises;
+use oarlock_core::bootstrap::{Verdict, forget_promises, record_verdict};
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
@@ -39,6 +39,8 @@ pub(crate) enum WriteJob {
     /// Records the longest promise that can still be in force. The record may be lost in a crash, so it is written with
     /// the next sync.
     Promised(Duration),
+    /// Stores a verdict on this data directory (M19).
+    Verdict(Verdict),
     /// Entries below this index may be released.
     Release(u64),
     /// Dropped when all earlier jobs are done.
@@ -56,7 +58,9 @@ impl WriteJob {
         match self {
             Self::Write { urgency, .. } => *urgency,
             Self::Promised(_) => Urgency::Routine,
-            Self::Mark { .. } | Self::Release(_) | Self::Barrier(_) => Urgency::Prompt,
+            Self::Mark { .. } | Self::Verdict(_) | Self::Release(_) | Self::Barrier(_) => {
+                Urgency::Prompt
+            }
         }
     }
 }
@@ -154,7 +158,9 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     forget_promises(&mut *self.store, longest)?;
                 }
-                WriteJob::Release(_) | WriteJob::Barrier(_) => after_sync.push(job),
+                WriteJob::Verdict(_) | WriteJob::Release(_) | WriteJob::Barrier(_) => {
+                    after_sync.push(job);
+                }
             }
         }
         fail_point!("raftBeforeSave", self.shared.id, Err(injected()));
@@ -184,6 +190,7 @@ impl Writer {
                     self.store.release(before)?; // after the sync of the mark that covers it (O6)
                     fail_point!("raftAfterWALRelease", self.shared.id, Err(injected()));
                 }
+                WriteJob::Verdict(verdict) => record_verdict(&mut *self.store, verdict)?,
                 WriteJob::Barrier(done) => drop(done),
                 WriteJob::Write { .. } | WriteJob::Mark { .. } | WriteJob::Promised(_) => {}
             }
@@ -394,7 +401,10 @@ impl WriteGroup {
                 }
             }
             WriteJob::Promised(_) => {}
-            WriteJob::Mark { .. } | WriteJob::Release(_) | WriteJob::Barrier(_) => {
+            WriteJob::Mark { .. }
+            | WriteJob::Verdict(_)
+            | WriteJob::Release(_)
+            | WriteJob::Barrier(_) => {
                 self.syncs |= matches!(job, WriteJob::Mark { .. });
                 self.urgent = true;
             }

@@ -13,7 +13,7 @@ use oarlock_core::{
 use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
-use oarlock_wire::{Forward, ForwardReply, SnapshotHead};
+use oarlock_wire::{Forward, ForwardReply, HelloExtension, SnapshotHead};
 use raft::eraftpb::{Entry, Message};
 
 use crate::driver::requests::backup::BackupRequest;
@@ -52,8 +52,8 @@ pub(crate) enum Control {
     SnapshotSent { to: u64, index: u64, ok: bool },
     /// A leader's snapshot is on disk, complete and verified.
     SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
-    /// The leader of `term` remembers that this node acknowledged `index`; its commit index is `commit`.
-    Acknowledged { term: u64, index: u64, commit: u64 },
+    /// The hello of the leader of `term` says what this node has acknowledged.
+    Acknowledged { term: u64, hello: Box<HelloExtension> },
     /// The fingerprint of this node's state at the entry `index` was computed (O30).
     Fingerprint { index: u64, value: u64 },
     /// The clusters that other members know, asked while no leader was known.

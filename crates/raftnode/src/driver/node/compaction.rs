@@ -1,6 +1,6 @@
 //! Passes the tasks of the [`Compactor`](oarlock_core::driver::snapshot::Compactor) to the other threads.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use oarlock_core::driver::snapshot::{CompactionTask, SnapshotNotice, Written};
 use oarlock_core::util::hex::Hex;
@@ -15,6 +15,18 @@ use crate::driver::snapshots;
 /// The pause between two compactions on a full disk doubles from the first up to the second.
 const FIRST_FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 const MAX_FULL_DISK_PAUSE: Duration = Duration::from_secs(30);
+/// The longest pause after further entries, where commands can free space.
+const LATER_ENTRY_PAUSE: Duration = Duration::from_secs(4);
+
+/// The last attempt to compact the log on a disk that is nearly full.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FullDiskCompaction {
+    at: Instant,
+    /// The pause until the next attempt.
+    pause: Duration,
+    /// The applied index at that time.
+    index: u64,
+}
 
 impl Node {
     pub(super) fn request_snapshot(&self, index: u64) {
@@ -67,13 +79,22 @@ impl Node {
             } else {
                 log::info!(id:%; "the disk of member {me} has room again");
             }
-            self.full_disk_compaction = is_full.then(|| (self.shared.now(), FIRST_FULL_DISK_PAUSE));
+            self.full_disk_compaction = is_full.then(|| FullDiskCompaction {
+                at: self.shared.now(),
+                pause: Duration::ZERO,
+                index: 0,
+            });
         }
-        if let Some((due, pause)) = self.full_disk_compaction
-            && due <= self.shared.now()
+        let Some(FullDiskCompaction { at, pause, index }) = self.full_disk_compaction else {
+            return;
+        };
+        // A later entry may have made the state small enough for its snapshot.
+        let frees_space = self.settings.frees_space.is_some() && self.applied() > index;
+        if at + if frees_space { pause.min(LATER_ENTRY_PAUSE) } else { pause } <= self.shared.now()
         {
+            let pause = (2 * pause).clamp(FIRST_FULL_DISK_PAUSE, MAX_FULL_DISK_PAUSE);
             self.full_disk_compaction =
-                Some((self.shared.after(pause), MAX_FULL_DISK_PAUSE.min(2 * pause)));
+                Some(FullDiskCompaction { at: self.shared.now(), pause, index: self.applied() });
             self.request_compaction(self.applied());
         }
     }

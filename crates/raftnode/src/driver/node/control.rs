@@ -12,6 +12,7 @@ use oarlock_wire::SnapshotHead;
 
 use super::Node;
 use crate::driver::apply::handoff::ApplyJob;
+use crate::driver::disk::writer::WriteJob;
 use crate::driver::inbox::input::Control;
 
 impl Node {
@@ -82,6 +83,9 @@ impl Node {
                     "member {:x} stops, because the other members object: {reason}",
                     self.shared.id
                 );
+                if let Unwelcome::Verdict { verdict, .. } = reason {
+                    self.submit(WriteJob::Verdict(verdict))?; // M19
+                }
                 if matches!(reason, Unwelcome::Removed { .. }) {
                     self.removal_reported();
                 } else {
@@ -93,9 +97,7 @@ impl Node {
                     self.ending = Some(NodeEnd::Failed(error)); // the first is the reason
                 }
             }
-            Control::Acknowledged { term, index, commit } => {
-                self.core.handle_acknowledged(term, index, commit);
-            }
+            Control::Acknowledged { term, hello } => self.core.handle_hello(term, &hello),
             Control::Stop { transfer_until } => self.on_stop(transfer_until),
         }
         Ok(())

@@ -110,6 +110,9 @@ impl Node {
     }
 
     fn read(&mut self, resolver: Resolver<u64, ReadError>, deadline: Instant, kind: ReadKind) {
+        if self.core.vitals().is_quarantined {
+            return resolver.resolve(Err(ReadError::Quarantined));
+        }
         let mut leads_in = None;
         if kind == ReadKind::Leadership {
             let leader = self.core.vitals().leader;

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_core::bootstrap::{Unwelcome, Verdict};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{Event, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange};
+use oarlock_core::{
+    Event, NodeEnd, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange,
+};
 use oarlock_logstore::LogError;
 
 use super::Node;
@@ -37,18 +40,7 @@ impl Node {
                     self.submit(WriteJob::Promised(longest))?;
                 }
                 Event::SnapshotWanted(wish) => self.want_snapshot_for(wish.to),
-                Event::Quarantined(quarantine) => {
-                    let (me, Quarantine { commit, last_index, .. }) =
-                        (self.shared.own_label(), quarantine);
-                    log::error!(
-                        id:% = Hex(self.shared.id), commit, last_index;
-                        "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: \
-                         the member takes no part any more; remove this member and add it as a new one, with an empty \
-                         data directory"
-                    );
-                    self.core.refuse_waiting(&ProposeError::Quarantined);
-                    self.reads.refuse_all(&ReadError::Quarantined);
-                }
+                Event::Quarantined(quarantine) => self.quarantined(quarantine)?,
                 Event::Removed => {
                     let me = self.shared.own_label();
                     log::log!(
@@ -67,6 +59,32 @@ impl Node {
         }
         self.out.flush();
         Ok(())
+    }
+
+    fn quarantined(&mut self, quarantine: Quarantine) -> Result<(), NodeError> {
+        let (id, me) = (self.shared.id, self.shared.own_label());
+        let Quarantine { commit, last_index, verdict, .. } = quarantine;
+        if let Some(verdict @ Verdict::Diverged { .. }) = verdict {
+            log::error!(
+                id:% = Hex(id), commit, last_index;
+                "member {me} {verdict}: the member takes no part any more; {}", verdict.remedy()
+            );
+        } else {
+            log::error!(
+                id:% = Hex(id), commit, last_index;
+                "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: the member \
+                 takes no part any more; remove this member and add it as a new one, with an empty data directory"
+            );
+        }
+        self.core.refuse_waiting(&ProposeError::Quarantined);
+        self.reads.refuse_all(&ReadError::Quarantined);
+        let Some(verdict) = verdict else { return Ok(()) };
+        if self.shared.ends_at_lost_entries && matches!(verdict, Verdict::LostEntries { .. }) {
+            self.ending.get_or_insert(NodeEnd::Failed(Arc::new(
+                Unwelcome::by_verdict(id, verdict).into(),
+            )));
+        }
+        self.submit(WriteJob::Verdict(verdict)) // M19
     }
 
     fn log_promise(&self, by: u64, promise: Duration, enough: bool) {

@@ -11,8 +11,8 @@ use oarlock_membership::Cluster;
 use oarlock_transport::{QUERY_MEMBERS, Transport};
 
 use super::Node;
-use crate::ask::ask_all;
 use crate::driver::inbox::input::Control;
+use oarlock_admission::ask_all;
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use oarlock_admission::Fitness;
 use oarlock_core::driver::{Acknowledged, admission};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
@@ -83,6 +84,11 @@ impl PeerHandler {
         }
         let is_member = cluster.member(peer.id).is_some();
         admission::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
+        // During its replay, this member knows few of its own peers.
+        let is_unlisted = !is_member && self.shared.read(|it| !it.births.contains_key(&peer.id));
+        if is_unlisted && extension.is_settled && extension.history == known.history.settled() {
+            self.shared.note_unlisted_fellow();
+        }
         self.shared
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
@@ -144,9 +150,8 @@ impl PeerHandler {
     /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
     /// knows, because the published values may be older than an acknowledgement that was sent.
     fn check_for_lost_entries(&self, term: u64, leader: HelloExtension) {
-        let HelloExtension { acknowledged: index, commit, .. } = leader;
-        if index > self.shared.read(|published| published.durable) {
-            self.shared.inbox.control(Control::Acknowledged { term, index, commit });
+        if leader.acknowledged > self.shared.read(|published| published.durable) {
+            self.shared.inbox.control(Control::Acknowledged { term, hello: Box::new(leader) });
         }
     }
 }
@@ -234,7 +239,8 @@ impl Handler for PeerHandler {
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
         self.shared.link_refused(peer, true, refusal);
-        if matches!(refusal, Refusal::Rejected { .. }) {
+        // A member that was rescued has another cluster id, or another history (M14).
+        if matches!(refusal, Refusal::Rejected { .. } | Refusal::WrongCluster { .. }) {
             let _ = self.shared.check_membership(None); // the next refusal tries again
         }
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
@@ -248,6 +254,9 @@ impl Handler for PeerHandler {
     fn query(&self, kind: &str, payload: Bytes) -> Option<Bytes> {
         if kind == oarlock_transport::QUERY_MEMBERS {
             return self.members();
+        }
+        if kind == Fitness::QUERY {
+            return Some(Fitness::answer(&self.shared.vitals()));
         }
         if kind == readiness::QUERY {
             return self.shared.read(|published| readiness::answer(published, &payload));

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use bytes::Bytes;
@@ -21,8 +21,8 @@ use oarlock_transport::{PeerInfo, QUERY_MEMBERS, QueryError};
 use parking_lot::Mutex;
 
 use super::NodeState;
-use crate::ask::ask_all;
 use crate::driver::inbox::input::Control;
+use oarlock_admission::{Survey, ask_all};
 
 /// How long one member may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,6 +43,9 @@ pub(crate) struct MembershipCheck {
     dir: Option<PathBuf>,
     /// Whether the transport has no queries.
     is_unsupported: AtomicBool,
+    started: Instant,
+    /// Whether a member of its own history has dialled that its log does not list, so that the list is outdated.
+    has_unlisted_fellow: AtomicBool,
     requests: Mutex<Requests>,
 }
 
@@ -55,6 +58,12 @@ struct Requests {
 }
 
 impl NodeState {
+    pub(crate) fn note_unlisted_fellow(&self) {
+        self.membership_check
+            .iter()
+            .for_each(|it| it.has_unlisted_fellow.store(true, Ordering::Relaxed));
+    }
+
     /// Asks the other members on a thread, unless one does that already. `unlisted` has dialled a member that is alone.
     pub(crate) fn check_membership(
         self: &Arc<Self>,
@@ -90,6 +99,8 @@ impl MembershipCheck {
             contacts: recovered.others().cloned().collect(),
             dir,
             is_unsupported: AtomicBool::new(false),
+            started: Instant::now(),
+            has_unlisted_fellow: AtomicBool::new(false),
             requests: Mutex::default(),
         })
     }
@@ -161,12 +172,26 @@ impl MembershipCheck {
             listed.map_or_else(|| self.contacts.clone(), |_| cluster.members().cloned().collect());
         others.retain(|member| member.id != id && !is_configured(shared, &member.peer_urls));
         let mut answers = self.ask(shared, &others);
-        let earlier = std::mem::replace(objectors, self.own(shared).check(&answers)?);
+        let objecting = match self.own(shared).check(&answers) {
+            // The addresses may be outdated. A member's present cluster dials it within the founding delay.
+            Err(
+                Unwelcome::Strangers { .. }
+                | Unwelcome::OtherHistory { .. }
+                | Unwelcome::AlreadyBootstrapped { .. },
+            ) if self.booted.has_published()
+                && (self.started.elapsed() < Survey::FOUNDING_DELAY
+                    || self.has_unlisted_fellow.load(Ordering::Relaxed)) =>
+            {
+                return Ok(false);
+            }
+            checked => checked?,
+        };
+        let earlier = std::mem::replace(objectors, objecting);
         for peer in objectors.difference(&earlier) {
             log::warn!(
                 "the data directory at the address of member {} is of another cluster or history than this member's, \
                  which goes on: the one that differs from the majority needs its own directory back, or has to be \
-                 removed and added as a new member",
+                 removed and added as a new member; while a cluster is restored or moved, go on with the others",
                 shared.member_label(*peer)
             );
         }

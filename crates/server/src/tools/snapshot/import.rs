@@ -1,5 +1,5 @@
 //! Founds a member from the directory that etcd's `snapshot restore` has made, as `oarlock snapshot restore` would have
-//! from the same backup (D5). etcd's files are only read.
+//! from the same backup (D5). etcd's files are only read, and its database is renamed afterwards.
 //!
 //! One batch of the log completes the import, and gives the log its owner. Until then, each start begins it anew.
 
@@ -89,7 +89,8 @@ impl Import {
         etcd_data::keep_etcd_out(&config.data_dir)?;
         log::info!(
             target: "oarlock_server::start",
-            "imported {keys} keys at revision {revision} to {}; member/snap/db is no longer needed",
+            "imported {keys} keys at revision {revision} to {}; member/snap/db is now member/snap/imported.db, \
+             gets no later write, and can be deleted",
             config.member_dir().display()
         );
         users.lines().for_each(|line| log::info!(target: "oarlock_server::start", "{line}"));
@@ -112,14 +113,31 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
     if stamp(&database).is_ok_and(|stamp| stamp == last_stamp) {
         return Ok(());
     }
-    // A copy of the whole directory has another stamp, too.
-    if content(&database).is_ok_and(|content| content == imported) {
-        return record(&dir, imported, &database);
+    // An etcd that is started here by mistake creates an empty database, before it meets the barrier.
+    let read = || backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
+    let has_no_keys = backup::status(&database).is_ok_and(|it| it.total_keys == 0);
+    if has_no_keys
+        && read().is_ok_and(|it| it.applied_index == 0)
+        && etcd_data::is_database_renamed(&config.data_dir)
+    {
+        return fs::remove_file(&path).map_err(|error| cannot("remove", &path, error));
     }
+    // A copy of a directory that an earlier release has imported has another stamp, too.
+    let is_same = content(&database).is_ok_and(|content| content == imported);
+    if is_same && !etcd_data::is_database_renamed(&config.data_dir) {
+        log::warn!(
+            target: "oarlock_server::start",
+            "{} is taken for a copy of the database that was imported, and is not served: if it is a new restore, \
+             repeat that into an empty --data-dir",
+            path.display()
+        );
+        return Ok(());
+    }
+    let what = if is_same { "a new restore of" } else { "not" };
     let error =
-        format!("{} is not the database that was imported to {}", path.display(), dir.display());
+        format!("{} is {what} the database that was imported to {}", path.display(), dir.display());
     Err(Failure::new(Kind::Usage, error).at(&path, None).help(
-        "nothing was changed. To serve another backup, restore it into a new or empty --data-dir. To go on with \
+        "nothing was changed. To serve the backup, restore it into a new or empty --data-dir. To go on with \
          oarlock's data, move this file away",
     ))
 }

@@ -163,7 +163,7 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     Ok(store)
 }
 
-/// Logs what the store lacks of the backup (D4).
+/// Logs what the store lacks of the backup (D4), and the alarms that it brings along.
 pub(super) fn warn_of_omissions(restored: &Restored) {
     let &Restored { ref left_out, detached, void_permissions, .. } = restored;
     let (of_users, others): (Vec<_>, Vec<_>) =
@@ -171,6 +171,13 @@ pub(super) fn warn_of_omissions(restored: &Restored) {
     if !of_users.is_empty() {
         log::warn!(
             "the users and roles of the backup are left out: everybody can read and write all keys"
+        );
+    }
+    for alarm in restored.store.alarms() {
+        log::warn!(
+            "the backup has the alarm {} of member {:x}, so the cluster refuses writes until `etcdctl alarm disarm`",
+            alarm.alarm().as_str_name(),
+            alarm.member_id
         );
     }
     if void_permissions > 0 {

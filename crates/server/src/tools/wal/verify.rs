@@ -54,7 +54,10 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
     if found.snapshot_missing {
         let begins = log.entries.start();
         let error = format!("the log begins at entry {begins}, and no snapshot reaches up to it");
-        return Err(Failure::new(Kind::Damaged, error).at(snapshots, None).help(fault::REPLACE));
+        return Err(Failure::new(Kind::Damaged, error)
+            .at(snapshots, None)
+            .help(fault::KEEP)
+            .remedy(oarlock_raftnode::bootstrap::Remedy::Replace));
     }
     Ok(match log.end {
         End::Torn { .. } => ExitCode::from(EXIT_FOUND),

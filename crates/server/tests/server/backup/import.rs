@@ -66,7 +66,8 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
     scenario("import", |scratch| {
         let mut member = restored_member(scratch, "m1")?;
         let dir = member.flags.data_dir.clone();
-        let before = files(&dir)?;
+        let mut before = files(&dir)?;
+        before.retain(|path, _| !path.ends_with("snap/db"));
         // etcd's snapshot is named like one of ours, and must not be purged.
         member.flags.extra = vec!["--snapshot-count=5".into()];
         member.start()?;
@@ -81,6 +82,7 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
         member.stop(BOUND)?;
         let after = files(&dir)?;
         assert!(before.iter().all(|(path, file)| after.get(path) == Some(file)), "D5: {after:?}");
+        assert!(!dir.join("member/snap/db").exists(), "D5: a backup job would copy it");
 
         // The tools find the log, and a copy is served, also without the database.
         let verify = Command::new(server_binary()?).args(["wal", "verify", text(&dir)]).output()?;
@@ -88,7 +90,7 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
         member.flags.data_dir = scratch.path().join("copy");
         copy(&dir, &member.flags.data_dir)?;
         member.start()?;
-        fs::remove_file(member.flags.data_dir.join("member/snap/db"))?;
+        fs::remove_file(member.flags.data_dir.join("member/snap/imported.db"))?;
         member.start()?;
         assert_eq!(colour(&member)?.as_deref(), Some("blue"));
 
@@ -101,7 +103,44 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
             "D5: the backup is served again, without the later writes"
         );
         assert!(member.log_text().contains("was imported before"));
-        Ok(())
+        for name in ["snap", "wal"] {
+            fs::remove_dir_all(dir.join("member").join(name))?;
+        }
+        refuses(&mut member, EX_USAGE, "was imported before")
+    });
+}
+
+#[test]
+fn the_same_backup_restored_again_is_refused_or_imported() {
+    scenario("same restore", |scratch| {
+        let mut member = restored_member(scratch, "m1")?;
+        let dir = member.flags.data_dir.clone();
+        member.start()?;
+        member.client()?.put("colour", "blue")?;
+        member.stop(BOUND)?;
+
+        // As a copy of a directory that an earlier release has imported.
+        fs::remove_file(dir.join("member/.touch/database-renamed"))?;
+        fs::rename(dir.join("member/snap/imported.db"), dir.join("member/snap/db"))?;
+        member.start()?;
+        assert_eq!(colour(&member)?.as_deref(), Some("blue"));
+        assert!(
+            member.log_text().contains("is taken for a copy")
+                && !dir.join("member/snap/db").exists()
+        );
+        member.stop(BOUND)?;
+
+        unpack_restored(&dir)?;
+        refuses(&mut member, EX_USAGE, "is a new restore of the database")?;
+        fs::remove_dir_all(dir.join("member/oarlock/wal"))?;
+        member.start()?;
+        assert_eq!(colour(&member)?.as_deref(), Some("green"));
+
+        let mut own = Member::new(scratch, Flags::new(scratch.path(), "own")?)?;
+        own.start()?;
+        own.stop(BOUND)?;
+        unpack_restored(&own.flags.data_dir)?;
+        refuses(&mut own, EX_USAGE, "is a restore beside oarlock's own log")
     });
 }
 
@@ -348,7 +387,9 @@ fn etcd_and_oarlock_do_not_take_turns_in_a_directory() {
         ours.start()?;
         assert_eq!(colour(&ours)?.as_deref(), Some("blue"));
         ours.kill();
-        fs::remove_dir_all(ours.flags.data_dir.join("member/.touch"))?;
+        let member = ours.flags.data_dir.join("member");
+        fs::remove_dir_all(member.join(".touch"))?;
+        fs::rename(member.join("snap/imported.db"), member.join("snap/db"))?;
         write_and_kill(&mut real)?;
         refuses(&mut ours, EX_USAGE, "each may hold writes that the other lacks")?;
         let last: Value = serde_json::from_str(ours.log_text().lines().last().unwrap_or_default())?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use oarlock_core::bootstrap::{Place, RunningMember, check_welcome};
+use oarlock_core::bootstrap::{Place, RunningMember, Unwelcome, check_welcome};
 use oarlock_membership::{Cluster, Member};
 
 use super::history::{Directory, History, Origin};
@@ -56,8 +56,38 @@ impl World {
             }
             check_welcome(Place::new(node.core.cluster().id(), node.id, &[url(at)]), &answers)
         });
-        if let Err(reason) = checked {
-            self.end(at, &reason);
+        let (own, is_settled) =
+            (self.machines[at].directory.expect("it runs"), node.core.history().is_settled);
+        let is_rescuer = |peer: &&Member| {
+            let theirs = self
+                .answering(at, self.homes[&peer.id])
+                .and(self.machines[self.homes[&peer.id]].directory);
+            let first = |it: &Directory| {
+                self.directories.iter().find(|first| first.history == it.history) == Some(it)
+            };
+            let theirs = theirs
+                .filter(|it| it.id == peer.id && it.id != own.id && it.history != own.history);
+            theirs.is_some_and(|it| first(&it) && self.descends(it.history, own.history))
+        };
+        let has_proof = known_members(node).iter().any(is_rescuer);
+        match checked {
+            Err(Unwelcome::Verdict { verdict, .. }) => {
+                assert!(
+                    has_proof,
+                    "machine {at} is ended by a member that was not rescued from its history (M14)"
+                );
+                self.verdicts.insert(own, verdict);
+                self.note(at, "is left out by a rescue");
+                self.stop(at);
+            }
+            Err(reason) => {
+                self.machines[at].refusal = Some(reason.remedy());
+                self.end(at, &reason);
+            }
+            Ok(()) => assert!(
+                !has_proof || !is_settled,
+                "machine {at} goes on beside a rescued member (M14)"
+            ),
         }
     }
 
@@ -169,11 +199,15 @@ impl World {
         }
     }
 
-    /// Other histories keep the remaining machines while the first one recovers, unless that could be their duplicate.
+    /// Other histories keep the remaining machines while the first one recovers, unless that could be their duplicate,
+    /// or they were rescued from it.
     fn reassemble(&mut self, history: usize) {
         self.partition(&[]);
         self.duplicates.retain(|directory| directory.history != history);
+        self.verdicts.retain(|directory, _| directory.history != history);
         let keeps_others = history == 0 && !self.histories[history].is_sole_founder(u64::MAX);
+        let strangers: Vec<_> =
+            (1..self.histories.len()).filter(|it| keeps_others && !self.descends(*it, 0)).collect();
         let members = self.histories[history].members();
         for at in 0..MACHINES {
             let own = self
@@ -182,8 +216,7 @@ impl World {
                 .filter(|it| it.history == history && self.homes[&it.id] == at);
             let own = own.max_by_key(|it| members.contains(&it.id)).copied();
             let machine = &mut self.machines[at];
-            let wanted =
-                own.or(machine.directory.filter(|it| keeps_others && it.history != history));
+            let wanted = own.or(machine.directory.filter(|it| strangers.contains(&it.history)));
             machine.call = Call::Restart;
             if std::mem::take(&mut machine.is_capped) || machine.directory != wanted {
                 self.mount(at, wanted);

@@ -10,6 +10,7 @@ mod network;
 mod operator;
 mod process;
 mod regressions;
+mod remedies;
 mod start;
 mod world;
 
@@ -26,7 +27,7 @@ const SEEDS: u64 = 48;
 const FAILED_ONCE: u64 = 7989;
 
 /// Situations without which the runs would prove little.
-const EXPECTED: [&str; 12] = [
+const EXPECTED: [&str; 17] = [
     "begins a second history from the same call",
     "is refused as a founder",
     "is restored",
@@ -39,6 +40,11 @@ const EXPECTED: [&str; 12] = [
     "refuses the hello of another history",
     "gives way",
     "ends as a duplicate",
+    "is left out by a rescue",
+    "is told to join",
+    "is replaced",
+    "repairs itself",
+    "is healthy after the remedies",
 ];
 
 fn number(name: &str) -> Option<u64> {

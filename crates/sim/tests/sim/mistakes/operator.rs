@@ -4,8 +4,8 @@ use std::io;
 
 use oarlock_core::bootstrap::{Boot, Standalone, boot};
 use oarlock_logstore::{LogReader, SnapshotStore};
-use oarlock_membership::{Change, ChangeEntry, Cluster, Levels, Member, UncommittedTail};
-use oarlock_sim::harness::{MemDisk, Proposal};
+use oarlock_membership::{Change, Cluster, Levels, Member, UncommittedTail};
+use oarlock_sim::harness::MemDisk;
 use oarlock_wire::levels::HISTORY;
 
 use super::history::{Directory, History, Origin};
@@ -52,7 +52,7 @@ impl World {
                 let plan = self.new_plan();
                 self.wipe_founders(plan);
             }
-            64..66 => _ = self.rescue(),
+            64..66 => _ = self.random.choice(&self.directories).and_then(|it| self.rescue(it)),
             66..70 => _ = self.return_old_disk(),
             70 if self.random.coin() => self.swap_disks(at),
             71 => {
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Whether the other histories from the same call could tell the new members of this one from their own.
-    fn may_grow(&self, history: usize) -> bool {
+    pub(super) fn may_grow(&self, history: usize) -> bool {
         let History { origin, founders, invited, .. } = &self.histories[history];
         let is_checked =
             *origin == Origin::Rescued || founders.members().len() > 1 || !invited.is_empty();
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    fn set_cap(&mut self, at: usize, is_capped: bool) {
+    pub(super) fn set_cap(&mut self, at: usize, is_capped: bool) {
         self.note(at, if is_capped { "is capped" } else { "is upgraded" });
         self.machines[at].is_capped = is_capped;
         self.stop(at);
@@ -191,26 +191,19 @@ impl World {
             {
                 return None;
             }
-            let id = self.homes.len() as u64;
-            self.homes.insert(id, at);
-            self.histories[history].invited.push(id);
             // The operator may forget to empty the directory.
             let kept = self.machines[at].directory.filter(|_| self.random.coin());
             self.mount(at, kept);
             self.machines[at].call = Call::Join(leader);
-            Change::AddVoter(Member::new(id, [url(at)]))
+            self.invite(history, at)
         };
-        self.trace(leader, format_args!("proposes {change:?}"));
-        self.act(leader, |node, _| {
-            Ok(node.propose([Proposal::Change(ChangeEntry::new(change).into())]))
-        })
-        .map(drop)
+        self.propose_change(leader, change)
     }
 
-    /// Rescues a copy of any directory, although its cluster may have a majority. The original goes to the shelf, from
+    /// Rescues a copy of a directory, although its cluster may have a majority. The original goes to the shelf, from
     /// which it may come back, or be rescued again.
-    fn rescue(&mut self) -> Option<()> {
-        let source @ Directory { history, id } = self.random.choice(&self.directories)?;
+    pub(super) fn rescue(&mut self, source: Directory) -> Option<()> {
+        let Directory { history, id } = source;
         let old = &self.histories[history];
         // A rescue below library level 5 draws no history id. With the old cluster id, the others need theirs too.
         if !old.has_id(id) || !old.knows(id, id) {

@@ -2,7 +2,7 @@
 
 use oarlock_core::StateMachine;
 use oarlock_core::bootstrap::{
-    Admission, Answer, Boot, BootError, Decision, Recovered, boot, found_from_backup,
+    Admission, Answer, Boot, BootError, Decision, Recovered, Remedy, boot, found_from_backup,
 };
 use oarlock_core::driver::admission::supported_levels;
 use oarlock_logstore::SnapshotId;
@@ -58,9 +58,13 @@ impl World {
         let machine = &self.machines[at];
         match (machine.directory, machine.call) {
             _ if self.node(at).is_some() || self.round < machine.starts_at => {}
-            (Some(directory), _) if !self.duplicates.contains(&directory) => {
-                self.restart(at, directory);
+            (Some(directory), _) if self.duplicates.contains(&directory) => {
+                self.machines[at].refusal = Some(Remedy::SaveAndReplace);
             }
+            (Some(directory), _) => match self.verdicts.get(&directory) {
+                Some(verdict) => self.machines[at].refusal = Some(verdict.remedy()),
+                None => self.restart(at, directory),
+            },
             (None, Call::Found(plan)) => self.found(at, &self.plans[plan].clone()),
             (None, Call::Join(contact)) => _ = self.join(at, contact),
             _ => {}
@@ -125,6 +129,7 @@ impl World {
                     self.plans.len() == 1 && self.histories.len() <= 1 && history == 0;
                 assert!(!is_first_call, "machine {at} is refused at the first founding: {reason}");
                 self.note(at, "is refused as a founder");
+                self.machines[at].refusal = Some(reason.remedy());
                 self.machines[at].starts_at = self.round + RESTART_DELAY;
             }
         }
@@ -174,6 +179,7 @@ impl World {
         let situation =
             if history.origin == Origin::Rescued { "joins after a rescue" } else { "joins" };
         self.machines[at].starts_at = self.round + RESTART_DELAY;
+        self.machines[at].refusal = booted.as_ref().err().and_then(BootError::remedy);
         self.launch_new(at, self.label(contact)?, disk, &booted.ok()?);
         self.note(at, situation);
         Some(())
@@ -185,7 +191,9 @@ impl World {
         let (mut disk, is_removed) =
             (cluster.members[&id].host.clone(), cluster.witness.was_removed(id));
         let recovered = match cluster.boot(id, &mut disk.store, &disk.snapshots, &Boot::Restart) {
-            Err(Error::Boot(BootError::Removed { .. })) if is_removed => return,
+            Err(Error::Boot(error @ BootError::Removed { .. })) if is_removed => {
+                return self.machines[at].refusal = error.remedy();
+            }
             booted => booted.unwrap_or_else(|error| panic!("machine {at} does not start: {error}")),
         };
         if let Call::Join(contact) = self.machines[at].call {

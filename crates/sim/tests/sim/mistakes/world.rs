@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use oarlock_core::Config;
+use oarlock_core::bootstrap::{Remedy, Verdict};
 use oarlock_core::util::random::Random;
 use oarlock_sim::harness::{Error, Transmission};
 
@@ -23,6 +24,8 @@ pub(super) struct Machine {
     pub(super) directory: Option<Directory>,
     pub(super) call: Call,
     pub(super) survey: Option<Survey>,
+    /// The remedy of its last refusal.
+    pub(super) refusal: Option<Remedy>,
     /// The first round in which the program is started again.
     pub(super) starts_at: u64,
     /// Whether the program announces only library level 4.
@@ -42,6 +45,10 @@ pub(super) struct World {
     pub(super) directories: Vec<Directory>,
     /// The directories that hold the file `duplicate`.
     pub(super) duplicates: BTreeSet<Directory>,
+    /// The verdicts that a rescue has caused. They are kept here, so that the last check can lift them.
+    pub(super) verdicts: BTreeMap<Directory, Verdict>,
+    /// Whether the programs have self-repair.
+    pub(super) is_repairing: bool,
     /// The machine at the URL of each member id.
     pub(super) homes: BTreeMap<u64, usize>,
     pub(super) plans: Vec<Plan>,
@@ -71,6 +78,8 @@ impl World {
             histories: Vec::new(),
             directories: Vec::new(),
             duplicates: BTreeSet::new(),
+            verdicts: BTreeMap::new(),
+            is_repairing: seed.is_multiple_of(2),
             homes: BTreeMap::new(),
             plans: Vec::new(),
             round: 0,
@@ -93,6 +102,8 @@ impl World {
             }
             self.run_round();
         }
+        self.follow_remedies();
+        self.is_repairing = false;
         (0..self.histories.len()).for_each(|history| self.check_recovery(history));
     }
 
@@ -100,6 +111,9 @@ impl World {
         self.round += 1;
         for at in 0..MACHINES {
             self.start(at);
+            if self.is_repairing && self.random.one_in(10) {
+                self.repair(at);
+            }
             self.act(at, process::tick);
             self.dial_peers(at);
             if self.random.one_in(12) {

@@ -94,6 +94,7 @@ impl Server {
     pub(super) fn run(&mut self, on: &Running<'_, KvMachine>, at: Moment) -> Duration {
         let known = &on.vitals;
         *self.node.0.vitals.lock() = Vitals {
+            is_quarantined: false,
             cluster_id: 1,
             member_id: on.id,
             term: known.term,

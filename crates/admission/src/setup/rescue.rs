@@ -1,33 +1,28 @@
-//! A forced standalone restart that first asks the other members whether it is needed, and whose turn it is (M18).
+//! Asks the other members whether a forced standalone restart is needed, and whose turn it is (M18).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use oarlock_core::bootstrap::{Boot, Metadata, Standalone, boot};
+use bytes::Bytes;
+use oarlock_core::StartError;
+use oarlock_core::bootstrap::{BootError, RunningMember, inspect, stored_verdict};
 use oarlock_core::driver::after;
-use oarlock_core::driver::replay::{ReplayError, Replayed};
-use oarlock_core::{StartError, StateMachine};
-use oarlock_logstore::{LogReader, LogStore, WalOptions, WalStore};
-use oarlock_membership::{Cluster, Member, UncommittedTail, same_url};
+use oarlock_core::driver::replay::ReplayError;
+use oarlock_logstore::{LogReader, LogStore, WalStore};
+use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::peers::{Asker, RETRY_PAUSE, in_parallel, json};
-use super::replay::{Members, NoState};
-use super::{NodeSetup, SetupError};
-use crate::NodeHandle;
+use super::peers::{RETRY_PAUSE, in_parallel, json};
+use super::replay::Members;
+use super::{Applicant, LOG_TARGET, RescueMarker, SetupError};
+use crate::Fitness;
 use crate::survey::{MAX_PEERS, Waiting};
 
 pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
 
-/// The file in a directory whose last start was asked to rescue it. It is empty, or has the URLs of the members
-/// that the rescue removes, as a JSON array.
-const MARKER: &str = "rescued";
 /// How long a repeated rescue waits for a majority.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much longer a process that cannot be asked is tried, because it may be starting or stopping.
@@ -68,125 +63,126 @@ struct Survivors {
     fellows: BTreeMap<String, Option<LogEnd>>,
     /// One that has been rescued since this member stopped.
     rescued: Option<String>,
+    /// Those with this member's cluster id and another history.
+    impostors: BTreeSet<String>,
+    /// Those in quarantine, which count for nothing.
+    quarantined: BTreeSet<String>,
 }
 
-impl NodeSetup {
-    /// Rescues the member, or restarts it. The URLs of the members that it removes are added to those that it invites.
-    pub(super) fn rescue<M: StateMachine>(
-        mut self,
-        machine: M,
-    ) -> Result<NodeHandle<M::Output>, SetupError> {
-        self.config.validate().map_err(StartError::from)?;
-        let no_data = || SetupError::NothingToRescue { dir: self.dir.clone() };
-        let exists = WalOptions::new(&self.dir).exists();
-        if !self.dir.as_os_str().is_empty() && matches!(exists, Ok(false)) {
-            return Err(no_data());
-        }
-        let mut log = self.open()?;
-        if !self.holds_member(&log)? {
-            return Err(no_data());
-        }
-        // The stored commit index may lag, so the members at either end of the tail may be those in force.
-        let (committed, _) = self.replay(&log, UncommittedTail::Discard)?;
-        let (last, whole) = self.replay(&log, UncommittedTail::Keep)?;
+/// What the log of a member that is to be rescued says.
+pub struct Survivor {
+    end: LogEnd,
+    /// The stored commit index may lag, so the members at either end of the tail may be those in force.
+    committed: Members,
+    last: Members,
+    running: RunningMember,
+    /// Whether it has a verdict, and so does not count for a majority.
+    is_out: bool,
+}
+
+impl std::fmt::Debug for Survivor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Survivor").field("end", &self.end).finish_non_exhaustive()
+    }
+}
+
+impl Survivor {
+    /// The levels at the end of the log.
+    #[must_use]
+    pub fn levels(&self) -> Levels {
+        self.last.cluster.levels()
+    }
+
+    /// The peer URLs of all members at the end of the log.
+    #[must_use]
+    pub fn urls(&self) -> BTreeSet<String> {
+        self.last.urls().cloned().collect()
+    }
+}
+
+/// The outcome of a check that has not refused the rescue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RescueNeed {
+    /// The member is the only voter, and nobody was asked.
+    Alone,
+    /// A majority runs, so the member restarts.
+    Restart,
+    /// The majority is lost, and this is the survivor to rescue.
+    Rescue,
+}
+
+impl Applicant<'_> {
+    /// Reads the log of a member that is to be rescued.
+    ///
+    /// # Errors
+    /// The log fails its checks, or its member was still joining.
+    pub fn survivor(&self, log: &WalStore) -> Result<Survivor, SetupError> {
+        let dir = || self.dir.clone();
+        let not_booted = |source: BootError| SetupError::Boot { dir: dir(), source: source.into() };
+        let replay = |tail| {
+            Members::of(log, tail).map_err(|error| match error {
+                ReplayError::Boot(error) => not_booted(error),
+                ReplayError::Start(error) => error.into(),
+                error => SetupError::Replay { dir: dir(), source: error.into() },
+            })
+        };
+        let (committed, _) = replay(UncommittedTail::Discard)?;
+        let (last, whole) = replay(UncommittedTail::Keep)?;
         if whole.cluster.member(whole.id).is_none() && !whole.cluster.is_removed(whole.id) {
-            return Err(no_data());
+            return Err(SetupError::NothingToRescue { dir: dir() });
         }
-        let (needed, reads) = (whole.cluster.levels(), self.reads(&machine));
-        if !reads.covers(needed) {
-            return Err(StartError::Level { needed, reads }.into());
-        }
-        let metadata = Metadata::decode(log.state().map_err(StartError::from)?.metadata);
-        let own = LogEnd {
-            cluster: metadata.map_err(|error| self.not_booted(error.into()))?.cluster_id,
+        let recovered = inspect(log, &*log.snapshots()).map_err(not_booted)?;
+        let end = LogEnd {
+            cluster: recovered.cluster.id(),
             member: whole.id,
             term: whole.last_term,
             index: whole.last_index,
             rescues: true,
         };
-        let mut how = Boot::Restart;
-        if self.needs_rescue(own, [&committed, &last], &self.asker(&machine))? {
-            let rescue = Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) };
-            how = match machine.keeps_own_data() {
-                true => Boot::StandaloneWithData { rescue, applied: machine.applied_index() },
-                false => Boot::Standalone(rescue),
-            };
-            let former: BTreeSet<_> = last.urls().filter(|url| !same_url(url, &self.url)).collect();
-            self.mark(&json(&former))?;
-        } else {
-            self.mark(&[])?;
-        }
-        // A crash in the middle of the list has come before the rescue, so nobody has to be invited.
-        let marked = fs::read(self.marker()).map_err(|source| self.not_marked(source))?;
-        self.joins
-            .listed
-            .extend(serde_json::from_slice::<Vec<String>>(&marked).unwrap_or_default());
-        let snapshots = log.snapshots();
-        let recovered = boot(&mut log, &*snapshots, &how).map_err(|it| self.not_booted(it))?;
-        self.run(log, recovered, machine)
+        let is_out = stored_verdict(&log.state().map_err(StartError::from)?).is_some();
+        Ok(Survivor { end, committed, last, running: RunningMember::booted(&recovered), is_out })
     }
 
-    /// Records that this start is no rescue, which allows the next one.
-    pub(super) fn allow_rescue(&self) -> Result<(), SetupError> {
-        match fs::remove_file(self.marker()) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(self.not_marked(source)),
-            _ => Ok(()),
-        }
-    }
-
-    fn marker(&self) -> PathBuf {
-        self.dir.join(MARKER)
-    }
-
-    /// Creates the marker if necessary, and appends `content`, durably.
-    fn mark(&self, content: &[u8]) -> Result<(), SetupError> {
-        let write = || {
-            let mut file = File::options().create(true).append(true).open(self.marker())?;
-            file.write_all(content)?;
-            file.sync_all()?;
-            File::open(&self.dir)?.sync_all()
-        };
-        write().map_err(|source| self.not_marked(source))
-    }
-
-    fn not_marked(&self, source: io::Error) -> SetupError {
-        SetupError::Marker { path: self.marker(), source }
-    }
-
-    /// Whether the member has to be rescued, or just restarts.
-    fn needs_rescue(
+    /// Asks the members of the survivor's log, and the `listed` ones. With a `marker`, the call sets it before the
+    /// first question, and never rescues if it was set already.
+    ///
+    /// # Errors
+    /// The rescue is refused.
+    pub fn check_rescue(
         &self,
-        own: LogEnd,
-        members: [&Members; 2],
-        asker: &Asker,
-    ) -> Result<bool, SetupError> {
-        let has_majority = |survivors: &Survivors| survivors.are_majority(own.member, members);
+        own: &Survivor,
+        listed: &[String],
+        marker: Option<&RescueMarker>,
+    ) -> Result<RescueNeed, SetupError> {
+        let (members, voter) =
+            ([&own.committed, &own.last], if own.is_out { 0 } else { own.end.member });
+        let has_majority = |survivors: &Survivors| survivors.are_majority(voter, members);
         let mut survivors = Survivors::default();
         if has_majority(&survivors) {
-            return Ok(false);
+            return Ok(RescueNeed::Alone);
         }
-        let marker = self.marker();
-        let is_repeated = marker.try_exists().map_err(|source| self.not_marked(source))?;
+        let is_repeated = marker.map_or(Ok(false), RescueMarker::exists)?;
         // Survivors that are all told to rescue have to find each other.
-        let transport = self.bind(Identity::new(own.member, own.cluster))?;
+        let transport = (self.bind)(Identity::new(own.end.member, own.end.cluster))?;
         // Before any refusal, because a supervisor repeats the call until the others happen to be silent.
-        self.mark(&[])?;
-        let waiting = Arc::new(Waiting::new(vec![(QUERY_LOG_END, json(&own))]));
+        marker.map_or(Ok(()), RescueMarker::set)?;
+        let waiting = Arc::new(Waiting::new(vec![(QUERY_LOG_END, json(&own.end))]));
         transport.start(waiting.clone())?;
-        survivors.learn(members.into_iter().flat_map(Members::urls).chain(&self.joins.listed));
+        survivors.learn(members.into_iter().flat_map(Members::urls).chain(listed));
         let deadline = after(match is_repeated {
-            true => self.join_timeout.unwrap_or(DEFAULT_TIMEOUT),
+            true => self.timeout.unwrap_or(DEFAULT_TIMEOUT),
             false => self.founding_delay,
         });
         loop {
             let known = survivors.urls.len();
-            survivors.ask(asker, &self.url, own.cluster, members[1]);
+            survivors.ask(self, own);
             survivors.hear(&waiting.diallers());
             if is_repeated && has_majority(&survivors) {
                 log::warn!(
+                    target: LOG_TARGET,
                     "a majority runs, so this member restarts: take the rescue out of the program"
                 );
-                return Ok(false);
+                return Ok(RescueNeed::Restart);
             }
             let is_settled = survivors.urls.len() == known && survivors.unasked.is_empty();
             let late = Instant::now().checked_duration_since(deadline);
@@ -196,32 +192,24 @@ impl NodeSetup {
             }
             thread::sleep(RETRY_PAUSE);
         }
-        let is_ahead = |end: &Option<LogEnd>| end.is_some_and(|end| end.goes_before(&own));
+        let is_ahead = |end: &Option<LogEnd>| end.is_some_and(|end| end.goes_before(&own.end));
         if let Some(url) = survivors.rescued {
             Err(SetupError::RescuedElsewhere { url })
-        } else if is_repeated {
-            Err(SetupError::RescueRepeated { marker: self.marker() })
+        } else if let Some(marker) = marker.filter(|_| is_repeated) {
+            Err(SetupError::RescueRepeated { marker: marker.path.clone() })
+        } else if has_majority(&survivors) && own.is_out {
+            Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) {
             Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
+        } else if !survivors.impostors.is_empty() {
+            Err(SetupError::OtherHistoryAnswers { urls: survivors.impostors.into_iter().collect() })
         } else if let Some((url, _)) = survivors.fellows.iter().find(|(_, end)| is_ahead(end)) {
             Err(SetupError::SurvivorAhead { url: url.clone() })
         } else if let Some((url, reason)) = survivors.unasked.pop_first() {
             Err(SetupError::SurvivorNotAsked { url, reason })
         } else {
-            Ok(true)
+            Ok(RescueNeed::Rescue)
         }
-    }
-
-    fn replay(
-        &self,
-        log: &WalStore,
-        tail: UncommittedTail,
-    ) -> Result<(Members, Replayed<NoState>), SetupError> {
-        Members::of(log, tail).map_err(|error| match error {
-            ReplayError::Boot(error) => self.not_booted(error),
-            ReplayError::Start(error) => error.into(),
-            error => SetupError::Replay { dir: self.dir.clone(), source: error.into() },
-        })
     }
 }
 
@@ -252,7 +240,9 @@ impl Survivors {
     /// Takes note of the members that have dialled. This member's log may be too old to have them.
     fn hear(&mut self, diallers: &BTreeMap<u64, Vec<String>>) {
         for (id, urls) in diallers {
-            if !self.has_answered(*id, urls) {
+            let is_known =
+                urls.iter().any(|url| self.quarantined.iter().any(|it| same_url(it, url)));
+            if !self.has_answered(*id, urls) && !is_known {
                 self.learn(urls);
                 let url = urls.first().cloned().unwrap_or_else(|| "an unknown URL".into());
                 let reason = || format!("member {id:x} dials this one, and does not answer");
@@ -261,19 +251,21 @@ impl Survivors {
         }
     }
 
-    fn ask(&mut self, asker: &Asker, own_url: &str, cluster: u64, ours: &Members) {
+    fn ask(&mut self, applicant: &Applicant<'_>, own: &Survivor) {
+        let (asker, cluster, ours) = (&applicant.asker, own.end.cluster, &own.last);
         let ask = |url: &str| -> Result<_, QueryError> {
             let end = asker.json::<LogEnd>(url, QUERY_LOG_END)?;
             match asker.cluster(url, QUERY_MEMBERS) {
-                Err(_) if end.is_some() => Ok((end, None)),
-                theirs => Ok((end, theirs?)),
+                Err(_) if end.is_some() => Ok((end, None, None)),
+                theirs => {
+                    Ok((end, theirs?, Fitness::of(&asker.query(url, Fitness::QUERY, Bytes::new()))))
+                }
             }
         };
-        let others: Vec<_> =
-            self.urls.iter().filter(|it| !same_url(it, own_url)).cloned().collect();
+        let others: Vec<_> = self.urls.iter().filter(|it| !applicant.is_own(it)).cloned().collect();
         self.unasked.clear();
         for (url, answer) in others.iter().zip(in_parallel(&others, ask)) {
-            let (end, theirs) = match answer {
+            let (end, theirs, fitness) = match answer {
                 Ok(answer) => answer,
                 Err(QueryError::Unreachable { .. } | QueryError::Url(_)) => continue,
                 Err(error) => {
@@ -283,7 +275,20 @@ impl Survivors {
             };
             // During its replay, a rescued member has the new cluster's id, and still reports the old epoch.
             let has_left = end.is_some_and(|end| ours.all().any(|it| it.id == end.member));
-            if end.map(|end| end.cluster).or(theirs.as_ref().map(Cluster::id)) == Some(cluster) {
+            let is_same_cluster =
+                end.map(|end| end.cluster).or(theirs.as_ref().map(Cluster::id)) == Some(cluster);
+            let peer = end.map_or(0, |end| end.member);
+            if is_same_cluster
+                && theirs.as_ref().is_some_and(|it| own.running.objection(peer, it).is_some())
+            {
+                match theirs.is_some_and(|it| it.epoch() > ours.cluster.epoch()) {
+                    true => self.rescued = Some(url.clone()),
+                    false => _ = self.impostors.insert(url.clone()),
+                }
+            } else if is_same_cluster && fitness == Some(Fitness::Quarantined) {
+                self.fellows.remove(url);
+                self.quarantined.insert(url.clone());
+            } else if is_same_cluster {
                 let known = self.fellows.entry(url.clone()).or_default();
                 *known = end.or(*known);
                 self.learn(theirs.iter().flat_map(Cluster::members).flat_map(|it| &it.peer_urls));

@@ -1,14 +1,15 @@
-//! Why [`NodeSetup`](super::NodeSetup) does not start a member.
+//! Why a member is not started.
 
 use std::io;
 use std::path::PathBuf;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{BootError, Unwelcome};
+use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStoreError;
 use oarlock_membership::{InitialError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
+use oarlock_wal::{Error as WalError, snapshot::Error as FileError};
 
 /// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).
 const RETRY: &str = "before another rescue, start this member as usual, or delete the file `rescued` in its directory";
@@ -93,7 +94,7 @@ pub enum SetupError {
     /// No member answered the joining member in time.
     #[error("no member of the cluster answers: {0}")]
     Unreachable(#[source] QueryError),
-    /// The cluster has no member with the joining member's URL. [`add_voter`](crate::NodeHandle::add_voter) invites
+    /// The cluster has no member with the joining member's URL. `NodeHandle::add_voter` invites
     /// one.
     #[error("{url} was not invited: invite it on a running member first, with exactly this URL")]
     NotInvited {
@@ -134,10 +135,10 @@ pub enum SetupError {
     /// The node does not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The program's own [check](crate::NodeSetup::check) has refused the start.
+    /// The program's own check (`NodeSetup::check`) has refused the start.
     #[error(transparent)]
     Check(oarlock_core::ApplyError),
-    /// A peer has another [application's name](crate::NodeSetup::application) at the same machine level.
+    /// A peer has another application's name (`NodeSetup::application`) at the same machine level.
     #[error(
         "this program is {ours:?}, and the member at {url} runs {theirs:?}: check the URLs; if it is one application \
          that was renamed, give it the name {theirs:?} again, or a higher version"
@@ -213,7 +214,7 @@ pub enum SetupError {
         /// The file that records the last rescue. Every other kind of start deletes it.
         marker: PathBuf,
     },
-    /// The file that records a rescue cannot be read, created or deleted.
+    /// A file that records a rescue or a repair cannot be read, created or deleted.
     #[error("cannot use {}: {source}; correct that, and retry the call", path.display())]
     Marker {
         /// The file.
@@ -241,19 +242,78 @@ pub enum SetupError {
         /// Why the process cannot be queried.
         reason: String,
     },
+    /// The member was not rescued, because processes at its peers' URLs run a cluster with its id and another history.
+    /// They would go on beside it.
+    #[error(
+        "the members at {} are of another history, because the cluster was bootstrapped, restored or rescued twice: \
+         {}; {RETRY}",
+        urls.join(", "),
+        Remedy::StopOthers
+    )]
+    #[non_exhaustive]
+    OtherHistoryAnswers {
+        /// The URLs of those members.
+        urls: Vec<String>,
+    },
+    /// The data cannot be used, and the member may not repair itself. Nothing was set aside.
+    #[error("{damage}; the member does not repair itself, because {reason}")]
+    #[non_exhaustive]
+    NotRepaired {
+        /// Why the data cannot be used.
+        damage: String,
+        /// What forbids the repair.
+        reason: String,
+    },
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
 
-/// What to do about an objection whose own text does not say so.
-const fn advice(objection: &Unwelcome) -> &'static str {
+impl SetupError {
+    /// What the operator does about a refusal by the peers, or of the data. `None` if the fault is in the call or in
+    /// the machine.
+    #[must_use]
+    pub fn remedy(&self) -> Option<Remedy> {
+        Some(match self {
+            Self::Open { source, .. } => return remedy_for_store(source),
+            Self::Boot { source, .. } => return source.remedy(),
+            Self::Unwelcome(reason) => reason.remedy(),
+            Self::InUse { .. } => Remedy::Replace,
+            Self::Superseded { .. } | Self::NotRepaired { .. } => Remedy::SaveAndReplace,
+            Self::NotInvited { .. } => Remedy::Join,
+            Self::Level { .. } | Self::Start(StartError::Level { .. }) => Remedy::Upgrade,
+            Self::Unreachable(_) | Self::NotAdmitted { .. } | Self::NoCluster { .. } => {
+                Remedy::Wait
+            }
+            Self::MajorityAnswers { .. } => Remedy::StartAsUsual,
+            Self::SurvivorAhead { .. } | Self::RescuedElsewhere { .. } => Remedy::JoinSurvivor,
+            Self::SurvivorNotAsked { .. } | Self::OtherHistoryAnswers { .. } => Remedy::StopOthers,
+            Self::RescueRepeated { .. } => Remedy::Rescue,
+            _ => return None,
+        })
+    }
+}
+
+/// What the operator does about a log that cannot be opened. `None` if the data is not at fault.
+#[must_use]
+pub const fn remedy_for_store(error: &WalStoreError) -> Option<Remedy> {
+    match error {
+        WalStoreError::Log(WalError::Corrupt { .. })
+        | WalStoreError::Snapshots(FileError::Corrupt { .. })
+        | WalStoreError::LogMissing { .. } => Some(Remedy::Replace),
+        WalStoreError::Log(WalError::UnknownVersion { .. })
+        | WalStoreError::Snapshots(FileError::UnknownVersion { .. }) => Some(Remedy::Upgrade),
+        _ => None,
+    }
+}
+
+/// The remedy for an objection whose own text does not have it.
+fn advice(objection: &Unwelcome) -> String {
     match objection {
         Unwelcome::MaxLearners { .. }
         | Unwelcome::OtherCluster { .. }
         | Unwelcome::OtherHistory { .. }
-        | Unwelcome::NotJoined { .. } => "",
-        _ => {
-            "; if its directory is lost, remove the member on another one, invite it again, and let it join"
-        }
+        | Unwelcome::NotJoined { .. }
+        | Unwelcome::Verdict { .. } => String::new(),
+        _ => format!("; {}", objection.remedy()),
     }
 }

@@ -9,74 +9,64 @@ use oarlock_core::driver::after;
 use oarlock_membership::Cluster;
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 
-use super::join::JoinRequest;
-use super::peers::{Asker, QUERY_APPLICATION, RETRY_PAUSE, json};
-use super::{NodeSetup, SetupError};
+use super::peers::{QUERY_APPLICATION, RETRY_PAUSE, json};
+use super::{Applicant, Asker, LOG_TARGET, SetupError};
 use crate::survey::{QUERY_PLAN, Waiting};
 
 /// Longer than a join's, because all founders have to run at the same time.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What [`NodeSetup::start`] does about lost directories.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum StartMode {
-    /// A member that has lost its directory is refused until its URL is removed from the cluster.
-    #[default]
-    Plain,
-    /// A member with an empty directory replaces the one that had its URL, under a new id. Set this mode on all
-    /// members, because the member that receives the request needs it too. That member removes the predecessor only if
-    /// the predecessor is not connected, the new member answers at its URL, a majority runs without the predecessor, no
-    /// other member is still joining, and the limit of learners leaves room for the new one. A learner that was not to
-    /// become a voter is replaced by a learner.
-    ///
-    /// The URL has to be in the list of the member that receives the request. A URL proves no identity: any process
-    /// that takes over the address can read the state. With an `https` URL and [open joins](NodeSetup::open_joins), a
-    /// trusted certificate admits the new member instead.
-    Replace,
-    /// The majority is lost for good, and this member continues alone with its whole log, including entries that are
-    /// not known to be committed. Entries that only other members had are lost. The former members' URLs count as
-    /// invited, like those of the list, which may be empty.
-    ///
-    /// During the [founding delay](NodeSetup::founding_delay), the member first queries the members that its log or the
-    /// list names, the members that their answers name, and the members that dial it. The rescue is refused if a
-    /// majority answers, if another survivor has a newer log or has been rescued, if a process at one of the URLs
-    /// cannot be queried, or if the directory has no data. A member that is already the only voter just restarts.
-    ///
-    /// This mode may have been left in the program by mistake. So if the directory's previous start also had this mode,
-    /// even a refused start, the call never rescues. It restarts the member once a majority answers, and otherwise
-    /// fails after the [timeout](NodeSetup::join_timeout). One start of another kind allows the next rescue, and ends
-    /// the invitation of the former members.
-    Rescue,
+/// Whether a peer that reports a cluster is asked for admission.
+pub(super) enum Fit {
+    Yes,
+    /// The peer may still replay its log.
+    NotYet,
+    No,
 }
 
-impl NodeSetup {
-    /// Asks the `others` of the list until one admits this member, or all are its fellow founders.
-    pub(super) fn join_or_found(
+type Screen<'a> = &'a dyn Fn(&Cluster) -> Result<Fit, SetupError>;
+
+impl Applicant<'_> {
+    /// Asks the `others` of the list until one admits this member, or all are its fellow founders. `plan` has its id
+    /// and the cluster to found; without one, it only joins.
+    ///
+    /// # Errors
+    /// The refusal, or what each peer has answered when the time has passed.
+    pub fn join_or_found(
         &self,
-        peers: &[String],
         others: &[String],
-        request: &JoinRequest,
-        asker: &Asker,
+        plan: Option<(u64, Cluster)>,
     ) -> Result<Boot, SetupError> {
-        let (id, cluster) = self.founders(peers)?;
+        self.enter(others, plan, &|_| Ok(Fit::Yes))
+    }
+
+    pub(super) fn enter(
+        &self,
+        others: &[String],
+        plan: Option<(u64, Cluster)>,
+        screen: Screen<'_>,
+    ) -> Result<Boot, SetupError> {
+        // No founder may take a member for its fellow that only joins: that one may hold damaged data.
+        let may_found = plan.is_some();
+        let (id, cluster) = plan.unwrap_or_else(|| (1, Cluster::new(0)));
+        let asker = &self.asker;
         let mut answers = vec![(QUERY_PLAN, cluster.encode().into())];
         answers.extend(asker.application.iter().map(|it| (QUERY_APPLICATION, json(it))));
         let (transport, waiting) =
-            (self.bind(Identity::new(id, cluster.id()))?, Arc::new(Waiting::new(answers)));
+            ((self.bind)(Identity::new(id, cluster.id()))?, Arc::new(Waiting::new(answers)));
         transport.start(waiting.clone())?;
         let listened_at = after(self.founding_delay);
-        let deadline = after(self.join_timeout.unwrap_or(DEFAULT_TIMEOUT));
+        let deadline = after(self.timeout.unwrap_or(DEFAULT_TIMEOUT));
         let mut logged = Vec::new();
         loop {
             // Read before the answers: a fellow that dials has founded, and so answers as a member afterwards.
             let has_listened = Instant::now() >= listened_at;
             let is_dialled = waiting.is_dialled(&transport);
             let answers = asker.ask_fellows(others, |url| probe(asker, url))?;
-            if let Some(fellows) = all_fellows(&answers, &cluster) {
+            if let Some(fellows) = all_fellows(&answers, &cluster).filter(|_| may_found) {
                 let has_begun = fellows.iter().any(|it| matches!(it, Answer::Member(_)));
                 if is_dialled && !has_begun {
-                    return Err(SetupError::InUse { url: self.url.clone() }); // by a survivor outside the list
+                    return Err(SetupError::InUse { url: self.url() }); // by a survivor outside the list
                 }
                 if Admission::found(id, &cluster).decide(&fellows) == Ok(Decision::Start) {
                     if has_begun || has_listened {
@@ -86,16 +76,19 @@ impl NodeSetup {
                     continue;
                 }
             }
-            let (silent, reasons) =
-                match self.join_any(others, answers, &cluster, request, asker)? {
-                    Round::Admitted(how) => return Ok(*how),
-                    Round::Waits { silent, reasons } => (silent, reasons),
-                };
+            let (silent, reasons) = match self.join_any(others, answers, &cluster, screen)? {
+                Round::Admitted(how) => return Ok(*how),
+                Round::Waits { silent, reasons } => (silent, reasons),
+            };
             if Instant::now() >= deadline {
                 return Err(SetupError::NoCluster { silent, reasons });
             }
             if logged != reasons {
-                log::info!("waiting to join or found a cluster: {}", reasons.join("; "));
+                log::info!(
+                    target: LOG_TARGET,
+                    "waiting to join or found a cluster: {}. If a majority has lost its data, rescue a survivor",
+                    reasons.join("; ")
+                );
                 logged = reasons;
             }
             thread::sleep(RETRY_PAUSE);
@@ -108,17 +101,27 @@ impl NodeSetup {
         others: &[String],
         answers: Vec<Result<Answer, QueryError>>,
         planned: &Cluster,
-        request: &JoinRequest,
-        asker: &Asker,
+        screen: Screen<'_>,
     ) -> Result<Round, SetupError> {
         let (mut silent, mut reasons, mut members, mut refusals) = (Vec::new(), Vec::new(), 0, 0);
         for (url, answer) in others.iter().zip(answers) {
             let reason = match answer {
+                Ok(Answer::Planned(theirs)) if theirs.id() == 0 || planned.id() == 0 => {
+                    "waits to be admitted itself".into()
+                }
                 Ok(Answer::Planned(theirs)) if theirs.id() == planned.id() => continue,
                 Ok(Answer::Planned(_)) => "has another list of peers, or another token".into(),
-                Ok(Answer::Member(_)) => {
+                Ok(Answer::Member(theirs)) => {
                     members += 1;
-                    match request.ask_as_peer(url, &asker.options, self.joins.replaces) {
+                    let asked = match screen(&theirs)? {
+                        Fit::Yes => self.ask_as_peer(url, self.replaces),
+                        Fit::NotYet => {
+                            let reason = "it does not know this data directory yet".into();
+                            Err(SetupError::NotAdmitted { url: url.clone(), reason })
+                        }
+                        Fit::No => Err(SetupError::InUse { url: self.url() }),
+                    };
+                    match asked {
                         Ok(how) => return Ok(Round::Admitted(how.into())),
                         Err(SetupError::InUse { .. }) => {
                             refusals += 1;
@@ -147,7 +150,7 @@ impl NodeSetup {
             reasons.push(format!("{url} {reason}"));
         }
         if refusals > 0 && refusals == members {
-            return Err(SetupError::InUse { url: self.url.clone() });
+            return Err(SetupError::InUse { url: self.url() });
         }
         Ok(Round::Waits { silent, reasons })
     }

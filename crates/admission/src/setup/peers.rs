@@ -17,24 +17,40 @@ pub(super) const QUERY_APPLICATION: &str = "oarlock.application";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The application of a program.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Application {
-    pub(super) name: String,
+pub struct Application {
+    /// Its name.
+    pub name: String,
     /// The highest machine level of the program, whatever its configuration allows.
-    pub(super) level: u32,
+    pub level: u32,
 }
 
 /// Sends a member's queries.
-#[derive(Clone)]
-pub(super) struct Asker {
-    pub(super) options: TcpOptions,
-    pub(super) application: Option<Application>,
+#[derive(Clone, Debug)]
+pub struct Asker {
+    /// The certificates and timeouts of its connections.
+    pub options: TcpOptions,
+    /// Its application, if that has a name.
+    pub application: Option<Application>,
 }
 
 impl Asker {
+    /// Fails if one of the peers runs another application.
+    ///
+    /// # Errors
+    /// [`SetupError::OtherApplication`].
+    pub fn check_applications(&self, peers: &[String]) -> Result<(), SetupError> {
+        self.ask_fellows(peers, |_| Ok(())).map(drop)
+    }
+
+    pub(super) fn query(&self, url: &str, kind: &str, payload: Bytes) -> Result<Bytes, QueryError> {
+        query_with(&self.options, &[url.to_owned()], kind, payload, ANSWER_TIMEOUT)
+    }
+
     /// `None` if the peer runs and has no answer, as an earlier release has none for a later query.
     fn ask(&self, url: &str, kind: &str) -> Result<Option<Bytes>, QueryError> {
-        match query_with(&self.options, &[url.to_owned()], kind, Bytes::new(), ANSWER_TIMEOUT) {
+        match self.query(url, kind, Bytes::new()) {
             Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(None),
             answer => answer.map(Some),
         }

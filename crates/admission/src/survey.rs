@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 
 use crate::ask::{ask_all, ask_members_with};
 
+const LOG_TARGET: &str = "oarlock_raftnode::survey";
+
 /// The query for the cluster that a founder waits to bootstrap. It is not that for the members, since a joiner would
 /// join that cluster, and a member with data would take itself for the stranger.
 pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
@@ -28,8 +30,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries a starting member's peers until its [`Admission`] has decided whether the member may start. `NodeSetup` does
-/// that by itself. Use [`Admission::found`] only if the log is not [initialised](crate::bootstrap::is_initialised),
-/// because it refuses a member that has run. Bind the node's own transport afterwards.
+/// that by itself. Use [`Admission::found`] only if the log is not
+/// [initialised](oarlock_core::bootstrap::is_initialised), because it refuses a member that has run. Bind the node's
+/// own transport afterwards.
 ///
 /// ```no_run
 /// use oarlock_raftnode::bootstrap::{Admission, Boot, Survey};
@@ -116,7 +119,7 @@ impl Survey {
                     .start(Arc::new(Waiting::new(vec![(QUERY_PLAN, cluster.encode().into())])))?;
             }
             if logged.as_ref() != Some(&reason) {
-                log::warn!("{reason}; waiting for up to {} s", self.timeout.as_secs());
+                log::warn!(target: LOG_TARGET, "{reason}; waiting for up to {} s", self.timeout.as_secs());
                 logged = Some(reason);
             }
             thread::sleep(RETRY_PAUSE);
@@ -143,6 +146,7 @@ impl Survey {
     ) -> Result<bool, TcpError> {
         let (transport, delay) = (bind(Identity::new(1, 0))?, self.founding_delay);
         log::info!(
+            target: LOG_TARGET,
             "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
         );
         let (deadline, waiting) = (after(delay), Arc::new(Waiting::new(Vec::new())));
@@ -169,7 +173,7 @@ impl Waiting {
         Self { answers, diallers: Mutex::new(BTreeMap::new()) }
     }
 
-    #[cfg(feature = "wal")] // for a rescue through `NodeSetup`
+    #[cfg(feature = "wal")] // for a rescue
     pub(crate) fn diallers(&self) -> BTreeMap<u64, Vec<String>> {
         self.diallers.lock().clone()
     }

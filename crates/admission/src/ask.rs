@@ -29,7 +29,7 @@ pub fn ask_members_with(
 }
 
 /// Asks all at the same time, each on a new thread.
-pub(crate) fn ask_all<T: Sync>(
+pub fn ask_all<T: Sync>(
     members: &[T],
     ask: impl Fn(&T) -> Result<Bytes, QueryError> + Sync,
 ) -> Vec<Option<Cluster>> {

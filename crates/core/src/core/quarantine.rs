@@ -1,0 +1,131 @@
+//! Takes a member out of its cluster if its log has lost entries (M1), or has diverged from the leader's (M20).
+
+use oarlock_wire::{HelloExtension, Refused};
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+use crate::Quarantine;
+use crate::effects::Event;
+use crate::error::Verdict;
+
+/// What a leader remembers of another member's log.
+#[derive(Clone, Copy, Debug)]
+pub struct Acknowledged {
+    /// The leader's term.
+    pub term: u64,
+    /// The last entry that the member has acknowledged to it.
+    pub index: u64,
+    /// The leader's commit index.
+    pub commit: u64,
+}
+
+impl Acknowledged {
+    /// The entry that the log must still reach while its member is in `term` (M1). In a later term than the leader's,
+    /// another leader may have replaced what was acknowledged, unless it is committed.
+    pub(crate) fn must_reach(self, term: u64) -> u64 {
+        if self.term < term { self.index.min(self.commit) } else { self.index }
+    }
+}
+
+impl Core {
+    /// The leader of `term`, whose commit index is `commit`, remembers that this node acknowledged `index`. If the log
+    /// ends earlier, it has lost entries: it was replaced by an older copy, or the disk lost synced data.
+    ///
+    /// Unless an acknowledged entry is committed, entries of a later leader may replace it. So for a leader of an
+    /// earlier term than this node's, only its commit index counts. While a snapshot is being installed, the log ends
+    /// earlier because the snapshot replaces it; the sender of the snapshot was compared before.
+    pub fn handle_acknowledged(&mut self, term: u64, index: u64, commit: u64) {
+        self.check_acknowledged(Acknowledged { term, index, commit }, false);
+    }
+
+    /// The same for a hello from `term`, which also shows whether its sender shares this member's history.
+    #[doc(hidden)]
+    pub fn handle_hello(&mut self, term: u64, hello: &HelloExtension) {
+        let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
+        self.check_acknowledged(
+            remembered,
+            hello.is_settled && hello.history == self.ids.history(),
+        );
+    }
+
+    fn check_acknowledged(&mut self, remembered: Acknowledged, has_same_history: bool) {
+        if self.installing() {
+            return;
+        }
+        let (certain, last_index) =
+            (remembered.must_reach(self.raw.raft.term), self.durable_index());
+        if self.is_driven() && last_index < certain {
+            self.note_lost_entries(certain, last_index, has_same_history);
+        }
+    }
+
+    /// No stranger may make a quarantine permanent, so a verdict needs a common settled history (M19).
+    pub(super) fn note_lost_entries(
+        &mut self,
+        acknowledged: u64,
+        last_index: u64,
+        has_same_history: bool,
+    ) {
+        let is_proven = has_same_history && self.history().is_settled;
+        let verdict = is_proven.then_some(Verdict::LostEntries { acknowledged, last_index });
+        self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
+    }
+
+    fn quarantine(&mut self, quarantine: Quarantine) {
+        self.quarantined = Some(quarantine);
+        self.events.push_back(Event::Quarantined(quarantine));
+    }
+
+    /// Refuses a request with this log's history id that contradicts a committed entry. raft-rs would acknowledge its
+    /// own commit index without looking, and answer reads from this member's state.
+    ///
+    /// Only a leader of this term or a later one that has committed the other entry causes a quarantine. A deposed
+    /// leader may hold entries that were replaced.
+    pub(super) fn check_divergence(&mut self, request: &Message) -> Result<(), Refused> {
+        let raft = &self.raw.raft;
+        let commit = raft.raft_log.committed;
+        let (is_other, is_proof) = match request.get_msg_type() {
+            _ if request.term < raft.term => return Ok(()),
+            MessageType::MsgAppend if request.index <= commit => {
+                let last = request.entries.iter().take_while(|entry| entry.index <= commit).last();
+                let (index, term) = last
+                    .map_or((request.index, request.log_term), |entry| (entry.index, entry.term));
+                (self.contradicts(index, term), index <= request.commit)
+            }
+            MessageType::MsgSnapshot => {
+                let snapshot = request.get_snapshot().get_metadata();
+                (self.contradicts(snapshot.index, snapshot.term), true)
+            }
+            // A read index is that of an entry of the leader's term, and covers all that was committed before the read.
+            MessageType::MsgReadIndexResp => {
+                let is_behind = request.index < self.commit_at_start
+                    && request.entries.iter().any(|entry| self.reads.is_own(&entry.data));
+                (is_behind || self.contradicts(request.index, request.term), true)
+            }
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+                if request.commit_term > 0 =>
+            {
+                (self.contradicts(request.commit, request.commit_term), false)
+            }
+            _ => return Ok(()),
+        };
+        if !is_other || !self.history().is_settled {
+            return Ok(());
+        }
+        if is_proof {
+            let (last_index, verdict) = (self.log_bounds().1, Some(Verdict::Diverged { commit }));
+            self.quarantine(Quarantine { commit, last_index, verdict });
+        }
+        Err(Refused::NotNow("it contradicts a committed entry"))
+    }
+
+    /// Whether no log with this member's committed entries has an entry of `term` at `index`. Terms never decrease, so
+    /// the last committed entry decides, and no older one has to be read.
+    fn contradicts(&self, index: u64, term: u64) -> bool {
+        let log = &self.raw.raft.raft_log;
+        index <= log.committed
+            && log
+                .term(log.committed)
+                .is_ok_and(|own| term > own || index == log.committed && term < own)
+    }
+}
