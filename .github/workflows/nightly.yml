@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, schedules, hosts, states, upgrade, programs, requests, etcd, backups, patroni, kubernetes, prometheus]
+        part: [planted, features, long, schedules, hosts, states, upgrade, programs, requests, etcd, backups, procedures, patroni, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v6
         with:
@@ -48,8 +48,8 @@ jobs:
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
-      - if: matrix.part == 'etcd'
-        name: etcd 3.5.30 (with Ubuntu's older one, the comparison of users and roles is skipped)
+      - if: matrix.part == 'etcd' || matrix.part == 'procedures'
+        name: etcd 3.5.30 (with Ubuntu's older one, the comparisons of users and of procedures are skipped)
         working-directory: ${{ runner.temp }}
         run: |
           curl --fail --location --output etcd.tar.gz https://github.com/etcd-io/etcd/releases/download/v3.5.30/etcd-v3.5.30-linux-amd64.tar.gz

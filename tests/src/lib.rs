@@ -68,6 +68,9 @@ mod pb;
 
 pub use oarlock_ports::free_port;
 
+mod procedures;
+pub use procedures::{ProcedureOptions, procedures};
+
 mod process;
 pub use process::Process;
 

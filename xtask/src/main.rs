@@ -47,7 +47,7 @@ usage: cargo xtask <task>
   test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
-                     etcd backups patroni kubernetes prometheus
+                     etcd backups procedures patroni kubernetes prometheus
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
   upgrade [--from COMMIT] [--seed N]

@@ -23,6 +23,7 @@ const PARTS: &[Part] = &[
     ("requests", random_requests),
     ("etcd", beside_etcd),
     ("backups", backups_of_etcd),
+    ("procedures", operators_procedures),
     ("patroni", databases_under_patroni),
     ("kubernetes", control_plane),
     ("prometheus", alert_rules),
@@ -140,6 +141,15 @@ fn backups_of_etcd(root: &Path, steps: &mut Steps) {
     let mut command = sh::cargo(root);
     command.args(["test", "-p", "oarlock-tests", "--test", "etcd", "--", "backups::"]);
     steps.run("backups to etcd and back", command.env("OARLOCK_KEYS", KEYS));
+}
+
+/// Sequences of an operator's actions on etcd and on Oarlock, and 50 rounds in which a member repairs itself.
+fn operators_procedures(root: &Path, steps: &mut Steps) {
+    let programs = ["etcd", "etcdctl", "etcdutl"];
+    with_programs(root, steps, "procedures beside etcd", "procedures", &programs);
+    let mut command = sh::cargo(root);
+    command.args(["test", "-p", "oarlock-tests", "--test", "cluster", "--", "repair::"]);
+    steps.run("members repair themselves", command.arg("--nocapture").env("OARLOCK_LONG", "1"));
 }
 
 fn databases_under_patroni(root: &Path, steps: &mut Steps) {

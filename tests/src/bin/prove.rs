@@ -7,13 +7,14 @@
 )]
 
 use oarlock_tests::{
-    Connections, Failure, Outcome, PatroniPrograms, Scratch, Version, kubernetes, patroni,
-    prometheus, server_binary,
+    Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, Version, kubernetes,
+    patroni, procedures, prometheus, server_binary,
 };
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]";
+const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
+    | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE]";
 
 /// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
 /// these.
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
         ["prometheus"] => in_scratch("prometheus", prometheus),
         ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
         ["patroni", ref others @ ..] => databases(Connections::Tls, others),
+        ["procedures", ref options @ ..] => sequences(options),
         _ => Err(Failure::new(USAGE)),
     };
     match outcome {
@@ -50,6 +52,20 @@ fn databases(connections: Connections, args: &[&str]) -> Outcome {
     };
     let to = Version { binary, flags: Vec::new() };
     in_scratch("patroni", |scratch, say| patroni(scratch, &programs, &from, &to, connections, say))
+}
+
+fn sequences(args: &[&str]) -> Outcome {
+    let mut options = ProcedureOptions::default();
+    for pair in args.chunks(2) {
+        match pair {
+            ["--seed", seed] => options.first_seed = seed.parse()?,
+            ["--count", count] => options.count = count.parse()?,
+            ["--jobs", jobs] => options.jobs = jobs.parse()?,
+            _ => return Err(Failure::new(USAGE)),
+        }
+    }
+    let (binary, begin) = (server_binary()?, Instant::now());
+    procedures(&binary, options, &mut |line| println!("{:4} s  {line}", begin.elapsed().as_secs()))
 }
 
 /// Runs `proof` in a new directory, which is kept if it fails, and prints its lines with the time since its start.

@@ -1,0 +1,146 @@
+//! The cases in which Oarlock refuses on purpose what etcd accepts.
+
+use super::run::End;
+use std::collections::BTreeSet;
+
+/// What was true of a start, by the operator's actions and not by the server's word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fact {
+    /// The start is forced while another machine runs on a directory that has served.
+    ForcedBesideOthers,
+    /// The start is forced, and so was the previous start on this directory, whose member has peers.
+    ForcedBefore,
+    /// The directory is empty, and the machine has served under its present id.
+    Wiped,
+    /// The directory was reverted to a copy.
+    OldCopy,
+    /// Another member was rescued from this directory's cluster.
+    LeftOut,
+}
+
+/// One start of a process.
+#[derive(Clone, Debug)]
+pub(super) struct Start {
+    pub(super) facts: BTreeSet<Fact>,
+    pub(super) log: String,
+    /// `None` while the process runs, and after a signal has killed it.
+    pub(super) exit_code: Option<i32>,
+}
+
+/// A kind of difference. It applies to a start that has both its fact and its refusal.
+#[derive(Debug)]
+pub(super) struct Difference {
+    /// The first cell of its row in `docs/etcd-api.md`.
+    pub(super) row: &'static str,
+    fact: Fact,
+    is_refusal: fn(&Start) -> bool,
+}
+
+pub(super) static DIFFERENCES: [Difference; 5] = [
+    Difference {
+        row: "`--force-new-cluster` while other members run",
+        fact: Fact::ForcedBesideOthers,
+        is_refusal: |start| start.exited_with("--skip-rescue-check"),
+    },
+    Difference {
+        row: "`--force-new-cluster` at two starts in a row",
+        fact: Fact::ForcedBefore,
+        is_refusal: |start| {
+            let mut advice = start.log.lines().filter(|line| line.contains("oarlock rescue"));
+            advice.any(|line| line.contains("was rescued before") || line.contains("refused"))
+        },
+    },
+    Difference {
+        row: "a wiped member that starts under its old id",
+        fact: Fact::Wiped,
+        is_refusal: |start| {
+            start.exited_with("already been bootstrapped") || start.exited_with("has already run")
+        },
+    },
+    Difference {
+        row: "a member with an old copy of its directory",
+        fact: Fact::OldCopy,
+        is_refusal: |start| {
+            start.log.contains("takes no part any more")
+                || start.exited_with("has lost entries")
+                || start.exited_with("has diverged")
+        },
+    },
+    Difference {
+        row: "a member that has met the member rescued from its cluster",
+        fact: Fact::LeftOut,
+        is_refusal: |start| start.exited_with("permanently removed from the cluster by the rescue"),
+    },
+];
+
+impl Start {
+    /// Whether the process exited with code 78 and printed `text`.
+    fn exited_with(&self, text: &str) -> bool {
+        self.exit_code == Some(78) && self.log.contains(text)
+    }
+
+    fn differences(&self) -> impl Iterator<Item = &'static Difference> {
+        DIFFERENCES.iter().filter(|it| self.facts.contains(&it.fact) && (it.is_refusal)(self))
+    }
+}
+
+/// The reason why Oarlock is not healthy where etcd is, if there is a documented one.
+pub(super) fn explain(etcd: &End, ours: &End) -> Option<&'static Difference> {
+    if !ours.lost.is_empty() {
+        return None;
+    }
+    // After a rescue that only etcd has made, the later actions meet different clusters.
+    let mut all = ours.starts.iter().flatten().flat_map(Start::differences);
+    if let Some(unforced) =
+        all.find(|it| matches!(it.fact, Fact::ForcedBesideOthers | Fact::ForcedBefore))
+    {
+        return Some(unforced);
+    }
+    // Each missing member needs a refusal of its own, unless the refusals have cost the majority.
+    let missing: Vec<_> = etcd.serving.iter().filter(|at| !ours.serving.contains(at)).collect();
+    let refusals: Vec<_> =
+        missing.iter().filter_map(|&&at| ours.starts[at].last()?.differences().next()).collect();
+    let explains_all = refusals.len() == missing.len() || 2 * refusals.len() >= etcd.serving.len();
+    refusals.first().copied().filter(|_| explains_all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REFUSAL: &str = "member 1 has already been bootstrapped";
+
+    /// Explains an end at which only `serving` serve, and the first machine has exited with `log`.
+    fn explained(facts: &[Fact], log: &str, serving: &[usize]) -> Option<Fact> {
+        let facts = facts.iter().copied().collect();
+        let start = Start { facts, log: log.to_owned(), exit_code: Some(78) };
+        let starts = vec![vec![start], Vec::new(), Vec::new()];
+        let etcd = End { serving: vec![0, 1, 2], is_whole: true, ..End::default() };
+        let ours = End { serving: serving.to_vec(), starts, ..End::default() };
+        explain(&etcd, &ours).map(|difference| difference.fact)
+    }
+
+    #[test]
+    fn a_difference_needs_both_its_fact_and_its_refusal() {
+        assert_eq!(explained(&[Fact::Wiped], REFUSAL, &[1, 2]), Some(Fact::Wiped));
+        assert_eq!(explained(&[Fact::OldCopy], REFUSAL, &[1, 2]), None);
+        assert_eq!(explained(&[Fact::Wiped], "another reason", &[1, 2]), None);
+    }
+
+    #[test]
+    fn one_refusal_among_three_members_excuses_no_other_member() {
+        assert_eq!(explained(&[Fact::Wiped], REFUSAL, &[]), None);
+    }
+
+    #[test]
+    fn every_difference_is_documented_with_its_reason() {
+        let page = include_str!("../../../docs/etcd-api.md");
+        let (_, rest) = page.split_once("\n## Differences from etcd\n").expect("the heading");
+        let section = rest.split("\n## ").next().unwrap_or(rest);
+        for Difference { row, .. } in &DIFFERENCES {
+            let line = section.lines().find(|line| line.starts_with(&format!("| {row} |")));
+            let cells = line.map(|line| line.split('|').filter(|it| !it.trim().is_empty()).count());
+            assert_eq!(cells, Some(4), "docs/etcd-api.md needs a row with a reason: {row}");
+        }
+    }
+}
