@@ -22,7 +22,7 @@ use crate::{
     tasks::{
         catch_up,
         compaction::{self, Retention},
-        corruption, level_warning, quota_warning,
+        corruption, level_warning, quota_warning, shedding,
     },
     users::{UserAccess, UsersConfig},
 };
@@ -134,7 +134,8 @@ impl EtcdApi {
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
 
         tokio::spawn(node.purger().clone().run());
-        tokio::spawn(node.watch_fitness());
+        let (transport, sheds) = node.shedding_parts();
+        tokio::spawn(shedding::watch_fitness(node.handle().clone(), transport, sheds));
         tokio::spawn(level_warning::warn(node.clone()));
         tokio::spawn(compaction::auto_compact(node.clone(), retention));
         tokio::spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));

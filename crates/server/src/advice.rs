@@ -17,9 +17,9 @@ fn steps(remedy: Remedy) -> String {
     match remedy {
         Remedy::Wait => "start the other members of --initial-cluster, and try again".into(),
         Remedy::Join => format!("add this member (etcdctl member add), unless that is done, and {JOIN}"),
-        Remedy::Replace => {
-            format!("remove this member if it is listed (etcdctl member remove), add it (etcdctl member add), and {JOIN}")
-        }
+        Remedy::Replace => format!(
+            "remove this member if it is listed (etcdctl member remove), add it (etcdctl member add), and {JOIN}"
+        ),
         Remedy::SaveAndReplace => format!(
             "keep this data directory, since it may hold the only copy of acknowledged writes: `oarlock snapshot \
              export` saves them, and if the others have lost their data, stop them, and run `oarlock rescue` on it. To \

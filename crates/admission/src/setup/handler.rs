@@ -239,7 +239,7 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Decides whether the member at `url` may be replaced now (M16). `is_waiting` says whether a process without a
+    /// Decides whether the member at `url` may be replaced now. `is_waiting` says whether a process without a
     /// member answers there, and `runs` whether a member is connected. `limit` is that of learners.
     ///
     /// # Errors

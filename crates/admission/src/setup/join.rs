@@ -110,7 +110,7 @@ impl Applicant<'_> {
     }
 
     /// The members of the leader of `cluster`, if that confirms by a read index that the member `id` has published
-    /// nothing, and remembers no acknowledgement of it (M15). `None` if the member has run.
+    /// nothing, and remembers no acknowledgement of it. `None` if the member has run.
     ///
     /// # Errors
     /// No leader answers. A member without one may know nothing of what the others have done.

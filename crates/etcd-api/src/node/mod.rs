@@ -29,7 +29,6 @@ use crate::{
     error::Error,
     metrics::{ClientCounts, Metrics, Reading},
     replica::{CommandResult, LeaseDeadlines, PublishedState, Purger, quota},
-    tasks::shedding,
 };
 
 /// The additional time after which a request fails here. Normally the node ends every request by its deadline. Only in
@@ -118,13 +117,9 @@ impl Node {
         self.0.shedding.subscribe()
     }
 
-    /// The task that decides that.
-    pub(crate) fn watch_fitness(&self) -> impl Future<Output = ()> + use<> {
-        shedding::watch_fitness(
-            self.0.handle.clone(),
-            Arc::clone(&self.0.transport),
-            self.0.shedding.clone(),
-        )
+    /// The connections to the other members, and the sender of [`shedding`](Self::shedding).
+    pub(crate) fn shedding_parts(&self) -> (Arc<dyn Transport>, watch::Sender<bool>) {
+        (Arc::clone(&self.0.transport), self.0.shedding.clone())
     }
 
     /// Counts the clients that are refused.

@@ -100,7 +100,8 @@ fn run_seeds(
 fn assert_covers(usual: u64, first: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
     let has = |seen: &Seen, what: &str| seen.get(what).is_some_and(|count| *count > 0);
     let is_enough = |seen: &Seen| is_short() && expected.iter().all(|what| has(seen, what));
-    let first = first.iter().copied().filter(|_| is_short());
+    let is_chosen = std::env::var_os("OARLOCK_SEEDS").is_some();
+    let first = first.iter().copied().filter(|seed| is_short() || !is_chosen && *seed >= usual);
     let seen = run_seeds(first.chain(seeds(usual)), run, is_enough);
     for what in expected.iter().filter(|_| seeds(usual).count() as u64 >= usual) {
         assert!(has(&seen, what), "no seed has {what}");
@@ -145,7 +146,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63], World::run, &expected);
+    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63, 122], World::run, &expected);
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Decides whether `--force-new-cluster` rescues the member (M18).
 
 use oarlock_admission::setup::{Applicant, RescueMarker, RescueNeed};
-use oarlock_etcd_config::{Config, ForceNew};
+use oarlock_etcd_config::{Config, ForceNew, TailChoice};
+use oarlock_membership::UncommittedTail;
 use oarlock_raftnode::{
     WalStore,
     bootstrap::{Boot, Standalone},
 };
 
-use crate::{exit::Failure, tools};
+use crate::exit::Failure;
 
 /// How the member of `log` starts with the flag.
 ///
@@ -38,5 +39,19 @@ pub(crate) fn boot(
             return Ok(need.map(|_| Boot::Restart)?);
         }
     }
-    Ok(Boot::Standalone(Standalone { again: true, ..tools::standalone(force) }))
+    Ok(Boot::Standalone(Standalone { again: true, ..standalone(force) }))
+}
+
+/// Converts the flags into the library's type.
+pub(crate) fn standalone(force: ForceNew) -> Standalone {
+    let tail = uncommitted_tail(force.tail);
+    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
+}
+
+/// Converts the flag into the library's type.
+pub(crate) fn uncommitted_tail(choice: TailChoice) -> UncommittedTail {
+    match choice {
+        TailChoice::Keep => UncommittedTail::Keep,
+        TailChoice::Discard => UncommittedTail::Discard,
+    }
 }

@@ -82,14 +82,14 @@ pub(crate) fn start(
     }
     let opened = |result: Result<WalStore, _>| result.map_err(|error| fault::store(&error, &dir));
     let exists = options().exists().map_err(|error| fault::store(&error, &dir))?;
-    if let Some(force) = config.force_new.filter(|force| force.dry_run) {
+    if let Some(order) = config.force_new.filter(|force| force.dry_run) {
         let view = || WalView::open(&dir).map_err(|error| fault::store(&error, &dir));
         let view = if exists { Some(view()?) } else { None };
         let initialised = view.as_ref().map_or(Ok(false), |view| is_initialised(view));
         return match view {
             Some(view) if initialised.map_err(|error| fault::boot(&error.into()))? => {
                 let again = RescueMarker::of(&dir).has_restarted(&view)?;
-                tools::show_plan(&view, Standalone { again, ..tools::standalone(force) })
+                tools::show_plan(&view, Standalone { again, ..force::standalone(order) })
                     .map(|()| None)
             }
             _ => boot_first(config, &applicant).map(|_| None), // reports that there is no data to rescue

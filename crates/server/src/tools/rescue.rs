@@ -3,13 +3,14 @@
 use std::io::{self, Write};
 
 use oarlock_etcd_config::{ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
-use oarlock_membership::{StandalonePlan, UncommittedTail};
+use oarlock_membership::StandalonePlan;
 use oarlock_raftnode::{
     LogStore, WalOptions, WalStoreError, WalView,
     bootstrap::{Boot, Standalone, boot, plan_standalone},
 };
 
 use crate::{
+    cluster::force::standalone,
     exit::{Failure, Kind},
     fault,
 };
@@ -38,20 +39,6 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let closed = Box::new(store).close();
     closed.map_err(|error| fault::boot(&error.into()))?;
     print(recovered.rescued.as_ref())
-}
-
-/// Converts the flags into the library's type.
-pub(crate) fn standalone(force: ForceNew) -> Standalone {
-    let tail = uncommitted_tail(force.tail);
-    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
-}
-
-/// Converts the flag into the library's type.
-pub(super) fn uncommitted_tail(choice: TailChoice) -> UncommittedTail {
-    match choice {
-        TailChoice::Keep => UncommittedTail::Keep,
-        TailChoice::Discard => UncommittedTail::Discard,
-    }
 }
 
 /// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.

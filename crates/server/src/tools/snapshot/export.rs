@@ -16,9 +16,10 @@ use super::{
     save::Part,
 };
 use crate::{
+    cluster::force::uncommitted_tail,
     exit::{Failure, Kind},
     fault,
-    tools::{print, rescue::uncommitted_tail},
+    tools::print,
 };
 
 /// Saves a backup of what a stopped member holds. Its directories are only read.
