@@ -106,15 +106,14 @@ impl World {
         let listed = self.listed(history, at);
         let own =
             listed.map(|id| Directory { history, id }).filter(|it| self.directories.contains(it));
-        // The refusal of a removed member says nothing of one that was added in its place, and has lost its data too.
-        let has_successor = own.is_some_and(|it| self.histories[history].invited.contains(&it.id));
+        let is_unknown = own.is_some_and(|it| self.is_hidden_from_refusal(it, at));
         match remedy {
             Remedy::PutBack if own.is_some_and(|it| !self.verdicts.contains_key(&it)) => {
                 self.mount(at, own);
                 self.machines[at].call = Call::Restart;
                 return self.note(at, "gets its own disk back");
             }
-            Remedy::Join if !has_successor => self.note(at, "is told to join"),
+            Remedy::Join if !is_unknown => self.note(at, "is told to join"),
             Remedy::Join | Remedy::Replace | Remedy::SaveAndReplace | Remedy::PutBack => {
                 assert!(
                     listed.is_some()
@@ -139,6 +138,19 @@ impl World {
         }
         let again = self.start_as_joiner(history, at);
         assert_eq!(again, None, "machine {at} has followed {remedy:?}, and is refused again (M21)");
+    }
+
+    /// Whether the peer that has refused the machine could not know that this `listed` member has run: it came after
+    /// the removed one, it has published nothing, or another history is involved.
+    fn is_hidden_from_refusal(&self, listed: Directory, at: usize) -> bool {
+        let own = &self.histories[listed.history];
+        let is_foreign = |other: usize| {
+            self.label(other).is_some_and(|it| it != listed.history)
+                && (other == at || self.node(other).is_some())
+        };
+        own.invited.contains(&listed.id)
+            || !own.cluster.members.keys().any(|holder| own.knows(*holder, listed.id))
+            || (0..MACHINES).any(is_foreign)
     }
 
     /// Starts the machine with an empty directory as `existing`, and returns the remedy if that is refused.

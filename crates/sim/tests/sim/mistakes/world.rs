@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
-use oarlock_core::Config;
 use oarlock_core::bootstrap::{Remedy, Verdict};
 use oarlock_core::util::random::Random;
+use oarlock_core::{Config, NodeError};
 use oarlock_sim::harness::{Error, Transmission};
 
 use super::history::{Directory, History};
@@ -159,6 +159,13 @@ impl World {
         })?;
         let violations = cluster.witness.take_violations();
         assert!(violations.is_empty(), "machine {at}: {}", violations.join("; "));
+        // The operator has capped a member while its leader was raising the levels. It ends, and says why.
+        if self.machines[at].is_capped && matches!(done, Err(Error::Node(NodeError::Level { .. })))
+        {
+            outputs.sent.clear();
+            self.stop(at);
+            return None;
+        }
         let done = done.unwrap_or_else(|error| panic!("machine {at}: {error}"));
         take(&mut outputs.sent).into_iter().for_each(|packet| self.send(at, packet));
         Some(done)
