@@ -356,8 +356,12 @@ mod tests {
     #[test]
     fn an_entry_of_a_reverted_cluster_is_told_from_the_one_in_its_place() {
         let mut log = MemStore::new();
-        let entry =
-            |index| Entry { index, term: 2, data: vec![index as u8].into(), ..Entry::default() };
+        let entry = |index| Entry {
+            index,
+            term: 2,
+            data: [index as u8].into_iter().collect(),
+            ..Entry::default()
+        };
         log.append(&LogBatch { entries: &[entry(1), entry(2)], ..LogBatch::default() })
             .expect("written");
         let own = Committed::at(&log, 2).expect("readable");
