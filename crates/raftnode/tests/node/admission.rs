@@ -38,14 +38,14 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
     cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
     propose(&cluster, 10);
     cluster.settle(20);
-    let acknowledged = cluster.handle(away).vitals().commit;
     for _ in 0..8 {
         cluster.stop(away);
         cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
         let lost = wait_for("the copy to say that it is one", || {
             cluster.handle(away).status().quarantined
         });
-        assert!(lost.last_index < lost.commit && lost.commit <= acknowledged, "{lost:?}");
+        let end = cluster.handle(leader).status().last_index; // it may still have added level upgrades
+        assert!(lost.last_index < lost.commit && lost.commit <= end, "{lost:?}");
     }
     for by_peer in [true, false] {
         let (here, there) = if by_peer { (away, leader) } else { (leader, away) };
