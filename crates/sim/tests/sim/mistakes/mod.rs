@@ -23,8 +23,9 @@ use self::world::World;
 
 const SEEDS: u64 = 48;
 
-/// An extra seed, in which a removed member is rescued, and asks a joiner that replays the removal.
-const FAILED_ONCE: u64 = 7989;
+/// Seeds with rare situations: a wiped founder that only its own cluster refuses, and a removed member that is rescued,
+/// and asks a joiner that replays the removal.
+const EXTRA_SEEDS: [u64; 2] = [113, 7989];
 
 /// Situations without which the runs would prove little.
 const EXPECTED: [&str; 17] = [
@@ -56,9 +57,8 @@ fn histories_stay_apart_whatever_the_operator_does() {
     let first = number("OARLOCK_SEED");
     let count = number("OARLOCK_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
     let (mut counts, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
-    for seed in
-        (first.unwrap_or(0)..).take(count as usize).chain(first.is_none().then_some(FAILED_ONCE))
-    {
+    let extra = EXTRA_SEEDS.into_iter().filter(|_| first.is_none());
+    for seed in (first.unwrap_or(0)..).take(count as usize).chain(extra) {
         fastrand::seed(seed);
         let mut world = World::new(seed, number("OARLOCK_TRACE").is_some());
         if catch_unwind(AssertUnwindSafe(|| with_seeded_ids(|| world.run()))).is_err() {
