@@ -102,7 +102,7 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
             Some(EX_USAGE),
             "D5: the backup is served again, without the later writes"
         );
-        assert!(member.log_text().contains("was imported before"));
+        assert!(member.log_text().contains("was imported before"), "D5: the loss is not named");
         for name in ["snap", "wal"] {
             fs::remove_dir_all(dir.join("member").join(name))?;
         }
