@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::bootstrap::{BootError, Remedy};
 use oarlock_raftnode::transport::{PeerError, TcpError};
 use oarlock_raftnode::{
     Abandoned, ApplyError, ChangeMembersError, ConfigError, LogError, StartError,
@@ -373,9 +373,23 @@ pub enum Error {
     },
 }
 
-const fn remedy(cause: &Error) -> &'static str {
-    match cause {
-        Error::Held { .. } => " until `Host::rescue` is called",
+/// Puts the library's remedy for a member that is down into the host's words (M21).
+fn remedy(cause: &Error) -> &'static str {
+    let remedy = match cause {
+        Error::Held { .. } => return " until `Host::rescue` is called",
+        Error::Boot { source, .. } => source.remedy(),
+        _ => None,
+    };
+    match remedy {
+        Some(Remedy::Replace | Remedy::Join) => {
+            ": call `Host::remove`, and replace the member by `Host::move_member` on another of the group's hosts, or \
+             by `Host::rescue` if the group has no majority"
+        }
+        Some(Remedy::SaveAndReplace) => {
+            ": it may hold the only copy of acknowledged writes, so copy the host's directory; then call \
+             `Host::remove`, and replace the member by `Host::move_member` on another of the group's hosts"
+        }
+        Some(Remedy::Upgrade) => ": start a newer version",
         _ => ": fix the cause, and call `Host::restart`",
     }
 }

@@ -146,6 +146,9 @@ pub(crate) struct Report {
     /// The index of the split at which the member is paused (H14), or 0.
     #[prost(uint64, tag = "14")]
     pub(crate) paused_at: u64,
+    /// The member is in quarantine, or its log has a verdict (M19).
+    #[prost(bool, tag = "15")]
+    pub(crate) is_quarantined: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -230,6 +233,7 @@ mod tests {
             split: Some(Split { parent: 6, cluster: 0, index: 5 }),
             is_leaving: true,
             paused_at: 7,
+            ..Report::default()
         };
         let answer = Answer {
             linked: vec![4],

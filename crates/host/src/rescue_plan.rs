@@ -113,6 +113,16 @@ pub enum Obstacle {
         /// The child's other id.
         other: u64,
     },
+    /// A survivor has lost entries or has diverged, so it takes no part. One that has diverged may hold the only copy
+    /// of acknowledged writes.
+    #[error(
+        "its survivor on host {host} is in quarantine: copy that host's directory if the member's data is wanted, call \
+         `Host::remove` there, and rescue again"
+    )]
+    Quarantined {
+        /// The survivor's host.
+        host: u32,
+    },
 }
 
 impl fmt::Display for RescuePlan {

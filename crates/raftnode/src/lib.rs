@@ -81,6 +81,8 @@ pub use oarlock_wire::{
 /// before.
 pub mod bootstrap {
     pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
+    #[doc(hidden)]
+    pub use oarlock_core::bootstrap::stored_verdict;
     pub use oarlock_core::bootstrap::{
         Admission, Answer, Boot, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
         Recovered, Remedy, Standalone, Unwelcome, Verdict, boot, boot_or_restart,

@@ -243,8 +243,7 @@ impl<M: Machines> Groups<M> {
             }
             Some(entry) => entry.group,
         };
-        let started =
-            claim.start(group, claim.boot(self.engine.log.open_group(id)?, &Boot::Restart));
+        let started = claim.start_again(group);
         if is_leaving {
             claim.begin_leaving();
             return self.started_node(id);
@@ -282,7 +281,8 @@ impl<M: Machines> Claim<M> {
                 if cluster.is_removed(earlier)
                     && self.is_of(&cluster)
                     && self.shares_history(&cluster)
-                    && !self.groups.is_paused(self.id) =>
+                    && !self.groups.is_paused(self.id)
+                    && self.may_be_replaced() =>
             {
                 self.begin_removal()
             }
@@ -353,6 +353,10 @@ impl<M: Machines> Claim<M> {
             }
             created => Ok(created?),
         }
+    }
+
+    pub(super) fn start_again(&self, group: GroupMember) -> Result<NodeHandle<Output<M>>, Error> {
+        self.start(group, self.boot(self.groups.engine.log.open_group(self.id)?, &Boot::Restart))
     }
 
     fn boot(&self, mut store: GroupStore, how: &Boot) -> Result<Booted, Error> {

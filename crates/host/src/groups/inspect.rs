@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use oarlock_grouplog::GroupStore;
-use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay};
+use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay, stored_verdict};
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
 use oarlock_raftnode::{
-    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, LogStore, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 
 use super::hold::mark_of;
@@ -45,6 +45,7 @@ impl<M: Machines> Claim<M> {
             last_term: committed.last_term,
             last_index,
             commit,
+            is_quarantined: stored_verdict(&store.state()?).is_some(),
             ..describe(group, &committed.cluster, quorums)
         })
     }

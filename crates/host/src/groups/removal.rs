@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_grouplog::Error as LogFault;
-use oarlock_raftnode::{ApplyError, NodeEnd};
+use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
+use oarlock_raftnode::{ApplyError, LogStore, NodeEnd};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::members::GroupMember;
@@ -33,9 +34,12 @@ impl<R: Send + 'static> Entry<R> {
                         .removed_by()
                         .is_some_and(|by| node.cluster().member(by).is_none())
                 };
-                node.end()
-                    .map_or_else(is_told, |end| matches!(end, NodeEnd::Removed))
-                    .then_some(Step::Decide)
+                let is_removed = match node.end() {
+                    Some(NodeEnd::Removed) => true,
+                    Some(_) => node.vitals().is_quarantined && is_told(),
+                    None => is_told(),
+                };
+                is_removed.then_some(Step::Decide)
             }
             State::Removing(Removal::Decided(replica)) => {
                 replica.as_ref().is_none_or(|it| it.is_finished()).then_some(Step::Destroy)
@@ -86,7 +90,8 @@ impl<M: Machines> Groups<M> {
 
     /// Records the decisions and completions that are due among these groups.
     fn record_steps(self: &Arc<Self>, ids: impl Iterator<Item = u64>) -> Result<(), Error> {
-        let claims: Vec<_> = ids.filter_map(|id| self.try_claim(id)).collect();
+        let mut claims: Vec<_> = ids.filter_map(|id| self.try_claim(id)).collect();
+        claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.may_be_replaced());
         let due = |step| claims.iter().filter_map(|claim| claim.due(step)).collect::<Vec<_>>();
         let (decided, completed) = (due(Step::Decide), due(Step::Complete));
         self.engine.guard.record.change_removals(&decided, &completed)?;
@@ -123,6 +128,29 @@ impl<M: Machines> Claim<M> {
     fn due(&self, step: Step) -> Option<GroupMember> {
         let table = self.groups.table.read();
         table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
+    }
+
+    /// Whether the group's word is enough to destroy the member. It is not for one that has diverged, which stays
+    /// down until the program removes it (M20). A member in quarantine is stopped first, so that its verdict can be
+    /// read.
+    pub(super) fn may_be_replaced(&self) -> bool {
+        let node = self.groups.started_node(self.id).ok();
+        if node.as_ref().is_some_and(|it| !it.vitals().is_quarantined) {
+            return true;
+        }
+        let Some(store) = self.stopped_log() else {
+            drop(node.map(|it| it.request_shutdown(Duration::ZERO)));
+            return false;
+        };
+        let verdict = store.state().ok().as_ref().and_then(stored_verdict);
+        let Some(verdict @ Verdict::Diverged { .. }) = verdict else { return true };
+        if node.is_some() {
+            let group = GroupMember { id: self.id, member: store.member() };
+            drop(store);
+            log::warn!("the member of group {} {verdict}, so its data is kept", self.id);
+            let _ = self.start_again(group); // the verdict refuses that, and the table has the error
+        }
+        false
     }
 
     /// Decides the removal durably, and asks the node to stop.

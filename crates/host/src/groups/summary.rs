@@ -24,7 +24,8 @@ pub(super) fn missing_voters<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,
 ) -> Vec<u32> {
-    let (cluster, own, has_ended) = (node.cluster(), node.id(), node.end().is_some());
+    let (cluster, own) = (node.cluster(), node.id());
+    let has_ended = node.end().is_some() || node.vitals().is_quarantined;
     let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
     let serves = |voter: u64| match &followers {
         _ if has_ended => voter != own, // it hears nothing of the others

@@ -260,6 +260,7 @@ impl Session {
             last_term: if last_index == 0 { 0 } else { log.term(last_index).ok()? },
             last_index,
             commit: vitals.commit,
+            is_quarantined: vitals.is_quarantined,
             ..describe(group, &cluster, quorums)
         })
     }
@@ -358,7 +359,7 @@ impl<M: Machines> Groups<M> {
 
 impl<M: Machines> Claim<M> {
     /// The member's log, unless its node or its jobs may still use it.
-    fn stopped_log(&self) -> Option<GroupStore> {
+    pub(super) fn stopped_log(&self) -> Option<GroupStore> {
         let is_stopped = self.groups.replica(self.id).is_none_or(|it| it.is_finished());
         is_stopped.then(|| self.groups.engine.log.open_group(self.id).ok())?
     }

@@ -52,9 +52,12 @@ impl Round {
         reports.into_iter().for_each(|it| self.order(it.host(), it.group, action, it.member));
     }
 
-    /// Lets the held members go on that still belong to the group of `best`. Copies never do.
+    /// Lets the held members go on that still belong to the group of `best`. Copies never do, nor does a member with a
+    /// verdict.
     fn release(&mut self, best: &Report, reports: &[Report]) {
-        let belongs = |it: &&Report| it.condition() == Condition::Held && !best.supersedes(it);
+        let belongs = |it: &&Report| {
+            it.condition() == Condition::Held && !it.is_quarantined && !best.supersedes(it)
+        };
         self.order_each(Action::Release, reports.iter().filter(belongs));
     }
 
@@ -119,6 +122,7 @@ impl Judge {
                 it.condition() == Condition::Leading
                     && self.has_majority(it, reports)
                     && !it.needs_copy(reports)
+                    && self.needed_in_quarantine(it, reports).is_none()
             };
             if let Some(leader) = reports.iter().filter(leads).max_by_key(|it| it.rank()) {
                 self.complete(leader, reports, stage, &mut round);
@@ -218,11 +222,28 @@ impl Judge {
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
+        self.has_majority_without(of, reports, |_| false)
+    }
+
+    /// The host of a member in quarantine, if the others are no majority.
+    fn needed_in_quarantine(&self, of: &Report, reports: &[Report]) -> Option<u32> {
+        let host = reports.iter().find(|it| it.is_quarantined)?.host();
+        (!self.has_majority_without(of, reports, |it| it.is_quarantined)).then_some(host)
+    }
+
+    fn has_majority_without(
+        &self,
+        of: &Report,
+        reports: &[Report],
+        is_out: impl Fn(&Report) -> bool,
+    ) -> bool {
         // A host that has had the child under its first id joins the second only once that has had a leader (H14).
         let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= Group::FORK_INDEX;
         let is_present = |id: u64| reports.iter().any(|it| it.member == id);
         let survives = |id: &&u64| {
-            self.survives(of.group, **id, reports) && (!awaits_none || is_present(**id))
+            self.survives(of.group, **id, reports)
+                && (!awaits_none || is_present(**id))
+                && !reports.iter().any(|it| it.member == **id && is_out(it))
         };
         let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();
         !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
@@ -263,6 +284,9 @@ impl Judge {
         let has_majority = self.has_majority(best, reports);
         if has_majority && !best.needs_copy(reports) {
             round.release(best, reports);
+            if let Some(host) = self.needed_in_quarantine(best, reports) {
+                return round.refused.push((group, Obstacle::Quarantined { host }));
+            }
             if self.incomplete.contains_key(&group) || reports.iter().any(Report::is_held) {
                 match best.condition() {
                     Condition::Down => round.refused.push((group, Obstacle::Down { host })),
@@ -370,6 +394,10 @@ fn best_of(reports: &[Report]) -> Option<&Report> {
 fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
     if let Some(unreadable) = reports.iter().find(|it| it.condition() == Condition::Unreadable) {
         return Some(Obstacle::Unreadable { host: unreadable.host() });
+    }
+    // The rescue would replace it, and it may have acknowledged writes that the best one lacks (M20).
+    if let Some(other) = reports.iter().find(|it| it.is_quarantined && it.member != best.member) {
+        return Some(Obstacle::Quarantined { host: other.host() });
     }
     let is_foreign = |it: &&Report| {
         let differs = it.history != 0 && best.history != 0 && it.history != best.history;

@@ -23,13 +23,13 @@ pub(super) fn site(hosts: u32, voters: u32) -> Site {
     site
 }
 
-fn lead(site: &mut Site, host: u32) {
+pub(super) fn lead(site: &mut Site, host: u32) {
     let to = site.node(host, 1).expect("it runs").id();
     site.wait(site.leader(1).expect("it has one").transfer_leader(to)).expect("both run");
     site.steps(10);
 }
 
-fn keys(site: &Site, host: u32) -> Vec<u64> {
+pub(super) fn keys(site: &Site, host: u32) -> Vec<u64> {
     site.host(host).machines().keys().into_iter().collect()
 }
 

@@ -6,6 +6,7 @@
 
 mod cases;
 mod lost_hosts;
+mod quarantine;
 mod shards;
 mod site;
 
