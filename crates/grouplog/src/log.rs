@@ -12,7 +12,7 @@ use crate::{
     group::Group,
     journal::{Journal, Origin, cost},
     replay::{Replayed, replay},
-    shared::{Counters, Shared, Slot, Usage},
+    shared::{Counters, Groups, Shared, Slot, Usage},
     space::Purpose,
     sweep::{Sweeper, Sweeps},
 };
@@ -56,13 +56,15 @@ pub struct Stats {
 
 impl GroupLog {
     pub(crate) fn new(wal: Wal, options: &Options) -> Result<Self, Error> {
-        let Replayed { groups, bytes } = replay(&wal)?;
+        let Replayed { groups, tombstones, bytes } = replay(&wal)?;
         let counters = Counters::default();
-        let slot = |(owner, group): (Owner, Option<Group>)| {
-            counters.update(Usage::NONE, Usage::of(group.as_ref()));
+        let slot = |(owner, group): (Owner, Group)| {
+            counters.update(Usage::NONE, Usage::of(Some(&group)));
             (owner.group, Slot::new(owner, group))
         };
-        let groups = RwLock::new(groups.into_iter().map(slot).collect());
+        let slots = groups.into_iter().map(slot).collect();
+        counters.update(Usage::NONE, Usage::of_tombstones(tombstones.len() as u64));
+        let groups = RwLock::new(Groups { slots, tombstones });
         let journal = Journal::new(wal);
         let sweeps =
             Mutex::new(Sweeps::new(options.sweep_bytes.max(2 * journal.unit_limit), bytes));
@@ -92,21 +94,22 @@ impl GroupLog {
         let record = owner.begin(0);
         let _space = shared.admit(cost(&record), Purpose::Growth)?;
         let mut groups = shared.groups.write();
-        let mut before = Usage::NONE;
-        if let Some(slot) = groups.get(&group) {
-            if slot.state.read().is_some() {
-                return Err(Error::Exists { group, member: slot.owner.member });
-            }
-            if member <= slot.owner.member {
-                return Err(slot.removed()); // G6
-            }
-            before = Usage::of(None);
+        let slot = groups.slots.get(&group);
+        if let Some(slot) = slot.filter(|it| it.state.read().is_some()) {
+            return Err(Error::Exists { group, member: slot.owner.member });
         }
+        let removed =
+            slot.map(|it| it.owner.member).or_else(|| groups.tombstones.get(&group).copied());
+        if let Some(member) = removed.filter(|last| member <= *last) {
+            return Err(Error::Removed { group, member }); // G6
+        }
+        let before = Usage::of_tombstones(removed.is_some().into());
         shared.journal.stage([(Kind::Create, record.into())], Origin::Group);
         let state = Group::default();
         shared.counters.update(before, Usage::of(Some(&state)));
-        let slot = Slot::new(owner, Some(state));
-        groups.insert(group, Arc::clone(&slot));
+        let slot = Slot::new(owner, state);
+        groups.tombstones.remove(&group);
+        groups.slots.insert(group, Arc::clone(&slot));
         GroupStore::new(self.clone(), slot)
     }
 
@@ -126,27 +129,50 @@ impl GroupLog {
     /// # Errors
     /// [`Error::NotFound`]; as for [`sync`](Self::sync).
     pub fn remove_group(&self, group: u64) -> Result<(), Error> {
-        let (shared, slot) = (self.shared(), self.slot(group)?);
+        let (shared, slot) = match self.slot(group) {
+            Err(Error::Removed { .. }) => return self.sync(),
+            slot => (self.shared(), slot?),
+        };
         let record = slot.owner.begin(0);
         let _space = shared.admit(cost(&record), Purpose::Release)?;
         let mut state = slot.state.write();
         if let Some(removed) = state.take() {
             shared.journal.stage([(Kind::Remove, record.into())], Origin::Group);
             shared.counters.update(Usage::of(Some(&removed)), Usage::of(None));
+            shared.counters.removals.fetch_add(1, Relaxed);
         }
         drop(state);
+        let mut groups = shared.groups.write();
+        if groups.slots.get(&group).is_some_and(|it| Arc::ptr_eq(it, &slot)) {
+            groups.slots.remove(&group);
+            groups.tombstones.insert(group, slot.owner.member);
+        }
+        drop(groups);
         self.sync()
     }
 
     fn slot(&self, group: u64) -> Result<Arc<Slot>, Error> {
-        self.shared().groups.read().get(&group).cloned().ok_or(Error::NotFound { group })
+        let Groups { slots, tombstones } = &*self.shared().groups.read();
+        slots.get(&group).cloned().ok_or_else(|| match tombstones.get(&group) {
+            Some(&member) => Error::Removed { group, member },
+            None => Error::NotFound { group },
+        })
+    }
+
+    /// The member that was removed from a group last, unless the group exists again.
+    #[must_use]
+    pub fn tombstone(&self, group: u64) -> Option<u64> {
+        match self.slot(group).and_then(|slot| slot.read(|_| Ok(()))) {
+            Err(Error::Removed { member, .. }) => Some(member),
+            _ => None,
+        }
     }
 
     /// The ids of the groups that exist, ascending.
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
-        let groups = self.shared().groups.read();
-        groups.iter().filter(|(_, slot)| slot.state.read().is_some()).map(|(id, _)| *id).collect()
+        let slots = &self.shared().groups.read().slots;
+        slots.iter().filter(|(_, slot)| slot.state.read().is_some()).map(|(id, _)| *id).collect()
     }
 
     /// Makes everything that any group has appended durable. This takes one sync, and one write for each 4 MiB. Callers
@@ -195,7 +221,9 @@ impl GroupLog {
             sweeps: counters.sweeps.load(Relaxed),
             ..Stats::default()
         };
-        for slot in groups.read().values() {
+        let Groups { slots, tombstones } = &*groups.read();
+        stats.tombstones = tombstones.len() as u64;
+        for slot in slots.values() {
             match &*slot.state.read() {
                 Some(group) => {
                     stats.groups += 1;

@@ -3,7 +3,10 @@
 //! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they repeat
 //! what the records before them say, and so they are skipped (G3).
 
-use std::{collections::HashMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, HashMap, hash_map::Entry},
+    ops::ControlFlow,
+};
 
 use oarlock_wal::{EntryRef, Wal};
 
@@ -15,28 +18,31 @@ use crate::{
     table::decode_table,
 };
 
+const OTHER_MEMBER: Malformed = Malformed("it is not of its group's member");
+
 /// What the records so far say about a group.
 enum Known {
     /// It has records, whose effect its table will show. These are the parts of that so far, and the record that
     /// continues them.
     Awaited(Vec<u8>, u64),
     Live(u64, Box<Group>),
-    Removed(u64),
 }
 
 pub(crate) struct Replayed {
-    /// In no order; without a state for a tombstone.
-    pub(crate) groups: Vec<(Owner, Option<Group>)>,
+    /// In no order.
+    pub(crate) groups: Vec<(Owner, Group)>,
+    /// By group, the member that was removed.
+    pub(crate) tombstones: BTreeMap<u64, u64>,
     /// The size of the records that were read.
     pub(crate) bytes: u64,
 }
 
 pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
     let (start, end) = (replay_start(wal), wal.last_index() + 1);
-    let (mut groups, mut bytes) = (HashMap::new(), 0);
+    let (mut groups, mut tombstones, mut bytes) = (HashMap::new(), BTreeMap::new(), 0);
     let flow = wal.visit(start..end, |record| {
         bytes += cost(record.data);
-        match apply(&mut groups, record) {
+        match apply(&mut groups, &mut tombstones, record) {
             Ok(()) => ControlFlow::Continue(()),
             Err(Malformed(what)) => {
                 ControlFlow::Break(Error::Corrupt { record: record.index, what })
@@ -52,17 +58,38 @@ pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
         }
         Known::Live(member, mut state) => {
             state.extents.shrink_to_fit();
-            Ok((Owner { group, member }, Some(*state)))
+            Ok((Owner { group, member }, *state))
         }
-        Known::Removed(member) => Ok((Owner { group, member }, None)),
     };
-    Ok(Replayed { groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?, bytes })
+    Ok(Replayed {
+        groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?,
+        tombstones,
+        bytes,
+    })
 }
 
-fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), Malformed> {
+fn apply(
+    groups: &mut HashMap<u64, Known>,
+    tombstones: &mut BTreeMap<u64, u64>,
+    record: EntryRef<'_>,
+) -> Result<(), Malformed> {
     let (kind, mut input) = (Kind::from_number(record.kind)?, Input(record.data));
     let Owner { group, member } = Owner::decode(&mut input)?;
-    let known = groups.entry(group).or_insert_with(|| Known::Awaited(Vec::new(), 0));
+    if kind == Kind::Remove {
+        let own = match groups.remove(&group) {
+            Some(Known::Live(own, _)) => own,
+            _ => member,
+        };
+        let last = *tombstones.entry(group).or_insert(own);
+        return if last == member { Ok(()) } else { Err(OTHER_MEMBER) };
+    }
+    let known = match groups.entry(group) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(place) => match tombstones.remove(&group) {
+            Some(last) if kind != Kind::Create || member <= last => return Err(OTHER_MEMBER),
+            _ => place.insert(Known::Awaited(Vec::new(), 0)),
+        },
+    };
     match (kind, &mut *known) {
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
             state.extents.reserve(1); // by doubling, which copies less; the rest is given back at the end
@@ -73,13 +100,6 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
             state.adopt(span, record.index, cost(record.data) as u32)?;
         }
         (Kind::Create, Known::Awaited(..)) => *known = Known::Live(member, Box::default()),
-        (Kind::Create, Known::Removed(last)) if *last < member => {
-            *known = Known::Live(member, Box::default());
-        }
-        (Kind::Remove, Known::Awaited(..)) => *known = Known::Removed(member),
-        (Kind::Remove, Known::Live(own, _) | Known::Removed(own)) if *own == member => {
-            *known = Known::Removed(member);
-        }
         (Kind::TablePart | Kind::Table, Known::Awaited(table, next)) => {
             if !table.is_empty() && *next != record.index {
                 return Err(Malformed("it does not continue its table"));
@@ -92,7 +112,7 @@ fn apply(groups: &mut HashMap<u64, Known>, record: EntryRef<'_>) -> Result<(), M
         }
         (Kind::Batch | Kind::Copy, Known::Awaited(..)) => {}
         (Kind::TablePart | Kind::Table, Known::Live(own, _)) if *own == member => {}
-        _ => return Err(Malformed("it is not of its group's member")),
+        _ => return Err(OTHER_MEMBER),
     }
     Ok(())
 }

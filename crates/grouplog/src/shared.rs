@@ -17,9 +17,17 @@ use crate::{Error, format::Owner, group::Group, journal::Journal};
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) journal: Journal,
-    /// With the tombstones.
-    pub(crate) groups: RwLock<BTreeMap<u64, Arc<Slot>>>,
+    pub(crate) groups: RwLock<Groups>,
     pub(crate) counters: Counters,
+}
+
+/// Each group is in one of these maps.
+#[derive(Debug)]
+pub(crate) struct Groups {
+    /// A slot stays here for a moment after its removal.
+    pub(crate) slots: BTreeMap<u64, Arc<Slot>>,
+    /// The member that was removed last.
+    pub(crate) tombstones: BTreeMap<u64, u64>,
 }
 
 /// The latest member of a group. A later one gets a new slot.
@@ -44,6 +52,8 @@ pub(crate) struct Counters {
     pub(crate) tables: AtomicU64,
     /// Finished sweeps; a count.
     pub(crate) sweeps: AtomicU64,
+    /// Groups that were removed since the log was opened; a count.
+    pub(crate) removals: AtomicU64,
 }
 
 /// The bytes that a table takes for a group, without its metadata and lists, and for an item in these: more than usual.
@@ -60,9 +70,13 @@ pub(crate) struct Usage {
 impl Usage {
     pub(crate) const NONE: Self = Self { live: 0, table: 0 };
 
+    pub(crate) const fn of_tombstones(count: u64) -> Self {
+        Self { live: 0, table: 64 * count }
+    }
+
     /// Of a group, or of its tombstone.
     pub(crate) fn of(group: Option<&Group>) -> Self {
-        let Some(group) = group else { return Self { live: 0, table: 64 } };
+        let Some(group) = group else { return Self::of_tombstones(1) };
         let items = (group.extents.len() + group.terms.len()) as u64;
         Self {
             live: group.live,
@@ -88,8 +102,8 @@ impl Counters {
 }
 
 impl Slot {
-    pub(crate) fn new(owner: Owner, group: Option<Group>) -> Arc<Self> {
-        Arc::new(Self { owner, state: RwLock::new(group), is_open: Mutex::new(false) })
+    pub(crate) fn new(owner: Owner, group: Group) -> Arc<Self> {
+        Arc::new(Self { owner, state: RwLock::new(Some(group)), is_open: Mutex::new(false) })
     }
 
     pub(crate) const fn removed(&self) -> Error {

@@ -49,12 +49,55 @@ impl GroupStore {
         self.slot.owner.member
     }
 
+    /// Like [`append`](LogStore::append), but on a full disk the batch may use the space that the log keeps for
+    /// removals and releases. Use it only for small records that lead to those, such as the decision to remove a group.
+    ///
+    /// # Errors
+    /// As for `append`.
+    pub fn append_from_reserve(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
+        self.stage(batch, true)
+    }
+
+    fn stage(&mut self, batch: &LogBatch<'_>, uses_reserve: bool) -> Result<(), LogError> {
+        let journal = &self.log.shared().journal;
+        journal.check()?;
+        self.slot.read(|group| check(group, batch))?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        // A copy, so that the group keeps no larger buffer in memory.
+        let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
+        let mut change =
+            Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
+        let (mut records, mut rest) = (Vec::new(), batch.entries);
+        loop {
+            let mut bytes = 0;
+            let fits = |entry: &&Entry| {
+                let is_first = bytes == 0;
+                bytes += body_len(entry);
+                is_first || (bytes <= journal.record_bytes && entry.term == rest[0].term)
+            };
+            let (entries, later) = rest.split_at(rest.iter().take_while(fits).count());
+            if later.is_empty() {
+                change.hard_state.clone_from(&batch.hard_state);
+                change.compact = batch.compact.clone().map(Box::new);
+            }
+            let next = record(self.slot.owner, std::mem::take(&mut change), entries);
+            if later.is_empty() {
+                return self.write(records, next, uses_reserve);
+            }
+            records.push(next);
+            rest = later;
+        }
+    }
+
     /// Stages the records as one unit, and applies them. The caller has checked that they fit the group's state, which
     /// only this store changes.
     fn write(
         &mut self,
         earlier: Vec<(Change, Bytes)>,
         last: (Change, Bytes),
+        uses_reserve: bool,
     ) -> Result<(), LogError> {
         let (shared, records) = (self.log.shared(), || earlier.iter().chain([&last]));
         let bytes = records().map(|(_, data)| cost(data)).sum();
@@ -63,6 +106,7 @@ impl GroupStore {
         }
         let any = |has: fn(&Change) -> bool| records().any(|(change, _)| has(change));
         let purpose = match () {
+            () if uses_reserve => Purpose::Release,
             () if any(|it| it.entries.is_some()) => Purpose::Growth,
             () if any(|it| {
                 it.install.is_some() || it.compact.is_some() || it.release.is_some()
@@ -121,36 +165,7 @@ impl LogStore for GroupStore {
     }
 
     fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
-        let journal = &self.log.shared().journal;
-        journal.check()?;
-        self.slot.read(|group| check(group, batch))?;
-        if batch.is_empty() {
-            return Ok(());
-        }
-        // A copy, so that the group keeps no larger buffer in memory.
-        let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
-        let mut change =
-            Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
-        let (mut records, mut rest) = (Vec::new(), batch.entries);
-        loop {
-            let mut bytes = 0;
-            let fits = |entry: &&Entry| {
-                let is_first = bytes == 0;
-                bytes += body_len(entry);
-                is_first || (bytes <= journal.record_bytes && entry.term == rest[0].term)
-            };
-            let (entries, later) = rest.split_at(rest.iter().take_while(fits).count());
-            if later.is_empty() {
-                change.hard_state.clone_from(&batch.hard_state);
-                change.compact = batch.compact.clone().map(Box::new);
-            }
-            let next = record(self.slot.owner, std::mem::take(&mut change), entries);
-            if later.is_empty() {
-                return self.write(records, next);
-            }
-            records.push(next);
-            rest = later;
-        }
+        self.stage(batch, false)
     }
 
     fn max_batch(&self) -> u64 {
@@ -172,7 +187,7 @@ impl LogStore for GroupStore {
             return Ok(());
         }
         let change = Change { release: Some(before), ..Change::default() };
-        self.write(Vec::new(), record(self.slot.owner, change, &[]))
+        self.write(Vec::new(), record(self.slot.owner, change, &[]), false)
     }
 
     /// The size of this group's records that hold entries.

@@ -19,7 +19,7 @@ use oarlock_wal::Error::{Corrupt, NoSpace, OutOfRange};
 use self::schedule::{Plan, Schedule};
 use crate::{
     Error,
-    format::{Change, Kind, Span, record},
+    format::{Change, Kind, Owner, Span, record},
     group::{Extent, LOST},
     journal::{Origin, cost, replay_start},
     reader,
@@ -90,18 +90,20 @@ impl Sweeps {
         while bytes < SLICE_BYTES.min(journal.unit_limit / 4) + since {
             let after = sweep.done.map_or(Bound::Unbounded, Bound::Excluded);
             let groups = shared.groups.read();
-            let next = groups.range((after, Bound::Unbounded)).next().map(|(_, it)| Arc::clone(it));
+            let range = (after, Bound::Unbounded);
+            let live = groups.slots.range(range).next().map(|(id, it)| (*id, Some(Arc::clone(it))));
+            let removed = groups.tombstones.range(range).next().map(|(id, _)| (*id, None));
             drop(groups);
-            let Some(slot) = next else {
+            let Some((group, slot)) = live.into_iter().chain(removed).min_by_key(|it| it.0) else {
                 journal.restart_at(sweep.start, sweep.keep)?;
                 shared.counters.sweeps.fetch_add(1, Relaxed);
                 self.schedule.finish(sweep.plan, sweep.table_bytes, journal.wal.first_index());
                 self.running = None;
                 return Ok(true);
             };
-            bytes += match sweep.copy(shared, &slot)? {
+            bytes += match slot.map_or(Ok(None), |slot| sweep.copy(shared, &slot))? {
                 Some(work) => work,
-                None => sweep.finish_group(shared, slot.owner.group)?,
+                None => sweep.finish_group(shared, group)?,
             };
         }
         // Otherwise the next round would wait for all slices since the last one.
@@ -190,8 +192,12 @@ impl Sweep {
         drop(shared.admit(0, Purpose::Sweep)?);
         // A later member must not be created meanwhile. Beside a tombstone, only the lock of the map prevents that.
         let groups = shared.groups.read();
-        let slot = Arc::clone(&groups[&group]);
-        let state = slot.state.read();
+        let slot = groups.slots.get(&group).cloned();
+        let owner = slot
+            .as_ref()
+            .map_or_else(|| Owner { group, member: groups.tombstones[&group] }, |it| it.owner);
+        let guard = slot.as_ref().map(|slot| slot.state.read());
+        let state = guard.as_ref().and_then(|it| it.as_ref());
         let _groups = state.is_none().then_some(groups);
         let numbers = state.iter().flat_map(|it| &it.extents).map(|extent| extent.record);
         self.keep = numbers.filter(|record| *record != LOST).fold(self.keep, u64::min);
@@ -199,9 +205,9 @@ impl Sweep {
         if self.plan.is_rotation {
             return Ok(0);
         }
-        let piece = |bytes: &[u8]| Bytes::from([&slot.owner.begin(0)[..], bytes].concat());
+        let piece = |bytes: &[u8]| Bytes::from([&owner.begin(0)[..], bytes].concat());
         let mut records = vec![(Kind::Remove, piece(&[]))];
-        if let Some(state) = &*state {
+        if let Some(state) = state {
             let table = encode_table(state);
             records = table
                 .chunks(shared.journal.record_bytes)
@@ -257,7 +263,7 @@ mod tests {
         let log = crate::Options::new().wal(wal).threads(false).create("/log").expect("empty");
         let mut store = log.create_group(1, 1).expect("new");
         store.append(&LogBatch::of(&entries(1, 3, 1))).expect("no fault");
-        let slot = Arc::clone(&log.shared().groups.read()[&1]);
+        let slot = Arc::clone(&log.shared().groups.read().slots[&1]);
         let run = [slot.state.read().as_ref().expect("live").place(0)];
         let (_, copy) = record(slot.owner, Change::default(), &entries(1, 3, 1));
         store.append(&LogBatch::of(&entries(1, 3, 2))).expect("no fault");

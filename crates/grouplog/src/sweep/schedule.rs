@@ -13,6 +13,10 @@ const TABLE_RATIO: u64 = 16;
 /// The oldest entries are copied only while the records take this many times the space of the live ones. So an entry
 /// is copied again only after twice the live bytes were appended, and at most 1.5 bytes are written for each.
 const SPACE_RATIO: u64 = 3;
+/// A replay reads all that a removed group has written since the last sweep, which is at least about so many bytes. A
+/// sweep is due once that is more than its tables take, and more than the least.
+const REMOVED_BYTES: u64 = 2 << 10;
+const MIN_REMOVED_BYTES: u64 = 256 << 10;
 
 /// What a sweep does.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +42,8 @@ pub(super) struct Schedule {
     /// The bytes that groups had appended and freed when the last sweep with tables began.
     appended: u64,
     freed: u64,
+    /// The number of removals at that time.
+    removals: u64,
     /// Whether the last sweep has copied, and not freed the segments for which it did.
     is_stuck: bool,
     /// A full disk begins a *lap* of rotations, unless no group has appended since the last one began. The bound is
@@ -55,6 +61,7 @@ impl Schedule {
             replayed,
             appended: 0,
             freed: 0,
+            removals: 0,
             is_stuck: false,
             lap_began: None,
             lap_end: 0,
@@ -67,9 +74,13 @@ impl Schedule {
         let (appended, freed) = (journal.total(Origin::Group), counters.freed.load(Relaxed));
         let (used, live) = (journal.used(), counters.live.load(Relaxed));
         let interval = self.interval.max(TABLE_RATIO * self.table_bytes);
-        let is_wasteful = used > interval.saturating_mul(2).saturating_add(SPACE_RATIO * live);
+        let removals = counters.removals.load(Relaxed);
+        let has_removed =
+            (removals - self.removals) * REMOVED_BYTES >= self.table_bytes.max(MIN_REMOVED_BYTES);
+        let slack = if has_removed { self.table_bytes } else { interval };
+        let is_wasteful = used > slack.saturating_mul(2).saturating_add(SPACE_RATIO * live);
         let changed = (self.replayed + appended - self.appended).max(freed - self.freed);
-        let is_due = changed >= interval || (is_wasteful && !self.is_stuck);
+        let is_due = has_removed || changed >= interval || (is_wasteful && !self.is_stuck);
         let is_full = (is_due || journal.may_be_full())
             && matches!(journal.prepare(), Err(oarlock_wal::Error::NoSpace { .. }));
         if is_full && self.lap_began.replace(appended) != Some(appended) {
@@ -95,6 +106,7 @@ impl Schedule {
             }
         };
         (self.appended, self.freed, self.replayed) = (appended, freed, 0);
+        self.removals = removals;
         Some(Plan { horizon, is_rotation: false, copy_bytes: journal.record_bytes as u64 })
     }
 
@@ -115,7 +127,7 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let horizon = Some(journal.wal.release_point(1)).filter(|horizon| *horizon > 0)?;
     let copy_bytes = journal.record_bytes as u64 / 2;
     let (mut bytes, mut largest) = (0, copy_bytes);
-    let slots: Vec<_> = shared.groups.read().values().cloned().collect();
+    let slots: Vec<_> = shared.groups.read().slots.values().cloned().collect();
     for slot in slots {
         let state = slot.state.read();
         let extents = state.iter().flat_map(|group| &group.extents);

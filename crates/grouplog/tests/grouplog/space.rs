@@ -256,3 +256,20 @@ fn an_entry_from_larger_segments_stays_where_it_is() {
     }
     assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }
+
+/// G5.
+#[test]
+fn a_replay_reads_little_of_groups_that_were_removed() {
+    const GROUPS: u64 = 2000;
+    let disk = SimDisk::new();
+    let log = options(&disk).sweep_bytes(64 << 20).create(DIR).expect("an empty disk");
+    for group in 1..=GROUPS {
+        let mut store = log.create_group(group, 1).expect("new");
+        (0..10).for_each(|_| push(&mut store, 100).expect("no fault"));
+        log.remove_group(group).expect("it exists");
+        sweep(&log);
+    }
+    let records = log.wal().last_index() - log.wal().first_index();
+    assert!(records < 4 * GROUPS, "G5: {records} records");
+    assert_eq!((log.tombstone(GROUPS), log.tombstone(GROUPS + 1)), (Some(1), None));
+}
