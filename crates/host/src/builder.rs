@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::letters::Stage;
+use oarlock_host_core::members::token_id;
 use oarlock_raftnode::hosted::Memory;
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport, check_peer_urls};
 use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};
@@ -13,8 +15,6 @@ use oarlock_raftnode::{Config, Levels};
 use crate::engine::{Engine, warn_if_unspecified};
 use crate::groups::{Groups, Settings, SnapshotDirs, adopt_copy};
 use crate::guard::Guard;
-use crate::letters::Stage;
-use crate::members::token_id;
 use crate::peers::{Links, Router, Timing};
 use crate::queue::{Clock, Jobs};
 use crate::record::Record;

@@ -386,8 +386,8 @@ fn remedy(cause: &Error) -> &'static str {
              by `Host::rescue` if the group has no majority"
         }
         Some(Remedy::SaveAndReplace) => {
-            ": it may hold the only copy of acknowledged writes, so copy the host's directory; then call \
-             `Host::remove`, and replace the member by `Host::move_member` on another of the group's hosts"
+            ": it may hold the only copy of acknowledged writes, so copy the host's directory while it is shut down; \
+             then call `Host::remove`, and replace the member by `Host::move_member` on another of its hosts"
         }
         Some(Remedy::Upgrade) => ": start a newer version",
         _ => ": fix the cause, and call `Host::restart`",

@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use oarlock_host_core::members::{GroupMember, generation_of};
 use oarlock_raftnode::{ApplyError, Committed, SnapshotView, StateMachine};
 
 use crate::Error;
-use crate::members::{GroupMember, generation_of};
 use crate::peers::Descriptor;
 
 /// A group's member on this host.
@@ -42,7 +42,7 @@ pub(crate) trait Fork: Send + Sync {
 
 impl Group {
     /// The index at which the log of a forked group begins.
-    pub const FORK_INDEX: u64 = 1;
+    pub const FORK_INDEX: u64 = oarlock_host_core::members::FORK_INDEX;
 
     /// The longest [descriptor](Self::describe), in bytes.
     pub const MAX_DESCRIPTOR: usize = 16 << 10;

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_grouplog::LogError;
+use oarlock_host_core::letters::Stage;
 use oarlock_raftnode::bootstrap::{self, Decision};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{PeerInfo, Refusal};
 use parking_lot::{Condvar, Mutex};
 
 use crate::Error;
-use crate::letters::Stage;
 use crate::peers::Admission;
 use crate::record::{Checked, Hello, Record};
 use crate::verdicts::{Break, PROBE_TIMEOUT, Verdict, Verdicts};

@@ -222,7 +222,8 @@ impl<M: Machines> Host<M> {
     /// and the group refuses a second one.
     ///
     /// # Errors
-    /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`]; as for [`group`](Self::group).
+    /// [`Error::UnknownHost`], [`Error::LostHost`], [`Error::HasMember`]; as for [`group`](Self::group). If the member
+    /// here has yet to apply its log, the group itself refuses a second member on `host`.
     pub fn add_member(
         &self,
         group: u64,
@@ -287,7 +288,8 @@ impl<M: Machines> Host<M> {
 
     /// Stops dialling another host, and no longer accepts its messages. Its members count as failed. A host that is
     /// [listed](crate::HostBuilder::hosts) is known again after the next start. If a group needs a
-    /// [rescue](Self::rescue), do not remove a lost host until the rescue has named it.
+    /// [rescue](Self::rescue), do not remove a lost host until the rescue has named it, unless an
+    /// [`Obstacle`](crate::Obstacle) advises that.
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
         self.0.groups.engine.guard.forget(host);

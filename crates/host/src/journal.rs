@@ -1,11 +1,14 @@
 //! What a host has to remember about groups beyond their own logs. These facts are the entries of group 0.
 //!
-//! The [record](crate::record) is rewritten as a whole, so it holds only what is under way. A fact is appended once and
-//! stays, as a tombstone does. It names its group by the cluster id too, because a group's id may be used again.
+//! The [record](crate::record) is rewritten as a whole, so it holds only what is under way. A fact is appended once,
+//! and stays until a compaction finds it obsolete. It names its group by the cluster id too, because a group's id may
+//! be used again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_grouplog::{GroupStore, LogBatch, LogStore};
+use oarlock_host_core::origin::{Lineage, Origin, Split};
+use oarlock_raftnode::SnapshotMark;
 use oarlock_raftnode::membership::History;
 use oarlock_raftnode::raft::eraftpb::Entry;
 use prost::{Message, Oneof};
@@ -15,6 +18,8 @@ use crate::Error;
 /// So that an entry stays far below the size of a segment.
 const FACTS_PER_ENTRY: usize = 256;
 const READ_BYTES: u64 = 1 << 20;
+/// A shorter journal is not worth a compaction.
+const MIN_COMPACTED_FACTS: usize = 256;
 
 #[derive(Clone, PartialEq, Message)]
 struct Facts {
@@ -29,7 +34,7 @@ pub(crate) struct Fact {
     #[prost(fixed64, tag = "2")]
     cluster: u64,
     /// `None` for a kind of a later version, which is skipped.
-    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     kind: Option<Kind>,
 }
 
@@ -39,7 +44,7 @@ pub(crate) enum Kind {
     #[prost(uint64, tag = "4")]
     Inherited(u64),
     #[prost(message, tag = "5")]
-    Origin(Origin),
+    Origin(Box<Origin>),
     /// A member that is no founder has booted here.
     #[prost(message, tag = "6")]
     Booted(()),
@@ -54,6 +59,18 @@ pub(crate) enum Kind {
     Undelivered(bool),
     #[prost(message, tag = "10")]
     Pause(Pause),
+    /// This leaving member is to be destroyed. An earlier release lets it leave in its own time.
+    #[prost(uint64, tag = "11")]
+    Discarded(u64),
+    /// Only these hosts have yet to confirm an undelivered deletion.
+    #[prost(message, tag = "12")]
+    Unconfirmed(Hosts),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Hosts {
+    #[prost(uint32, repeated, tag = "1")]
+    pub(crate) ids: Vec<u32>,
 }
 
 /// A member waits before a split whose child's id is taken, or has passed it.
@@ -80,38 +97,6 @@ impl Kind {
     }
 }
 
-/// How a group came about. Invitations carry it.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Origin {
-    #[prost(message, optional, tag = "1")]
-    pub(crate) split: Option<Split>,
-    /// That of the group itself or of its first ancestor, if the founders invite each other.
-    #[prost(message, optional, tag = "2")]
-    pub(crate) creation: Option<Creation>,
-    /// Whether the group has another id than its split names.
-    #[prost(bool, tag = "3")]
-    pub(crate) is_renamed: bool,
-}
-
-/// The parent's entry that has forked a group.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub(crate) struct Split {
-    #[prost(uint64, tag = "1")]
-    pub(crate) parent: u64,
-    #[prost(fixed64, tag = "2")]
-    pub(crate) cluster: u64,
-    #[prost(uint64, tag = "3")]
-    pub(crate) index: u64,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Creation {
-    #[prost(uint64, tag = "1")]
-    pub(crate) group: u64,
-    #[prost(uint32, repeated, tag = "2")]
-    pub(crate) founders: Vec<u32>,
-}
-
 /// All facts, in memory.
 #[derive(Default)]
 pub(crate) struct Journal {
@@ -125,48 +110,141 @@ pub(crate) struct Journal {
     leaving: BTreeMap<u64, (u64, u64)>,
     /// The same for the pauses that are not over.
     pub(crate) pauses: BTreeMap<u64, (Pause, u64)>,
+    /// Those of the leaving members that are to be destroyed, by group.
+    pub(crate) discarded: BTreeMap<u64, u64>,
     /// Group, cluster id and history id.
     deleted: BTreeSet<(u64, u64, u64)>,
-    /// Group and cluster id.
-    pub(crate) undelivered: BTreeSet<(u64, u64)>,
+    /// By group and cluster id, the hosts that have yet to confirm; none if that is not recorded.
+    pub(crate) undelivered: BTreeMap<(u64, u64), Vec<u32>>,
+    /// The number of facts in the log, and how many of them the last compaction has kept.
+    stored: usize,
+    compacted: usize,
 }
 
 impl Journal {
     pub(crate) fn read(store: &GroupStore) -> Result<Self, Error> {
-        let (reader, mut journal) = (store.reader(), Self::default());
+        let (reader, mut journal, mut deleted) = (store.reader(), Self::default(), Vec::new());
         let (mut next, end) = (reader.first_index(), reader.last_index() + 1);
         while next < end {
             let entries = reader.entries(next, end, READ_BYTES).map_err(Error::Journal)?;
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
-                journal.add(Facts::decode(&entry.data[..]).map_err(|_| Error::Foreign)?.facts);
+                let mut facts = Facts::decode(&entry.data[..]).map_err(|_| Error::Foreign)?.facts;
+                // Most facts are deletions, in ascending order. A set is built from those at once much faster.
+                facts.retain(|fact| {
+                    let Some(Kind::Deleted(history)) = fact.kind else { return true };
+                    deleted.push((fact.group, fact.cluster, history));
+                    false
+                });
+                journal.add(facts);
             }
         }
+        journal.stored += deleted.len();
+        journal.deleted = deleted.into_iter().collect();
+        journal.compacted = journal.deleted.len() + journal.booted.len();
         Ok(journal)
     }
 
-    /// Appends without a sync.
-    pub(crate) fn write(store: &mut GroupStore, facts: &[Fact]) -> Result<(), Error> {
+    /// Appends without a sync. Facts that `free_space`, as removals do, may use the log's reserve (H21).
+    pub(crate) fn write(
+        store: &mut GroupStore,
+        facts: &[Fact],
+        free_space: bool,
+    ) -> Result<(), Error> {
         for chunk in facts.chunks(FACTS_PER_ENTRY) {
             let data = Facts { facts: chunk.to_vec() }.encode_to_vec().into();
             let index = store.reader().last_index() + 1;
-            store.append(&LogBatch::of(&[Entry { index, term: 1, data, ..Entry::default() }]))?;
+            let entries = [Entry { index, term: 1, data, ..Entry::default() }];
+            match free_space {
+                true => store.append_from_reserve(&LogBatch::of(&entries))?,
+                false => store.append(&LogBatch::of(&entries))?,
+            }
         }
         Ok(())
     }
 
+    /// Whether the journal has grown by an eighth since its last compaction, so that all compactions take linear time.
+    pub(crate) const fn wants_compaction(&self) -> bool {
+        self.stored >= self.compacted + self.compacted / 8 + MIN_COMPACTED_FACTS
+    }
+
+    /// Drops what only a member here needs, for each group that `is_gone`. A child keeps its split until it is deleted,
+    /// so that this host, also under release 4c74778, does not help it to a majority under its other id (H14).
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
+        self.inherited.retain(|(_, group), _| !is_gone(*group));
+        self.origins.retain(|&(cluster, group), origin| {
+            if origin.is_renamed || !is_gone(group) {
+                return true;
+            }
+            (origin.creation, origin.lineage) = (None, None);
+            let is_deleted = self
+                .deleted
+                .range((group, cluster, 0)..=(group, cluster, u64::MAX))
+                .next()
+                .is_some();
+            origin.split.is_some() && !(is_deleted && self.booted.contains(&(cluster, group)))
+        });
+        self.children.retain(|(_, child)| !is_gone(*child));
+        self.compacted = self.stored; // a compaction that fails is not repeated at once
+    }
+
+    /// The facts from which [`add`](Self::add) makes this journal. Adding them to it changes nothing.
+    pub(crate) fn facts(&self) -> Vec<Fact> {
+        let mut facts = Vec::new();
+        let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
+        self.inherited.iter().for_each(|(key, it)| add(Kind::Inherited(*it), key.1, key.0));
+        self.origins
+            .iter()
+            .for_each(|(key, it)| add(Kind::Origin(it.clone().into()), key.1, key.0));
+        self.booted.iter().for_each(|key| add(Kind::Booted(()), key.1, key.0));
+        self.leaving.iter().for_each(|(group, it)| add(Kind::Leaving(it.0), *group, it.1));
+        self.discarded.iter().for_each(|(group, it)| add(Kind::Discarded(*it), *group, 0));
+        self.pauses.iter().for_each(|(group, it)| add(Kind::Pause(it.0), *group, it.1));
+        self.deleted.iter().for_each(|it| add(Kind::Deleted(it.2), it.0, it.1));
+        for (&(group, cluster), hosts) in &self.undelivered {
+            add(Kind::Undelivered(true), group, cluster);
+            if !hosts.is_empty() {
+                add(Kind::Unconfirmed(Hosts { ids: hosts.clone() }), group, cluster);
+            }
+        }
+        facts
+    }
+
+    /// Replaces the entries of the journal by these facts. After a crash, the log has the old entries and some of the
+    /// new ones, or all new ones.
+    pub(crate) fn rewrite(store: &mut GroupStore, facts: &[Fact]) -> Result<(), Error> {
+        let last = store.reader().last_index();
+        Self::write(store, facts, false)?;
+        let mark = SnapshotMark::new(last, 1, <_>::default());
+        store.append(&LogBatch { compact: Some(mark), ..LogBatch::default() })?;
+        Ok(store.release(last + 1)?)
+    }
+
+    pub(crate) const fn note_compaction(&mut self, facts: usize) {
+        (self.stored, self.compacted) = (facts, facts);
+    }
+
     pub(crate) fn add(&mut self, facts: Vec<Fact>) {
+        self.stored += facts.len();
         for Fact { group, cluster, kind } in facts {
             match kind {
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
-                Some(Kind::Origin(origin)) => {
+                Some(Kind::Origin(mut origin)) => {
+                    // An earlier release has recorded only the split.
+                    origin.lineage = origin.lineage.or_else(|| Some(self.lineage(origin.split?)));
                     self.children.extend(origin.split.map(|split| (split.parent, group)));
-                    self.origins.insert((cluster, group), origin);
+                    self.origins.insert((cluster, group), *origin);
                 }
                 Some(Kind::Booted(())) => _ = self.booted.insert((cluster, group)),
                 Some(Kind::Leaving(member)) => _ = self.leaving.insert(group, (member, cluster)),
                 Some(Kind::Deleted(history)) => _ = self.deleted.insert((group, cluster, history)),
-                Some(Kind::Undelivered(true)) => _ = self.undelivered.insert((group, cluster)),
+                Some(Kind::Discarded(member)) => _ = self.discarded.insert(group, member),
+                Some(Kind::Undelivered(true)) => {
+                    _ = self.undelivered.entry((group, cluster)).or_default();
+                }
+                Some(Kind::Unconfirmed(Hosts { ids })) => {
+                    self.undelivered.entry((group, cluster)).and_modify(|hosts| *hosts = ids);
+                }
                 Some(Kind::Undelivered(false)) => _ = self.undelivered.remove(&(group, cluster)),
                 Some(Kind::Pause(pause)) if !pause.is_over => {
                     _ = self.pauses.insert(group, (pause, cluster));
@@ -189,11 +267,13 @@ impl Journal {
     /// No fact says that a member has gone, because its tombstone does.
     pub(crate) fn retain_kept(&mut self, exists: impl Fn(u64, u64) -> bool) {
         self.leaving.retain(|group, (member, _)| exists(*group, *member));
+        self.discarded.retain(|group, member| exists(*group, *member));
         self.pauses.retain(|group, (pause, _)| exists(*group, pause.member));
     }
 
     pub(crate) fn forget_kept(&mut self, group: u64) {
         self.leaving.remove(&group);
+        self.discarded.remove(&group);
         self.pauses.remove(&group);
     }
 
@@ -206,9 +286,16 @@ impl Journal {
         self.origins.get(&(cluster, group))
     }
 
+    /// That of the child of a split.
+    pub(crate) fn lineage(&self, split: Split) -> Lineage {
+        Lineage::below(split, self.origin(split.parent, split.cluster))
+    }
+
     /// The ids under which this host has known a cluster. Only a renamed child has two.
-    pub(crate) fn ids_of(&self, cluster: u64) -> impl Iterator<Item = (u64, &Origin)> {
-        self.origins.range((cluster, 0)..=(cluster, u64::MAX)).map(|(key, origin)| (key.1, origin))
+    pub(crate) fn ids_of(&self, cluster: u64) -> impl Iterator<Item = u64> {
+        let keys = (cluster, 0)..=(cluster, u64::MAX);
+        let known = self.origins.range(keys.clone()).map(|(key, _)| key);
+        known.chain(self.booted.range(keys)).map(|key| key.1)
     }
 
     /// Whether a member of this cluster that is no founder has booted here, under any id.
@@ -243,6 +330,7 @@ pub(crate) fn is_of_history(own: Option<History>, id: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use oarlock_host_core::origin::Creation;
 
     /// A fact of each kind, byte for byte, as `docs/host-format.md` gives the fields, and one of a later version.
     const ENTRY: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x20\x09\
@@ -264,13 +352,40 @@ mod tests {
             [*b"parent..", *b"child...", *b"history."].map(u64::from_le_bytes);
         let split = Split { parent: 1, cluster: parent, index: 9 };
         let creation = Some(Creation { group: 1, founders: vec![1, 2, 3] });
-        let origin = Origin { split: Some(split), creation, is_renamed: true };
+        let origin = Origin {
+            split: Some(split),
+            creation,
+            is_renamed: true,
+            lineage: Some(Lineage { root: parent, depth: 1, splits: Vec::new() }),
+        };
         assert_eq!((journal.origin(2, child), journal.children(1)), (Some(&origin), vec![2]));
         assert!(journal.has_booted(child) && !journal.has_booted(parent));
         assert!(journal.is_inherited(split) && !journal.is_inherited(Split { index: 10, ..split }));
         assert_eq!(journal.leaving(), [(1, 3, parent)]);
         assert_eq!(journal.pauses[&1], (Pause { member: 3, index: 9, is_over: false }, parent));
         assert_eq!(journal.deletions(1, parent).collect::<Vec<_>>(), [history]);
-        assert_eq!(journal.undelivered, [(1, parent)].into());
+        assert_eq!(journal.undelivered, [((1, parent), Vec::new())].into());
+    }
+
+    /// The facts and fields that release 4c74778 skips.
+    const ADDED: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x58\x03\
+        \x0a\x10\x08\x01\x11parent..\x62\x03\x0a\x01\x04\
+        \x0a\x28\x08\x03\x11grand...\x2a\x1b\x0a\x02\x08\x02\
+            \x22\x15\x09root....\x10\x02\x1a\x08\x08\x81\x01\x18\x89\x80\x80\x01";
+
+    #[test]
+    fn a_compaction_keeps_every_kind_of_fact_and_may_be_cut_short() {
+        assert_eq!(Facts::decode(ADDED).expect("facts").encode_to_vec(), ADDED);
+        let mut journal = Journal::default();
+        let written = Facts::decode(&[ENTRY, ADDED].concat()[..]).expect("facts").facts;
+        journal.add(written.clone());
+        let (facts, mut again) = (journal.facts(), Journal::default());
+        assert_eq!(facts.len(), written.len());
+        again.add(facts.clone());
+        assert_eq!(again.facts(), facts);
+        for fact in &facts {
+            journal.add(vec![fact.clone()]);
+            assert_eq!(journal.facts(), facts);
+        }
     }
 }

@@ -8,6 +8,8 @@ use oarlock_grouplog::logstore::log_scope::macros::*;
 
 /// The log of all groups, for its options and statistics.
 pub use oarlock_grouplog as grouplog;
+#[doc(inline)]
+pub use oarlock_host_core::{GroupRescue, Obstacle, RescuePlan, host_of};
 /// The sizes of caches and backlogs, for [`HostBuilder::memory`].
 pub use oarlock_raftnode::hosted::Memory;
 /// A group's node, its state machine and its settings.
@@ -34,8 +36,6 @@ pub use host::Host;
 
 mod journal;
 
-mod letters;
-
 mod machines;
 pub use machines::Machines;
 
@@ -43,9 +43,6 @@ mod maintenance;
 
 mod manual;
 pub use manual::ManualHost;
-
-mod members;
-pub use members::host_of;
 
 mod meters;
 
@@ -59,9 +56,6 @@ mod queue;
 mod record;
 
 mod rescue;
-
-mod rescue_plan;
-pub use rescue_plan::{GroupRescue, Obstacle, RescuePlan};
 
 mod run;
 

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
+use oarlock_host_core::letters::Stage;
+use oarlock_host_core::members::{GroupMember, token_id};
 use oarlock_raftnode::Levels;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
@@ -16,8 +18,6 @@ use prost::Message;
 
 use crate::Error;
 use crate::journal::{Fact, Journal};
-use crate::letters::Stage;
-use crate::members::{GroupMember, token_id};
 use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
@@ -289,7 +289,7 @@ impl Record {
             if keeps || next.binds_to_rescue() { KEEPING_VERSION } else { RECORD_VERSION };
         if next != *stored {
             let metadata = Some(next.encode_to_vec().into());
-            store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+            store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?; // H21
             store.sync()?;
             *stored = next;
             *self.2.write() = stored.lost.iter().copied().collect();
@@ -305,7 +305,7 @@ impl Record {
     /// Adds facts to the journal. They are durable before anything that any group appends later.
     pub(crate) fn add(&self, facts: Vec<Fact>) -> Result<(), Error> {
         let (store, _) = &mut *self.0.lock();
-        Journal::write(store, &facts).map(|()| self.1.write().add(facts))
+        Journal::write(store, &facts, false).map(|()| self.1.write().add(facts))
     }
 
     /// Returns when the facts are durable. After an error, they may be.
@@ -316,14 +316,23 @@ impl Record {
             let version = if keeps { KEEPING_VERSION } else { stored.version };
             if version != stored.version {
                 let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
-                store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+                store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
             }
-            Journal::write(store, &facts)?;
+            Journal::write(store, &facts, true)?;
             store.sync()?;
             stored.version = version;
             self.1.write().add(facts);
         }
         Ok(())
+    }
+
+    /// Rewrites the journal without what it knows of removed members.
+    pub(crate) fn compact_journal(&self, log: &GroupLog) -> Result<(), Error> {
+        let (store, _) = &mut *self.0.lock();
+        // Under this lock, so that a member which is created meanwhile finds its origin missing, and adds it again.
+        self.1.write().forget(|group| log.tombstone(group).is_some());
+        let facts = self.1.read().facts();
+        Journal::rewrite(store, &facts).map(|()| self.1.write().note_compaction(facts.len()))
     }
 
     pub(crate) fn has_journal(&self) -> bool {
@@ -514,6 +523,10 @@ impl Record {
 
     pub(crate) fn reservations(&self) -> Vec<(GroupMember, Bytes)> {
         self.0.lock().1.reservations.iter().map(|it| (it.owner(), it.descriptor.clone())).collect()
+    }
+
+    pub(crate) fn removals_under_way(&self) -> usize {
+        self.0.lock().1.removals.len()
     }
 
     pub(crate) fn removals(&self) -> Vec<GroupMember> {

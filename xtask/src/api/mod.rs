@@ -60,6 +60,7 @@ fn facade(library: &str) -> &str {
         "admission" | "core" | "linearizability" | "logstore" | "sessions" | "sim" | "wire" => {
             "oarlock_raftnode"
         }
+        "host_core" => "oarlock_host",
         "tls" => "oarlock_transport",
         "etcd_proto" => "oarlock_server",
         _ => library,

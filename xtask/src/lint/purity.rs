@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Crates that must stay pure.
-const PURE: &[&str] = &["membership", "auth", "kv", "wire", "core", "sessions"];
+const PURE: &[&str] = &["membership", "auth", "kv", "wire", "core", "sessions", "host-core"];
 
 /// Files of the pure crates, each with the one forbidden path that it may name, or `None` for all.
 const EXCEPTIONS: &[(&str, Option<&str>)] = &[

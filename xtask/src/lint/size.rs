@@ -27,7 +27,7 @@ const MAX_RAFTNODE_LINES: usize = 9800;
 
 /// The same for the host. A rescue stops, marks and boots members under the private claims of the table of groups, and
 /// shares the host's record with splits and removals.
-const MAX_HOST_LINES: usize = 9700;
+const MAX_HOST_LINES: usize = 9400;
 
 /// The same for the adapters to raft-rs and to openraft, which a user should be able to read at one sitting.
 const MAX_RAFT_STORAGE_LINES: usize = 1000;

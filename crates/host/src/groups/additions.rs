@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use oarlock_host_core::members::{member_on, next_member};
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{ChangeMembersError, Pending, ProposeError, ReadError};
 
 use super::table::Groups;
-use crate::members::{member_on, next_member};
 use crate::{Error, Machines};
 
 impl<M: Machines> Groups<M> {
@@ -18,7 +18,11 @@ impl<M: Machines> Groups<M> {
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
         let node = self.node(group)?;
         self.check_target(host)?;
-        if host == self.engine.guard.host || member_on(&node.cluster(), host).is_some() {
+        // A member that has yet to apply its log knows earlier members. Then the group judges, after the read.
+        let is_current = self.replica(group).is_some_and(|it| !it.is_replaying(&node));
+        if host == self.engine.guard.host
+            || is_current && member_on(&node.cluster(), host).is_some()
+        {
             return Err(Error::HasMember { group, host });
         }
         // A member that lags may not know the generations that have come and gone, and left tombstones.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{NodeEnd, Pending, Role};
 
 use super::quotas::{Plan, Seat, Transfer, plan};
 use super::summary::sound_followers;
 use super::table::Groups;
-use crate::members::host_of;
 use crate::{Error, Machines};
 
 /// The most transfers at a time. Each group refuses proposals during its own.
@@ -146,9 +146,12 @@ impl<M: Machines> Groups<M> {
     /// A group that has newly lost its leader is waited for `until` then.
     fn plan_balance(&self, mut notes: Notes, now: Instant, until: Instant) -> (Plan, Notes) {
         let linked = self.engine.links.linked();
+        let mut slow =
+            Vec::from_iter(linked.iter().copied().filter(|it| self.engine.links.is_slow(*it)));
+        slow.extend(self.is_slow(now).then_some(self.engine.guard.host));
         let (earlier, mut seats) = (std::mem::take(&mut notes.leaderless), Vec::new());
         for group in self.ids() {
-            let Some((seat, is_running)) = self.seat(group, &linked) else { continue };
+            let Some((seat, is_running)) = self.seat(group, &linked, &slow) else { continue };
             if is_running && seat.leader == 0 {
                 notes.leaderless.insert(group, earlier.get(&group).copied().unwrap_or(until));
             }
@@ -159,9 +162,13 @@ impl<M: Machines> Groups<M> {
         (plan(&seats, is_electing, |group| notes.tried.contains(&group)), notes)
     }
 
+    pub(super) fn is_slow(&self, now: Instant) -> bool {
+        self.engine.scheduler.elections.slow_until.lock().is_some_and(|until| now < until)
+    }
+
     /// The group, if it has a voter here, and whether that runs. One that has ended still counts for the quotas, which
     /// the other hosts compute with it.
-    fn seat(&self, group: u64, linked: &[u32]) -> Option<(Seat, bool)> {
+    fn seat(&self, group: u64, linked: &[u32], slow: &[u32]) -> Option<(Seat, bool)> {
         let node = self.node(group).ok()?;
         let (cluster, vitals, end) = (node.cluster(), node.vitals(), node.end());
         let mut candidates: Vec<_> = cluster.voters().map(|voter| voter.id).collect();
@@ -171,7 +178,9 @@ impl<M: Machines> Groups<M> {
         candidates.sort_unstable_by_key(|voter| host_of(*voter));
         let hosts = candidates.iter().copied().map(host_of).collect();
         candidates.retain(|voter| *voter == node.id() || linked.contains(&host_of(*voter)));
-        let priority = |voter: &u64| cluster.profile(*voter).priority();
+        // A slow host would give its leaderships up again (O51).
+        let priority =
+            |voter: &u64| (!slow.contains(&host_of(*voter)), cluster.profile(*voter).priority());
         let highest = candidates.iter().map(priority).max()?;
         candidates.retain(|voter| priority(voter) == highest);
         let leader = if end.is_none() { vitals.leader } else { 0 };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
+use oarlock_host_core::members::{GroupMember, founders, generation_of, name_of};
 use oarlock_raftnode::bootstrap::{
     Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
 };
@@ -15,10 +16,9 @@ use oarlock_raftnode::{
     SnapshotStore, StateMachine,
 };
 
-use super::table::{Claim, Entry, Groups, Removal, State};
+use super::table::{Claim, Entry, Groups, State};
 use crate::journal::Kind;
 use crate::machines::Output;
-use crate::members::{GroupMember, founders, generation_of, name_of};
 use crate::peers::{Descriptor, Endpoint, Invitation};
 use crate::record::RECORD_GROUP;
 use crate::run::{Mode, Replica};
@@ -79,13 +79,7 @@ impl<M: Machines> Groups<M> {
     /// Starts the members that the log holds, and resumes removals. A member that cannot start is down.
     pub(crate) fn reopen(self: &Arc<Self>) -> Result<(), Error> {
         self.recall_hosts()?;
-        for group in self.engine.guard.record.removals() {
-            self.set(
-                group.id,
-                Some(Entry { group, state: State::Removing(Removal::Decided(None)) }),
-            );
-            self.engine.scheduler.unsettled.lock().insert(group.id);
-        }
+        self.resume_removals();
         self.begin_journal()?;
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
@@ -173,7 +167,10 @@ impl<M: Machines> Groups<M> {
             Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
-        if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
+        // Before all other checks: programs that repeat their calls at every start expect this error (H19).
+        if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None)
+            || self.engine.log.tombstone(id).is_some_and(|last| last >= own.into())
+        {
             return Err(Error::Removed { group: id });
         }
         let lost = self.engine.guard.record.lost();
@@ -197,10 +194,6 @@ impl<M: Machines> Groups<M> {
         living: &BTreeSet<u32>,
         lost: u32,
     ) -> Result<(), Error> {
-        // Programs that repeat their calls at every start expect this error.
-        if matches!(self.engine.log.open_group(group), Err(LogFault::Removed { .. })) {
-            return Err(Error::Removed { group });
-        }
         let runs_elsewhere = self.engine.scheduler.mode == Mode::Threads
             && living.iter().any(|host| self.engine.links.cluster_on(*host, group).is_some());
         if runs_elsewhere { Ok(()) } else { Err(Error::LostHost { host: lost }) }
@@ -294,8 +287,7 @@ impl<M: Machines> Claim<M> {
                 );
                 Ok(())
             }
-            None if self.awaits_split(&origin) => Ok(()),
-            None if self.groups.accepts(group, &descriptor) => {
+            None if !self.awaits_split(&origin) && self.groups.accepts(group, &descriptor) => {
                 let booted = self.empty_log(member).and_then(|log| {
                     self.groups.add_origin(self.id, cluster.id(), &origin)?;
                     self.boot(log, &Boot::Join { id: member, cluster })
@@ -305,7 +297,11 @@ impl<M: Machines> Claim<M> {
                     booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
                 self.start(group, Ok(booted)).map(drop)
             }
-            _ => Ok(()),
+            None => {
+                self.groups.defer(self.id, from, member);
+                Ok(())
+            }
+            Some(_) => Ok(()),
         }
     }
 

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_host_core::members::host_of;
 use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::{Cluster, Member};
 
 use super::table::{Groups, State};
-use crate::journal::{Kind, is_of_history};
-use crate::members::host_of;
+use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Note, Subject};
 use crate::{Error, Machines};
 
@@ -129,36 +129,66 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// At the start.
-    pub(super) fn resume_orders(&self) {
-        let undelivered = self.engine.guard.record.journal().undelivered.clone();
-        self.deletions
-            .lock()
-            .orders
-            .extend(undelivered.into_iter().map(|it| (it, Order::default())));
+    /// The hosts that have to confirm a deletion. One that was declared lost never will.
+    fn confirming_hosts(&self) -> Vec<u32> {
+        let (guard, listed) = (&self.engine.guard, self.engine.links.ids().into_iter());
+        listed.filter(|host| !guard.record.is_lost(*host)).chain([guard.host]).collect()
     }
 
-    /// Repeats some deletions, and forgets those that all hosts have confirmed.
-    pub(super) fn follow_orders(self: &Arc<Self>) {
-        let links = &self.engine.links;
-        let (linked, mut hosts) = (links.linked(), links.ids());
-        hosts.push(self.engine.guard.host);
-        let (delivered, due): (Vec<_>, Vec<_>) = {
-            let Deletions { orders, next, .. } = &mut *self.deletions.lock();
-            let mut keys = orders.range(*next..).map(|(key, _)| *key);
-            let visited: Vec<_> = keys.by_ref().take(MAX_PER_VISIT).collect();
-            *next = keys.next().unwrap_or_default();
-            visited.into_iter().partition(|key| {
-                let is_delivered = hosts.iter().all(|host| orders[key].confirmed.contains(host));
-                is_delivered && orders.remove(key).is_some()
-            })
+    /// At the start.
+    pub(super) fn resume_orders(&self) {
+        let hosts = self.confirming_hosts();
+        let order = |(key, unconfirmed): (&(u64, u64), &Vec<u32>)| {
+            let has_confirmed =
+                |host: &&u32| !unconfirmed.is_empty() && !unconfirmed.contains(host);
+            (
+                *key,
+                Order {
+                    history: 0,
+                    confirmed: hosts.iter().filter(has_confirmed).copied().collect(),
+                },
+            )
         };
+        let orders = self.engine.guard.record.journal().undelivered.iter().map(order).collect();
+        self.deletions.lock().orders = orders;
+    }
+
+    /// Repeats some deletions, and records how far they have come once all linked hosts have confirmed them. So a
+    /// restart repeats them only to the hosts that were away.
+    pub(super) fn follow_orders(self: &Arc<Self>) {
+        let (links, hosts) = (&self.engine.links, self.confirming_hosts());
+        let (linked, own) = (links.linked(), self.engine.guard.host);
+        let (mut due, mut settled) = (Vec::new(), Vec::new());
+        {
+            let Deletions { orders, next, .. } = &mut *self.deletions.lock();
+            let mut visits = orders.range(*next..);
+            for (&key, order) in visits.by_ref().take(MAX_PER_VISIT) {
+                let ids = Vec::from_iter(
+                    hosts.iter().copied().filter(|it| !order.confirmed.contains(it)),
+                );
+                match ids.iter().any(|host| *host == own || linked.contains(host)) {
+                    true => due.push(key),
+                    false => settled.push((key, ids)),
+                }
+            }
+            *next = visits.next().map(|(key, _)| *key).unwrap_or_default();
+            settled
+                .iter()
+                .filter(|(_, ids)| ids.is_empty())
+                .for_each(|(key, _)| _ = orders.remove(key));
+        }
         let _hold = (!due.is_empty()).then(|| links.hold());
         due.into_iter().for_each(|key| self.send_order(key, &linked));
-        if !delivered.is_empty() {
-            let fact = |(group, cluster)| Kind::Undelivered(false).about(group, cluster);
-            let (guard, facts) =
-                (Arc::clone(&self.engine.guard), delivered.into_iter().map(fact).collect());
+        let journal = self.engine.guard.record.journal();
+        let fact = |(key @ (group, cluster), ids): (_, Vec<u32>)| match ids.is_empty() {
+            true => Some(Kind::Undelivered(false).about(group, cluster)),
+            false => (journal.undelivered.get(&key)? != &ids)
+                .then(|| Kind::Unconfirmed(Hosts { ids }).about(group, cluster)),
+        };
+        let facts: Vec<_> = settled.into_iter().filter_map(fact).collect();
+        drop(journal);
+        if !facts.is_empty() {
+            let guard = Arc::clone(&self.engine.guard);
             // If this is lost, the next start repeats them.
             self.engine.jobs.short.push(Box::new(move || _ = guard.record.add(facts)));
         }
@@ -200,6 +230,9 @@ impl<M: Machines> Groups<M> {
             Subject::LeavingDeleted => {
                 self.queue_deletion(note);
                 self.answer_leaver(note);
+            }
+            Subject::Deferred => {
+                _ = self.replica(group).inspect(|it| it.endpoint.invite_soon(note.from));
             }
             Subject::RivalWon => self.yield_to_rival(note),
             Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
@@ -244,7 +277,7 @@ impl<M: Machines> Groups<M> {
         let claims: BTreeMap<_, _> =
             claims.filter(|it| it.resume_fork().is_ok()).map(|it| (it.id, it)).collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
-        let mut failed = BTreeSet::new();
+        let mut failed = BTreeMap::new();
         for note @ &Note { subject, group, cluster, history, .. } in notes {
             let Some(claim) = claims.get(&group) else { continue };
             let member = self
@@ -262,7 +295,7 @@ impl<M: Machines> Groups<M> {
                         facts.push(Kind::Leaving(own.member).about(group, cluster));
                         leaving.insert(group, claim);
                     } else {
-                        failed.insert(own);
+                        failed.insert(group, claim);
                     }
                 }
                 _ => {}
@@ -272,7 +305,7 @@ impl<M: Machines> Groups<M> {
             }
             if subject == Subject::Delete
                 && host_of(note.from) == self.engine.guard.host
-                && !record.journal().undelivered.contains(&(group, cluster))
+                && !record.journal().undelivered.contains_key(&(group, cluster))
             {
                 facts.push(Kind::Undelivered(true).about(group, cluster));
             }
@@ -280,10 +313,7 @@ impl<M: Machines> Groups<M> {
         }
         record.add_durably(facts)?;
         leaving.into_values().for_each(|claim| claim.begin_leaving());
-        if !failed.is_empty() {
-            record.change_removals(&Vec::from_iter(failed.clone()), &[])?;
-            failed.into_iter().for_each(|group| self.stop_for_removal(group));
-        }
+        self.discard(&Vec::from_iter(failed.into_values()))?;
         let _hold = self.engine.links.hold();
         recorded.into_iter().for_each(|note| self.tell(note.answer(Subject::Confirmed)));
         Ok(())

@@ -7,11 +7,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::{host_of, member_on, replaced_by, shuffled};
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{NodeEnd, Pending};
 
 use super::table::Groups;
-use crate::members::{host_of, member_on, replaced_by, shuffled};
 use crate::{Error, Machines, Stayed};
 
 /// The most moves under way. It is more than the snapshots that two hosts take at a time, since a move also waits.

@@ -9,6 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use oarlock_grouplog::GroupStore;
+use oarlock_host_core::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
+use oarlock_host_core::origin::{Origin, Split};
 use oarlock_raftnode::bootstrap::found_from_state;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
@@ -16,8 +18,7 @@ use oarlock_raftnode::{ApplyError, StateMachine};
 
 use super::table::{Claim, Groups, State};
 use crate::group::{FirstState, Fork, MakeChild, first_state};
-use crate::journal::{Kind, Origin, Pause, Split};
-use crate::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
+use crate::journal::{Kind, Pause};
 use crate::record::RECORD_GROUP;
 use crate::{Error, Group, Machines};
 
@@ -78,12 +79,17 @@ impl<M: Machines> Groups<M> {
     /// The id and the origin of the child with this cluster id.
     fn name_child(&self, split: Split, named: u64, cluster: u64) -> (u64, Origin) {
         let journal = self.engine.guard.record.journal();
-        let renamed = journal.ids_of(cluster).find(|(_, it)| it.is_renamed).map(|(id, _)| id);
+        let renamed = Some(renamed_id(cluster)).filter(|id| journal.origin(*id, cluster).is_some());
         let creation =
             journal.origin(split.parent, split.cluster).and_then(|it| it.creation.clone());
         // One or two founders have all taken part in this split's commit, so none of them is still to come.
         let creation = creation.filter(|it| it.founders.len() > 2);
-        let origin = Origin { split: Some(split), creation, is_renamed: renamed.is_some() };
+        let origin = Origin {
+            split: Some(split),
+            creation,
+            is_renamed: renamed.is_some(),
+            lineage: Some(journal.lineage(split)),
+        };
         (renamed.unwrap_or(named), origin)
     }
 
@@ -92,7 +98,10 @@ impl<M: Machines> Groups<M> {
         let collision = self.collisions.lock().get(&parent).cloned();
         let (cluster, origin) = collision.ok_or(Error::NotPaused { group: parent })?;
         let (id, origin) = (renamed_id(cluster), Origin { is_renamed: true, ..origin });
-        self.engine.guard.record.add_durably(vec![Kind::Origin(origin).about(id, cluster)])?;
+        self.engine
+            .guard
+            .record
+            .add_durably(vec![Kind::Origin(origin.into()).about(id, cluster)])?;
         self.restart(parent).map(|_| id)
     }
 

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::shuffled;
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{Pending, Role, TransferError};
 
 use super::table::Groups;
-use crate::members::shuffled;
 use crate::{Error, Machines};
 
 /// The most transfers at a time.

@@ -4,12 +4,12 @@
 //! rescues or releases a member drops the mark in the same batch.
 
 use oarlock_grouplog::{GroupLog, GroupStore};
+use oarlock_host_core::letters::{Condition, Stage};
 use oarlock_raftnode::bootstrap::Metadata;
 use oarlock_raftnode::{LogBatch, LogError, LogStore};
 use prost::Message;
 
 use super::table::{Groups, State};
-use crate::letters::{Condition, Stage};
 use crate::record::{RECORD_GROUP, Record};
 use crate::{Error, Machines};
 

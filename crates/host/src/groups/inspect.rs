@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use oarlock_grouplog::GroupStore;
+use oarlock_host_core::letters::{Condition, Report, Voters};
+use oarlock_host_core::members::{GroupMember, replaced_by};
 use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay, stored_verdict};
-use oarlock_raftnode::membership::{Cluster, UncommittedTail};
+use oarlock_raftnode::membership::{Cluster, Member, UncommittedTail};
 use oarlock_raftnode::{
     ApplyError, Committed, LogStore, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
@@ -14,8 +16,6 @@ use super::hold::mark_of;
 use super::survivors::RESCUE;
 use super::table::Claim;
 use crate::Machines;
-use crate::letters::{Condition, Report, Voters};
-use crate::members::GroupMember;
 
 impl<M: Machines> Claim<M> {
     pub(super) fn inspect(&self, store: &GroupStore) -> Result<Report, ApplyError> {
@@ -61,6 +61,11 @@ pub(super) fn describe(
     quorums.dedup();
     let listed = cluster.members().map(|member| member.id);
     let members: BTreeSet<_> = listed.chain(quorums.iter().flatten().copied()).collect();
+    let rejoins = |it: &&Member| {
+        cluster.epoch() > 0
+            && cluster.awaits_promotion(it.id)
+            && replaced_by(&it.peer_urls).is_none()
+    };
     Report {
         group: group.id,
         member: group.member,
@@ -69,6 +74,7 @@ pub(super) fn describe(
         quorums: quorums.into_iter().map(|ids| Voters { ids }).collect(),
         members: members.into_iter().collect(),
         removed: cluster.removed().iter().copied().collect(),
+        joining: cluster.learners().filter(rejoins).map(|it| it.id).collect(),
         ..Report::default()
     }
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use oarlock_host_core::members::{founders, generation_of};
+use oarlock_host_core::origin::{Creation, Origin};
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::membership::Cluster;
 
 use super::boot::Founding;
 use super::table::{Claim, Groups};
-use crate::journal::{Creation, Kind, Origin, is_of_history};
+use crate::journal::{Kind, is_of_history};
 use crate::machines::Output;
-use crate::members::{founders, generation_of};
 use crate::peers::{Invitation, Note, Subject};
 use crate::{Error, Group, Machines};
 
@@ -35,7 +36,9 @@ impl<M: Machines> Groups<M> {
         }
         let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
         let origin = Origin { creation, ..Origin::default() };
-        self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
+        if self.engine.log.tombstone(id).is_none() {
+            self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
+        }
         let node = self.create(id, hosts, founding)?;
         // The member may be from an earlier call of `create`.
         self.engine.log.sync()?;
@@ -49,7 +52,7 @@ impl<M: Machines> Groups<M> {
         if record.journal().origin(id, cluster) == Some(origin) {
             return Ok(());
         }
-        record.add(vec![Kind::Origin(origin.clone()).about(id, cluster)])
+        record.add(vec![Kind::Origin(origin.clone().into()).about(id, cluster)])
     }
 
     /// Queues the job for an invitation.
@@ -77,7 +80,8 @@ impl<M: Machines> Groups<M> {
                 &founders.into_iter().collect(),
                 Founding::Invited,
             ) {
-                Ok(_) | Err(Error::Removed { .. }) => {}
+                // In a restore, the rescue gives this founder a tombstone, and waits for the join (H19).
+                Ok(_) | Err(Error::Removed { .. } | Error::Restoring) => {}
                 Err(Error::Stopped) => return,
                 Err(error) => {
                     log::warn!("host {own} cannot bootstrap group {first}: {error:?}");
@@ -87,6 +91,19 @@ impl<M: Machines> Groups<M> {
                 }
             }
             groups.queue_join(id, invitation);
+        });
+    }
+
+    /// Asks the `inviter` to invite this host's `member` again soon.
+    pub(super) fn defer(&self, group: u64, inviter: u64, member: u64) {
+        let subject = Subject::Deferred;
+        self.engine.links.send_note(Note {
+            subject,
+            group,
+            cluster: 0,
+            history: 0,
+            from: member,
+            to: inviter,
         });
     }
 
@@ -149,7 +166,7 @@ impl<M: Machines> Claim<M> {
     /// the `inviter` is told, because the winner's hellos may reach another group on its host.
     pub(super) fn has_rival(&self, cluster: &Cluster, inviter: u64) -> Result<bool, Error> {
         let journal = self.groups.engine.guard.record.journal();
-        let rival = journal.ids_of(cluster.id()).map(|(id, _)| id).find(|id| *id != self.id);
+        let rival = journal.ids_of(cluster.id()).find(|id| *id != self.id);
         drop(journal);
         let Some(rival) = rival else { return Ok(false) };
         if let Ok(node) = self.groups.started_node(rival)

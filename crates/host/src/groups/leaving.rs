@@ -7,15 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oarlock_host_core::members::host_of;
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::transport::Transport;
 
 use super::table::{Claim, Entry, Groups, State};
 use crate::journal::Kind;
 use crate::machines::Output;
-use crate::members::{GroupMember, host_of};
 use crate::peers::{Note, Subject};
-use crate::record::RECORD_GROUP;
 use crate::run::Replica;
 use crate::{Error, Group, Machines};
 
@@ -172,12 +171,13 @@ impl<M: Machines> Groups<M> {
         let ready: Vec<_> = ids.iter().copied().filter(|id| self.may_leave(*id)).collect();
         ids.into_iter().for_each(|id| self.ask_peers(id));
         if !ready.is_empty() {
-            self.in_job(RECORD_GROUP, move |claim| {
-                if let Err(error) = claim.groups.leave(&ready) {
-                    let host = claim.groups.engine.guard.host;
+            let groups = Arc::clone(self);
+            self.engine.jobs.short.push(Box::new(move || {
+                if let Err(error) = groups.leave(&ready) {
+                    let host = groups.engine.guard.host;
                     log::warn!("host {host} cannot remove groups, and will try again: {error:?}");
                 }
-            });
+            }));
         }
     }
 
@@ -265,19 +265,16 @@ impl<M: Machines> Groups<M> {
             Some(replica) => replica.endpoint.resume(),
             None => {}
         };
-        let mut decided: Vec<GroupMember> = Vec::new();
-        for id in claims.iter().map(|claim| claim.id).filter(|id| self.is_leaving(*id)) {
-            pause(id, true); // so that it acknowledges no entry after the check
-            if self.may_leave(id) {
-                decided.extend(self.table.read().get(&id).map(|entry| entry.group));
+        let mut decided = Vec::new();
+        for claim in claims.iter().filter(|claim| self.is_leaving(claim.id)) {
+            pause(claim.id, true); // so that it acknowledges no entry after the check
+            if self.may_leave(claim.id) {
+                decided.push(claim);
             } else {
-                pause(id, false);
+                pause(claim.id, false);
             }
         }
-        let recorded = self.engine.guard.record.change_removals(&decided, &[]);
-        recorded.inspect_err(|_| decided.iter().for_each(|group| pause(group.id, false)))?;
-        decided.into_iter().for_each(|group| self.stop_for_removal(group));
-        Ok(())
+        self.discard(&decided).inspect_err(|_| decided.iter().for_each(|it| pause(it.id, false)))
     }
 }
 

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::{due_removal, host_of, member_on, next_member, replaced_by};
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::membership::{Change, ChangeError, ChangeRequest, Cluster, Member};
 use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, ProposeError, ReadError};
 
 use super::table::Groups;
 use crate::machines::Output;
-use crate::members::{due_removal, host_of, member_on, next_member, replaced_by};
 use crate::{Error, Machines};
 
 pub(super) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::members::{host_of, shuffled};
+use oarlock_host_core::members::{host_of, shuffled};
 
 /// A group, as one of its voters sees it.
 #[derive(Clone, Debug)]

@@ -1,19 +1,29 @@
 //! Removes a member: a durable decision, the node's end, a tombstone, and then its data (H4).
 //!
-//! The host's record lists all removals under way. So one write records all decisions and completions of a second.
+//! A decision is a fact in the journal. The host's record lists the members whose data is being destroyed, where every
+//! release looks for them. It is rewritten as a whole, so one write takes the steps of many removals.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use oarlock_grouplog::Error as LogFault;
+use oarlock_grouplog::{Error as LogFault, GroupLog};
+use oarlock_host_core::members::GroupMember;
 use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
-use oarlock_raftnode::{ApplyError, LogStore, NodeEnd};
+use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, Space};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
-use crate::members::GroupMember;
+use crate::guard::Guard;
+use crate::journal::Kind;
 use crate::record::RECORD_GROUP;
+use crate::run::Replica;
 use crate::{Error, Machines};
+
+/// A rewrite of the record may list so many removals for each step that it records, and so many more for each visit
+/// that it has waited. So all rewrites take linear time.
+const LISTED_PER_STEP: usize = 8;
+const LISTED_PER_VISIT: usize = 64;
 
 /// What is to be done next about a member's removal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,6 +51,7 @@ impl<R: Send + 'static> Entry<R> {
                 };
                 is_removed.then_some(Step::Decide)
             }
+            State::Removing(Removal::Journaled(_)) => Some(Step::Decide),
             State::Removing(Removal::Decided(replica)) => {
                 replica.as_ref().is_none_or(|it| it.is_finished()).then_some(Step::Destroy)
             }
@@ -94,29 +105,80 @@ impl<M: Machines> Groups<M> {
         claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.may_be_replaced());
         let due = |step| claims.iter().filter_map(|claim| claim.due(step)).collect::<Vec<_>>();
         let (decided, completed) = (due(Step::Decide), due(Step::Complete));
-        self.engine.guard.record.change_removals(&decided, &completed)?;
-        decided.into_iter().for_each(|group| self.stop_for_removal(group));
+        let (record, visits) =
+            (&self.engine.guard.record, self.delayed_visits.fetch_add(1, Relaxed));
+        let steps = decided.len() + completed.len();
+        if record.removals_under_way() > steps * LISTED_PER_STEP + (visits + 1) * LISTED_PER_VISIT {
+            return Ok(());
+        }
+        self.delayed_visits.store(0, Relaxed);
+        record.change_removals(&decided, &completed)?;
+        decided.iter().for_each(|group| self.stop_for_removal(*group, Removal::Decided));
         for group in completed {
             self.set(group.id, None);
             log::info!("group {} was removed from host {}", group.id, self.engine.guard.host);
         }
+        drop(claims);
+        self.follow_removals(&decided.iter().map(|group| group.id).collect());
         Ok(())
     }
 
-    /// The removal of a claimed member was recorded.
-    pub(super) fn stop_for_removal(&self, group: GroupMember) {
-        let started = match self.table.read().get(&group.id).map(|entry| &entry.state) {
-            Some(State::Started { node, replica, .. }) => Some((node.clone(), Arc::clone(replica))),
-            _ => None,
+    /// Decides durably that these claimed members are destroyed, and asks their nodes to stop.
+    pub(super) fn discard(&self, claims: &[&Claim<M>]) -> Result<(), Error> {
+        let (mut facts, mut members) = (Vec::new(), Vec::new());
+        for claim in claims {
+            let is_kept = |entry: &&Entry<_>| !matches!(entry.state, State::Removing(_));
+            let kept = self.table.read().get(&claim.id).filter(is_kept).map(|entry| entry.group);
+            let Some(group @ GroupMember { id, member }) = kept else { continue };
+            if !self.is_leaving(id) {
+                facts.push(Kind::Leaving(member).about(id, claim.cluster_id().unwrap_or(0)));
+            }
+            facts.push(Kind::Discarded(member).about(id, 0));
+            members.push(group);
+        }
+        self.engine.guard.record.add_durably(facts)?;
+        members.into_iter().for_each(|group| self.stop_for_removal(group, Removal::Journaled));
+        Ok(())
+    }
+
+    /// At the start.
+    pub(super) fn resume_removals(&self) {
+        let record = &self.engine.guard.record;
+        let discarded = record.journal().discarded.clone();
+        for (id, member) in discarded {
+            self.stop_for_removal(GroupMember { id, member }, Removal::Journaled);
+        }
+        record.removals().into_iter().for_each(|it| self.stop_for_removal(it, Removal::Decided));
+    }
+
+    /// Queues the compaction of the journal, if that is due. A full disk keeps its space for removals.
+    pub(super) fn follow_journal(&self) {
+        let (guard, log) = (Arc::clone(&self.engine.guard), self.engine.log.clone());
+        let is_due = move |guard: &Guard, log: &GroupLog| {
+            guard.record.journal().wants_compaction() && log.space() == Space::Enough
         };
-        let replica = started.map(|(node, replica)| {
-            drop(node.request_shutdown(Duration::ZERO));
-            replica
-        });
-        self.set(
-            group.id,
-            Some(Entry { group, state: State::Removing(Removal::Decided(replica)) }),
-        );
+        if is_due(&guard, &log) {
+            self.engine.jobs.short.push(Box::new(move || {
+                if is_due(&guard, &log)
+                    && let Err(error) = guard.record.compact_journal(&log)
+                {
+                    log::warn!("host {} cannot compact its journal: {error:?}", guard.host);
+                }
+            }));
+        }
+    }
+
+    /// The removal of a claimed member was recorded.
+    fn stop_for_removal(&self, group: GroupMember, removal: fn(Option<Arc<Replica>>) -> Removal) {
+        let (node, replica) = match self.table.read().get(&group.id).map(|entry| &entry.state) {
+            Some(State::Started { node, replica, .. }) => {
+                (Some(node.clone()), Some(Arc::clone(replica)))
+            }
+            Some(State::Removing(Removal::Journaled(replica))) => (None, replica.clone()),
+            _ => (None, None),
+        };
+        drop(node.map(|node| node.request_shutdown(Duration::ZERO)));
+        self.set(group.id, Some(Entry { group, state: State::Removing(removal(replica)) }));
         self.leavers.write().members.remove(&group.id);
         self.collisions.lock().remove(&group.id);
         self.engine.scheduler.unsettled.lock().insert(group.id);
@@ -134,10 +196,11 @@ impl<M: Machines> Claim<M> {
     /// down until the program removes it (M20). A member in quarantine is stopped first, so that its verdict can be
     /// read.
     pub(super) fn may_be_replaced(&self) -> bool {
-        let node = self.groups.started_node(self.id).ok();
-        if node.as_ref().is_some_and(|it| !it.vitals().is_quarantined) {
-            return true;
-        }
+        let node = match self.groups.started_node(self.id) {
+            Ok(node) if node.vitals().is_quarantined => Some(node),
+            Err(Error::Down { .. }) => None,
+            _ => return true,
+        };
         let Some(store) = self.stopped_log() else {
             drop(node.map(|it| it.request_shutdown(Duration::ZERO)));
             return false;
@@ -155,14 +218,10 @@ impl<M: Machines> Claim<M> {
 
     /// Decides the removal durably, and asks the node to stop.
     pub(super) fn begin_removal(&self) -> Result<(), Error> {
-        let group = match self.groups.table.read().get(&self.id) {
-            None => return Err(Error::NotFound { group: self.id }),
-            Some(Entry { state: State::Removing(_), .. }) => return Ok(()),
-            Some(entry) => entry.group,
-        };
-        self.groups.engine.guard.record.change_removals(&[group], &[])?;
-        self.groups.stop_for_removal(group);
-        Ok(())
+        if !self.groups.table.read().contains_key(&self.id) {
+            return Err(Error::NotFound { group: self.id });
+        }
+        self.groups.discard(&[self])
     }
 
     /// Destroys the data of a member whose replica has finished. Each step may be repeated.

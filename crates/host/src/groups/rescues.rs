@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use oarlock_host_core::letters::{Answer, Letter, Outcome, Request};
 use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::{Resolver, pending};
 use parking_lot::Mutex;
@@ -12,7 +13,6 @@ use prost::Message;
 
 use super::survivors::Session;
 use super::table::Groups;
-use crate::letters::{Answer, Letter, Outcome, Request};
 use crate::rescue::{Call, Purpose, send};
 use crate::{Error, Machines, RescuePlan};
 

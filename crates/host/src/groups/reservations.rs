@@ -7,8 +7,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use oarlock_host_core::members::GroupMember;
+
 use super::table::{Groups, State};
-use crate::members::GroupMember;
 use crate::{Error, Group, Machines};
 
 impl<M: Machines> Groups<M> {

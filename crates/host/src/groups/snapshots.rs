@@ -4,14 +4,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use oarlock_host_core::members::{GroupMember, generation_of};
 use oarlock_raftnode::wal::snapshot::Options;
 use oarlock_raftnode::wal::vfs::Vfs;
 use oarlock_raftnode::{
     SnapshotError, SnapshotFiles, SnapshotId, SnapshotSink, SnapshotSource, SnapshotStore,
 };
 use parking_lot::Mutex;
-
-use crate::members::{GroupMember, generation_of};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDirs {

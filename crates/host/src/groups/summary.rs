@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use oarlock_host_core::members::host_of;
 use oarlock_raftnode::{NodeEnd, NodeHandle, Role};
 
 use super::table::Groups;
-use crate::members::host_of;
 use crate::run::Replica;
 use crate::{Error, GroupStatus, HostStatus, Machines};
 

@@ -8,22 +8,22 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_grouplog::{Error as LogFault, GroupStore};
+use oarlock_grouplog::GroupStore;
+use oarlock_host_core::letters::{
+    Action, Answer, Condition, Order, Outcome, Report, Request, Stage, page_bytes,
+};
+use oarlock_host_core::members::{GroupMember, member_on, next_member};
+use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::membership::{ChangeRequest, UncommittedTail};
-use oarlock_raftnode::{NodeHandle, Pending, Role, StateMachine, Status, WaitError};
+use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, Role, StateMachine, Status, WaitError};
 use prost::Message;
 
 use super::boot::Booted;
 use super::hold::mark;
 use super::inspect::describe;
 use super::table::{Claim, Entry, Groups, State};
-use crate::journal::Split;
-use crate::letters::{
-    Action, Answer, Condition, Order, Outcome, Report, Request, Stage, page_bytes,
-};
 use crate::machines::Output;
-use crate::members::{GroupMember, member_on, next_member};
 use crate::run::Replica;
 use crate::{Error, Machines, host_of};
 
@@ -113,11 +113,19 @@ impl Session {
             && let Some(from) = next
         {
             let group = groups.reported_from(from);
-            let report = group.map(|group| Report {
-                split: groups.split_of(group.id),
-                is_leaving: groups.is_leaving(group.id),
-                paused_at: groups.paused_at(group.id).unwrap_or(0),
-                ..self.report(groups, group)
+            let report = group.map(|group| {
+                let Origin { split, creation, lineage, .. } =
+                    groups.origin_of(group.id).unwrap_or_default();
+                let (is_leaving, paused_at) =
+                    (groups.is_leaving(group.id), groups.paused_at(group.id).unwrap_or(0));
+                Report {
+                    split,
+                    is_leaving,
+                    paused_at,
+                    lineage,
+                    creation,
+                    ..self.report(groups, group)
+                }
             });
             bytes += report.as_ref().map_or(0, Message::encoded_len);
             answer.reports.extend(report);
@@ -152,7 +160,7 @@ impl Session {
                     self.stopping.extend(groups.ask_to_stop(group).map(|it| (group, it)));
                 }
                 Action::Add => groups.add_successor(group),
-                Action::Retire => retired.extend(claim_held().map(|claim| (claim, group))),
+                Action::Retire => retired.extend(claim_held()),
                 action @ (Action::Release | Action::Force) => {
                     let Some(claim) = claim_held() else { continue };
                     self.held.remove(&group);
@@ -169,12 +177,7 @@ impl Session {
         for (claim, group, member) in booted {
             let _ = claim.start(group, Ok(member)); // the table has the error
         }
-        let members: Vec<_> = retired.iter().map(|(_, group)| *group).collect();
-        if !members.is_empty() {
-            groups.engine.guard.record.change_removals(&members, &[])?;
-        }
-        members.into_iter().for_each(|group| groups.stop_for_removal(group));
-        Ok(())
+        groups.discard(&Vec::from_iter(&retired))
     }
 
     /// Marks the members that were asked to stop, and have.
@@ -213,8 +216,12 @@ impl Session {
         if self.stopping.contains_key(&group) {
             return busy;
         }
-        if let Some(node) = groups.started_node(group.id).ok().filter(|node| node.end().is_none()) {
-            return self.report_running(groups, group, &node).unwrap_or(busy);
+        if let Ok(node) = groups.started_node(group.id) {
+            match node.end() {
+                None => return self.report_running(groups, group, &node).unwrap_or(busy),
+                Some(NodeEnd::Removed) => return busy, // it is about to be destroyed
+                Some(_) => {}
+            }
         }
         if let Some(report) = self.held.get(&group) {
             return report.clone();
@@ -326,10 +333,10 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Also of a member that is busy or cannot be read, since it decides about the parent.
-    fn split_of(self: &Arc<Self>, id: u64) -> Option<Split> {
+    fn origin_of(self: &Arc<Self>, id: u64) -> Option<Origin> {
         let started = self.replica(id).map(|replica| replica.endpoint.cluster_id());
         let cluster = started.or_else(|| self.try_claim(id)?.cluster_id())?;
-        self.engine.guard.record.journal().origin(id, cluster)?.split
+        self.engine.guard.record.journal().origin(id, cluster).cloned()
     }
 
     /// The member of a group that was removed here last, or 0. `None` while the group is claimed.
@@ -338,10 +345,7 @@ impl<M: Machines> Groups<M> {
         if let Some(entry) = self.table.read().get(&id) {
             return Some(if self.is_kept(entry) { 0 } else { entry.group.member });
         }
-        match self.engine.log.open_group(id) {
-            Err(LogFault::Removed { member, .. }) => Some(member),
-            _ => Some(0),
-        }
+        Some(self.engine.log.tombstone(id).unwrap_or(0))
     }
 
     /// Asks for a future voter with at least this id. All survivors rejoin at once, whatever the limit of learners is.

@@ -1,10 +1,12 @@
 //! The table of a host's groups.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::GroupMember;
+use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::{Config, LogReader, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
@@ -15,9 +17,7 @@ use super::snapshots::SnapshotDirs;
 use super::summary::missing_voters;
 use super::upkeep::Upkeep;
 use crate::engine::Engine;
-use crate::journal::Origin;
 use crate::machines::Output;
-use crate::members::GroupMember;
 use crate::run::Replica;
 use crate::{Error, GroupStatus, Machines};
 
@@ -42,6 +42,8 @@ pub(super) enum State<R> {
 }
 
 pub(super) enum Removal {
+    /// The journal has the decision, and the host's record does not list it yet.
+    Journaled(Option<Arc<Replica>>),
     /// It goes on when the replica has finished.
     Decided(Option<Arc<Replica>>),
     /// The host's record still lists it.
@@ -80,6 +82,8 @@ pub(crate) struct Groups<M: Machines> {
     pub(super) reserved: Mutex<BTreeSet<GroupMember>>,
     /// The members that are removed, and still run. Locked after the table.
     pub(super) leavers: RwLock<Leavers>,
+    /// The visits for which due steps of removals have waited for company.
+    pub(super) delayed_visits: AtomicUsize,
     pub(super) deletions: Mutex<Deletions>,
     /// For each parent that is paused, the cluster id and the origin of the child whose id is taken.
     pub(super) collisions: Mutex<BTreeMap<u64, (u64, Origin)>>,
@@ -122,6 +126,7 @@ impl<M: Machines> Groups<M> {
             reserved: Mutex::default(),
             rescues: Rescues::default(),
             leavers: RwLock::default(),
+            delayed_visits: AtomicUsize::new(0),
             deletions: Mutex::default(),
             collisions: Mutex::default(),
             calls: Mutex::new(Some(VecDeque::new())),

@@ -69,7 +69,7 @@ impl<M: Machines> Groups<M> {
         }
         let (round, last_round) = engine.scheduler.rounds.times(now);
         let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
-        engine.links.beat(now, Health { is_stuck, round, last_round });
+        engine.links.beat(now, Health { is_stuck, round, last_round, is_slow: self.is_slow(now) });
         engine.router.wake_affected(&engine.links, wakes);
         engine.router.wake_dormant(
             engine.scheduler.warm_up_window(),
@@ -131,18 +131,19 @@ impl<M: Machines> Groups<M> {
             self.follow_leavers();
             self.follow_orders();
             self.end_reservations();
+            self.follow_journal();
             self.limit_log(&mut upkeep.log_space);
         }
     }
 
     fn take_invitations(self: &Arc<Self>) {
         let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
-        // A predecessor's removal goes first, and needs the group's one job.
-        let may_join = |(id, _): &(u64, _)| {
-            *id != RECORD_GROUP && !matches!(self.node(*id), Err(Error::Removed { .. }))
-        };
-        for (id, invitation) in invitations.into_iter().filter(may_join) {
-            self.take_invitation(id, invitation);
+        for (id, invitation) in invitations.into_iter().filter(|(id, _)| *id != RECORD_GROUP) {
+            match self.node(id) {
+                // A predecessor's removal goes first, and needs the group's one job.
+                Err(Error::Removed { .. }) => self.defer(id, invitation.from, invitation.member),
+                _ => self.take_invitation(id, invitation),
+            }
         }
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct Health {
     pub(crate) round: Duration,
     /// The length of its last round with a sync.
     pub(crate) last_round: Duration,
+    /// Whether a member has lately given up its leadership because the disk trails (O51).
+    pub(crate) is_slow: bool,
 }
 
 impl Health {
@@ -88,6 +90,9 @@ struct Outgoing {
     /// The length of this host's rounds, and of the other's.
     own_round: Duration,
     peer_round: Duration,
+    /// Whether this host's disk trails, and the other's.
+    is_slow: bool,
+    is_peer_slow: bool,
     next_tick: Option<Instant>,
     /// Whether to send a beat before the next tick.
     is_awaited: bool,
@@ -106,6 +111,10 @@ impl Beats {
 
     pub(super) fn is_up(&self) -> bool {
         self.is_up.load(Relaxed)
+    }
+
+    pub(super) fn is_peer_slow(&self) -> bool {
+        self.outgoing.lock().is_peer_slow
     }
 
     pub(super) fn peer_id(&self) -> u64 {
@@ -130,6 +139,7 @@ impl Beats {
     pub(super) fn tick(&self, now: Instant, timing: Timing, health: Health) -> bool {
         let out = &mut *self.outgoing.lock();
         out.own_round = health.round.max(health.last_round);
+        out.is_slow = health.is_slow;
         if health.is_stalled(timing, out.peer_round) {
             out.stalled_ticks.get_or_insert(0);
         } else if out.stalled_ticks.take().is_some() {
@@ -176,6 +186,7 @@ impl Beats {
             first_notice: out.first_notice,
             notices,
             round_millis: out.own_round.as_millis().try_into().unwrap_or(u32::MAX),
+            is_slow: out.is_slow,
         })
     }
 
@@ -205,6 +216,7 @@ impl Beats {
         out.is_awaited |= !was_up || is_other || !news.is_empty();
         if is_newest {
             out.peer_round = Duration::from_millis(beat.round_millis.into());
+            out.is_peer_slow = beat.is_slow;
         }
         let Received { link, beat: number, notices } = beat.received;
         if out.has_given_up

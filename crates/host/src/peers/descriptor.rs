@@ -1,9 +1,8 @@
 //! What a member's state covers, in the words of its state machine (H9), and where it came from (H13).
 
 use bytes::Bytes;
+use oarlock_host_core::origin::Origin;
 use parking_lot::Mutex;
-
-use crate::journal::Origin;
 
 /// The bytes of the descriptor, and the index from which they hold; and the origin of the group.
 #[derive(Debug, Default)]

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_host_core::members::{generation_of, has_own_urls, host_of};
 use oarlock_raftnode::hosted::{LogScope, random_id};
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
@@ -24,7 +25,6 @@ use super::links::Links;
 use super::row::{Body, Greeting, Refused, Row};
 use super::session::Session;
 use super::warm_up::Wakefulness;
-use crate::members::{generation_of, has_own_urls, host_of};
 use crate::queue::{Clock, MemberJobs};
 
 /// The most sessions with members that the node has not added as peers.
@@ -260,6 +260,12 @@ impl Endpoint {
             greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
             greeting.origin = origin;
         }
+    }
+
+    /// The host of `member` has deferred its invitation.
+    pub(crate) fn invite_soon(&self, member: u64) {
+        self.sessions.lock().get_mut(&member).into_iter().for_each(|session| session.hasten());
+        self.wake();
     }
 
     /// Asks all hosts whether this member was removed. It may know none of the present members.

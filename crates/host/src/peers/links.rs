@@ -208,6 +208,11 @@ impl Links {
             .collect()
     }
 
+    /// Whether a host says that its disk trails.
+    pub(crate) fn is_slow(&self, host: u32) -> bool {
+        self.read(host, |link| link.beats.is_peer_slow()) == Some(true)
+    }
+
     /// Ends the links that have been silent for too long, and sends the beats that are due.
     pub(crate) fn beat(&self, now: Instant, health: Health) {
         let mut beats = Vec::new();

@@ -1,11 +1,11 @@
 //! Rows from host to host about the end of a group's members. They need no session, and their senders repeat them.
 
+use oarlock_host_core::members::{generation_of, host_of};
 use oarlock_raftnode::transport::{Lane, Shed};
 use prost::{Enumeration, Message};
 
 use super::links::Links;
 use super::row::{Body, Row};
-use crate::members::{generation_of, host_of};
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct NoteBody {
@@ -38,6 +38,8 @@ pub(crate) enum Subject {
     NotNeeded = 8,
     /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
     RivalWon = 9,
+    /// Answers an invitation: the member cannot start yet, and is to be invited again soon.
+    Deferred = 10,
 }
 
 #[derive(Clone, Copy)]

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use oarlock_host_core::members::{host_of, member_id};
+use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::hosted::LogScope;
 use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Shed};
 use parking_lot::{Mutex, RwLock};
@@ -18,8 +20,6 @@ use super::links::Links;
 use super::notes::{Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
 use super::warm_up::WarmUp;
-use crate::journal::Origin;
-use crate::members::{host_of, member_id};
 
 /// The most invitations that wait, and the most bytes of one. Others are sent again.
 const MAX_INVITATIONS: usize = 256;

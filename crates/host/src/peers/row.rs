@@ -1,11 +1,11 @@
 //! The rows of a bundle: version 1 of the protocol between hosts. `docs/host-format.md` describes it.
 
 use bytes::{Bytes, BytesMut};
+use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::transport::{FrameFault, Refusal};
 use prost::{Message, Oneof};
 
 use super::notes::NoteBody;
-use crate::journal::Origin;
 
 /// The longest reason of a refusal, in characters.
 const MAX_REASON: usize = 512;
@@ -96,6 +96,9 @@ pub(super) struct Beat {
     /// The milliseconds of the sender's last round with a sync, or of its present round if that is longer.
     #[prost(uint32, tag = "6")]
     pub(super) round_millis: u32,
+    /// Whether the sender's members give up leaderships because its disk trails.
+    #[prost(bool, tag = "7")]
+    pub(super) is_slow: bool,
 }
 
 /// What a host has received from a link of another.

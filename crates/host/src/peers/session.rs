@@ -11,6 +11,8 @@ use super::links::Link;
 
 /// How often the pause between two hellos to a member doubles. A member that starts sends its own at once.
 const MAX_DOUBLINGS: u32 = 6;
+/// The same while its host defers the invitation.
+const DEFERRED_DOUBLINGS: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -114,6 +116,13 @@ impl Session {
             *last = LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() };
         }
         Some(last.at + timing.retry() * (2 << last.repeats.min(MAX_DOUBLINGS)))
+    }
+
+    /// Shortens the pause before the next hello, which would otherwise outlast what the member's host waits for.
+    pub(super) fn hasten(&mut self) {
+        self.last_greeting
+            .iter_mut()
+            .for_each(|last| last.repeats = last.repeats.min(DEFERRED_DOUBLINGS));
     }
 
     pub(super) fn hello_sent(&mut self, link: &Link, now: Instant) {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::JobKind;
 use oarlock_raftnode::transport::{
     Lane, Refusal, Shed, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
@@ -17,7 +18,6 @@ use prost::Message;
 use super::endpoint::Endpoint;
 use super::row::{Body, Row, Snapshot, SnapshotOutcome};
 use super::session::{SentSnapshot, Session};
-use crate::members::host_of;
 
 /// The most bytes of a snapshot in a row, with its head.
 const MAX_IN_ROW: u64 = 64 << 10;

@@ -6,12 +6,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use oarlock_host_core::members::{generation_of, host_of};
 use oarlock_raftnode::hosted::{Liveness, Standing};
 
 use super::endpoint::Endpoint;
 use super::row::Notice;
 use super::session::{Session, Stance};
-use crate::members::{generation_of, host_of};
 
 impl Endpoint {
     /// Announces what has changed in the node's standing, and returns who supports it.

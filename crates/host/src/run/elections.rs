@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::shuffled;
 use oarlock_raftnode::hosted::{Standing, Work};
 use parking_lot::Mutex;
 
 use super::replica::Replica;
-use crate::members::shuffled;
 
 /// The most groups without callers that campaign at a time.
 const MAX_CAMPAIGNS: usize = 512;
-/// For so many election timeouts a voter without a majority waits between two queries about its removal.
+/// For so many election timeouts a voter without a majority waits between two queries about its removal. The first
+/// pauses are shorter, because the data of a removed member may keep other groups from this host (H9).
 const QUERY_TIMEOUTS: u32 = 10;
 /// The rounds of a writer that an election may take: the one in progress and the vote's, here and on the voter (H20).
 const ELECTION_ROUNDS: u32 = 4;
@@ -24,6 +25,8 @@ pub(crate) struct Elections {
     slots: Mutex<Slots>,
     /// Whether the host hands its leaderships over, so that its members campaign last.
     pub(crate) is_draining: AtomicBool,
+    /// Until when a member takes this host's disk for slow (O51).
+    pub(crate) slow_until: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -82,6 +85,8 @@ pub(super) struct Candidacy {
     has_slot: bool,
     /// Whether it campaigns as soon as it reaches a majority.
     is_eager: bool,
+    /// The queries since it has had a leader.
+    queries: u32,
 }
 
 impl Candidacy {
@@ -104,7 +109,12 @@ impl Candidacy {
         let is_new_term =
             self.term.replace(standing.term).is_some_and(|term| term != standing.term);
         let (elections, timing) = (&replica.scheduler.elections, replica.endpoint.timing());
+        if standing.slow_until.is_some() {
+            let mut until = elections.slow_until.lock();
+            *until = standing.slow_until.max(*until);
+        }
         if standing.leader != 0 || standing.has_unapplied_change {
+            self.queries = 0;
             (self.next, self.is_eager) = (None, self.is_eager && standing.leader == 0);
             self.release(replica, true);
             return false;
@@ -122,16 +132,17 @@ impl Candidacy {
         let (now, timeout) = ((replica.scheduler.clock)(), timing.election_timeout());
         // Campaigns that follow each other faster than votes are synced would elect nobody.
         let attempt = timeout + ELECTION_ROUNDS * replica.scheduler.rounds.usual().min(2 * timeout);
-        let pause = || match prospect {
-            Prospect::Query if is_voter => {
-                timeout.mul_f64(f64::from(QUERY_TIMEOUTS) * (1.0 + fastrand::f64()))
-            }
+        let pause = |queries: u32| match prospect {
+            Prospect::Query if is_voter => timeout.mul_f64(
+                f64::from(QUERY_TIMEOUTS.min(1 << queries.saturating_sub(1).min(8)))
+                    * (1.0 + fastrand::f64()),
+            ),
             _ => attempt.mul_f64(1.0 + fastrand::f64()),
         };
         let due = match self.next.filter(|(earlier, _)| *earlier == prospect && !is_new_term) {
             Some((_, due)) => due,
             // In a new term, an election is under way.
-            None if is_new_term || prospect == Prospect::Query => now + pause(),
+            None if is_new_term || prospect == Prospect::Query => now + pause(self.queries),
             None if self.is_eager || voters.len() == 1 => now,
             None => {
                 let order = |id: u64| {
@@ -154,6 +165,7 @@ impl Candidacy {
             return false;
         }
         if prospect == Prospect::Query {
+            self.queries = self.queries.saturating_add(1);
             replica.endpoint.query_removal();
         } else if !standing.has_callers {
             self.has_slot = elections.take(replica, due, now + timeout);
@@ -163,7 +175,7 @@ impl Candidacy {
             }
         }
         self.release(replica, false);
-        (self.next, self.is_eager) = (Some((prospect, now + pause())), false);
+        (self.next, self.is_eager) = (Some((prospect, now + pause(self.queries))), false);
         prospect == Prospect::Campaign
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use oarlock_host_core::members::{GroupMember, due_removal};
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::hosted::{
     Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work, random_id,
@@ -17,7 +18,6 @@ use super::elections::{Candidacy, Elections};
 use super::mode::Mode;
 use super::turn::Turn;
 use super::watchdog::RoundTimer;
-use crate::members::{GroupMember, due_removal};
 use crate::peers::{Endpoint, Owner};
 use crate::queue::{Clock, Queue};
 

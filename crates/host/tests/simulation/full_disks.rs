@@ -170,3 +170,17 @@ fn a_new_member_starts_wherever_in_its_boot_the_space_has_run_out() {
     let most = join_after(u64::MAX);
     (most - 12..most).for_each(|limit| _ = join_after(limit));
 }
+
+#[test]
+fn a_removal_is_recorded_when_not_even_a_vote_has_room() {
+    let mut disks = Disks::new();
+    disks.limit(1, Some(0));
+    let mut filler = disks.0.processes[&1].log().create_group(99, 1).expect("it has room");
+    let vote = LogBatch { metadata: Some(vec![0].into()), ..LogBatch::default() };
+    assert!((0..100_000).any(|_| filler.append(&vote).is_err()));
+    disks.0.ledger.lock().deleted.extend([1, 2]);
+    disks.0.host(1).remove(1).expect("it may use the reserve (H21)");
+    let deleted = disks.0.host(1).remove_everywhere(2, STEP * 100);
+    disks.answer(deleted).expect("it may use the reserve (H21)");
+    disks.until("both are destroyed (H21)", |it| it.0.host(1).status().removals == 0);
+}

@@ -161,3 +161,21 @@ fn a_leader_whose_disk_keeps_trailing_hands_over_and_one_long_sync_moves_nothing
         assert_eq!(slow.terms()[0], terms[0] + 1, "seed {seed}: one election is enough");
     }
 }
+
+#[test]
+fn balancing_gives_no_leader_back_to_a_host_whose_disk_trails() {
+    let mut slow = Slow::new(1);
+    let leader = slow.fleet.leader(&HOSTS, 1).expect("it has a leader");
+    let trailing = host_of(leader.id());
+    slow.sync_steps[trailing as usize - 1] = 2;
+    for _ in 0..5 * TIMEOUT {
+        drop(leader.propose(encode(ORIGINAL, 7)));
+        slow.step();
+    }
+    let balanced = slow.fleet.host(trailing % 3 + 1).balance_leaders(STEP * 20 * TIMEOUT);
+    while !balanced.is_ready() {
+        slow.step();
+    }
+    balanced.wait().expect("two hosts share the leaders");
+    assert_eq!(slow.fleet.host(trailing).status().leading, 0, "(H23)");
+}

@@ -82,6 +82,8 @@ pub struct Standing<'a> {
     pub has_unapplied_change: bool,
     /// Whether proposals or reads wait.
     pub has_callers: bool,
+    /// Until when the node's disk counts as slow, if it has given up its leadership for that.
+    pub slow_until: Option<Instant>,
 }
 
 /// What a runtime knows of a node's peers.

@@ -254,7 +254,15 @@ fn a_group_whose_other_voter_was_removed_is_freed_without_a_lost_host() {
 fn a_founder_that_has_yet_to_start_counts_for_the_majority() {
     let mut site = Site::new(3, 1);
     site.host(1).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is founded");
-    assert_eq!(winners(&site.rescue(1).expect("all answer")), [], "(H17)");
+    assert_eq!(winners(&site.plan(1).expect("all answer")), [], "(H17)");
+    let (outcome, refused) = (site.rescue(1), [(1, Obstacle::NotStarted { host: 2 })]);
+    assert!(
+        matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
+        "{outcome:?} (H17)"
+    );
+    site.host(2).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is founded");
+    assert_eq!(winners(&site.rescue(1).expect("all answer")), []);
+    assert!(site.leader(1).is_some());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Which hosts a rescue may name as lost, and what becomes of their ids.
 
-use oarlock_host::{Error, Stayed};
+use oarlock_host::{Error, Obstacle, Stayed};
 
 use super::cases::{backup, site};
 use super::site::{Site, TIMEOUT, url};
@@ -110,7 +110,11 @@ fn a_founder_is_still_invited_when_another_one_is_lost() {
     site.found(1, &[1, 3], &backup(&[]));
     site.lose(&[3]);
     site.host(1).create(2, 1..=3).expect("no host is recorded as lost");
-    assert_eq!(site.rescue(1).expect("both answer").groups.len(), 1);
+    let (outcome, refused) = (site.rescue(1), [(2, Obstacle::NotStarted { host: 2 })]);
+    assert!(
+        matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
+        "{outcome:?}"
+    );
     site.host(2).remove_host(3);
     site.host(1).create_everywhere(2, 1..=3).expect("it exists");
     site.until("it has a majority", |it| it.leader(2).is_some());

@@ -5,6 +5,9 @@
 //! whether or not that one knows it to be committed.
 
 mod cases;
+mod costs;
+mod descendants;
+mod drawn;
 mod lost_hosts;
 mod quarantine;
 mod shards;

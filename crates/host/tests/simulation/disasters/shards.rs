@@ -6,8 +6,19 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
-use oarlock_host::{Group, Machines, StateMachine};
+use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
+
+/// Groups from this id on begin with a range of their own, and need no backup.
+pub(super) const CREATED: u64 = 1 << 40;
+
+/// The groups whose state machine cannot be opened, each with its host.
+pub(super) type Damage = Arc<Mutex<BTreeSet<(u32, u64)>>>;
+
+/// The first range of a group with such an id.
+pub(super) const fn first_range(group: u64) -> Range<u64> {
+    (group - CREATED) * super::WIDTH..(group - CREATED + 1) * super::WIDTH
+}
 
 /// The command at each group and index, as the first member has applied it.
 pub(super) type Applied = Arc<Mutex<BTreeMap<(u64, u64), Vec<u64>>>>;
@@ -41,11 +52,12 @@ pub(super) struct Shards {
     /// The ranges that were promised to members without a state.
     reserved: Arc<Mutex<BTreeMap<u64, Vec<Range<u64>>>>>,
     applied: Applied,
+    damage: Damage,
 }
 
 impl Shards {
-    pub(super) fn new(applied: Applied) -> Self {
-        Self { shards: Arc::default(), reserved: Arc::default(), applied }
+    pub(super) fn new(applied: Applied, damage: Damage) -> Self {
+        Self { shards: Arc::default(), reserved: Arc::default(), applied, damage }
     }
 
     pub(super) fn group_of(&self, key: u64) -> Option<u64> {
@@ -62,12 +74,20 @@ impl Machines for Shards {
 
     fn open(&self, group: Group) -> Result<Machine, ApplyError> {
         self.shards.lock().remove(&group.id);
-        Ok(Machine(self.clone(), group))
+        if self.damage.lock().contains(&(host_of(group.member), group.id)) {
+            return Err("its files are damaged".into());
+        }
+        let machine = Machine(self.clone(), group.clone());
+        if group.is_founder() && (CREATED..2 * CREATED).contains(&group.id) {
+            machine.set(Shard { range: first_range(group.id), keys: BTreeSet::new() })?;
+        }
+        Ok(machine)
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
         self.shards.lock().remove(&group.id);
         self.reserved.lock().remove(&group.id);
+        self.damage.lock().remove(&(host_of(group.member), group.id));
         Ok(())
     }
 
@@ -115,7 +135,7 @@ impl StateMachine for Machine {
             [key, child] if shard.range.contains(&key) && key > shard.range.start => {
                 let upper = Shard { range: key..shard.range.end, keys: shard.keys.split_off(&key) };
                 let make = |child| {
-                    let machine = Self(Shards::new(Applied::default()), child);
+                    let machine = Self(Shards::new(Applied::default(), Damage::default()), child);
                     machine.set(upper).map(|()| machine)
                 };
                 self.1.fork(entry, child, make)?;

@@ -12,11 +12,11 @@ use oarlock_host::{
 };
 use parking_lot::Mutex;
 
-use super::shards::{Applied, Shard, Shards, encode};
+use super::shards::{Applied, Damage, Shard, Shards, encode};
 use crate::network::Network;
 use crate::world::log_options;
 
-const STEP: Duration = Duration::from_millis(50);
+pub(super) const STEP: Duration = Duration::from_millis(50);
 /// The steps within which anything that is waited for must come about.
 pub(super) const PATIENCE: u32 = 3000;
 pub(super) const TIMEOUT: Duration = STEP.saturating_mul(PATIENCE / 2);
@@ -26,6 +26,7 @@ pub(super) struct Site {
     clock: Arc<Mutex<Instant>>,
     pub(super) network: Network,
     pub(super) applied: Applied,
+    pub(super) damage: Damage,
     pub(super) disks: BTreeMap<u32, SimDisk>,
     pub(super) processes: BTreeMap<u32, ManualHost<Shards>>,
     /// What these hosts apply is their own matter.
@@ -64,6 +65,7 @@ impl Site {
             clock,
             network,
             applied,
+            damage: Damage::default(),
             disks,
             processes,
             lost,
@@ -124,9 +126,11 @@ impl Site {
             applied = Arc::clone(&self.applied);
             builder = self.restore.iter().fold(builder, HostBuilder::restore_directory);
         }
-        let process = builder.start_manual(Shards::new(applied), clock.clone(), |own| {
-            self.network.transport(identity.insert(own).id, <_>::default())
-        })?;
+        let process = builder.start_manual(
+            Shards::new(applied, Arc::clone(&self.damage)),
+            clock.clone(),
+            |own| self.network.transport(identity.insert(own).id, <_>::default()),
+        )?;
         let identity = identity.expect("it has connected");
         self.network.attach(identity, false, process.handler(), Arc::new(clock));
         self.processes.insert(host, process);
@@ -214,6 +218,16 @@ impl Site {
         (0..count).for_each(|_| self.step());
     }
 
+    /// Whether something comes about within so many steps.
+    pub(super) fn within(&mut self, steps: u32, holds: impl Fn(&Self) -> bool) -> bool {
+        (0..steps).any(|_| {
+            holds(self) || {
+                self.step();
+                false
+            }
+        })
+    }
+
     #[track_caller]
     pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         for _ in 0..PATIENCE {
@@ -236,7 +250,8 @@ impl Site {
                 format!("host {id}, group {group}: {node:x?}\n")
             })
         });
-        members.collect()
+        let removals = self.processes.iter().map(|(id, it)| (id, it.host().status().removals));
+        format!("{}removals by host: {:?}", members.collect::<String>(), Vec::from_iter(removals))
     }
 
     #[track_caller]

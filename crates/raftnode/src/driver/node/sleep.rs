@@ -36,6 +36,7 @@ impl Node {
             configuration: core.configuration(),
             has_unapplied_change: core.has_unapplied_change(),
             has_callers: self.waiters.bytes() > 0 || !self.reads.is_empty(),
+            slow_until: self.disks.slow_until,
         };
         let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
         self.sleep.told = Some((vitals.term, vitals.leader));

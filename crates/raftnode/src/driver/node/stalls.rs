@@ -24,7 +24,7 @@ pub(super) struct DiskWatch {
     /// Whether the last write has shown that the disk is slow, and the core does not know yet.
     is_slow: bool,
     /// Until when the core takes it for slow.
-    slow_until: Option<Instant>,
+    pub(super) slow_until: Option<Instant>,
 }
 
 impl DiskWatch {

@@ -1,4 +1,8 @@
-//! The rounds of one call, and its requests to each host.
+//! Brings back the groups that have lost their majority, and those of directories that were copied (H17 to H19).
+//!
+//! One host leads a [`Call`] in rounds. In each, it sends every surviving host its orders, and collects a report on
+//! each member. The [`Judge`] derives the next orders from those reports, so a call that is repeated after a crash
+//! finds its place by itself. `groups::survivors` carries the orders out.
 //!
 //! A host serves the requests of one call in their order, and that call no more once another has reached it. Orders
 //! rest only on reports from after the first round, which has reached every host. So of two calls, the later one sees
@@ -8,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_host_core::letters::{Answer, Order, Outcome, Request, Stage, page_bytes};
+use oarlock_host_core::rescue::{Judge, Round, Survey, UnknownHost};
 use oarlock_raftnode::hosted::random_id;
 
-use super::judge::{Judge, Round, Survey};
 use crate::engine::Engine;
-use crate::letters::{Answer, Order, Outcome, Request, Stage, page_bytes};
 use crate::run::Mode;
 use crate::verdicts::PROBE_TIMEOUT;
 use crate::{Error, Obstacle, RescuePlan};
@@ -43,6 +47,8 @@ pub(crate) struct Call {
     /// The rounds in a row in which no group was on its way to a leader, and those in which nothing was left to do.
     settled_rounds: u32,
     quiet_rounds: u32,
+    /// The number of groups that are stalled, and since when nothing else has happened.
+    stalled: (usize, Instant),
     /// The highest stage in this round's answers, and the one that the hosts are told.
     stage: Stage,
     next_stage: Option<Stage>,
@@ -83,6 +89,7 @@ impl Call {
             rounds: 0,
             settled_rounds: 0,
             quiet_rounds: 0,
+            stalled: (0, now),
             stage: Stage::Complete,
             next_stage: None,
             next_round: Some(now + engine.links.timing.election_timeout() * grace),
@@ -99,7 +106,9 @@ impl Call {
     ) -> Result<Option<RescuePlan>, Error> {
         let now = (engine.scheduler.clock)();
         if now >= self.deadline {
-            let groups = [&self.round.unsettled[..], &self.round.rejoining].concat();
+            let Round { unsettled, electing, stalled, rejoining, .. } = &self.round;
+            let mut groups = [&unsettled[..], electing, rejoining].concat();
+            groups.extend(stalled.iter().map(|(group, _)| group));
             return Err(Error::RescueTimedOut { groups });
         }
         if let Some(begin) = self.next_round {
@@ -119,10 +128,18 @@ impl Call {
             return Ok(None);
         }
         let hosts = self.hosts.keys().copied().collect();
-        self.round = self.judge.judge(&mut survey, &hosts, self.stage)?;
+        self.round = self
+            .judge
+            .judge(&mut survey, &hosts, self.stage)
+            .map_err(|UnknownHost(host)| Error::UnknownHost { host })?;
+        let Round { orders, unsettled, stalled, is_catching_up, .. } = &self.round;
+        let is_busy = *is_catching_up || !unsettled.is_empty() || !orders.is_empty();
+        if is_busy || stalled.len() != self.stalled.0 {
+            self.stalled = (stalled.len(), now);
+        }
         match self.purpose {
             Purpose::Plan => Ok(self.conclude_plan(now >= self.began + patience(engine))),
-            Purpose::Rescue => self.conclude_rescue(),
+            Purpose::Rescue => self.conclude_rescue(now >= self.stalled.1 + patience(engine)),
         }
     }
 
@@ -241,25 +258,26 @@ impl Call {
         if !self.round.orders.is_empty() || !self.round.busy.is_empty() && !is_overdue {
             return None;
         }
-        let Round { rescues, mut refused, busy, .. } = std::mem::take(&mut self.round);
-        refused.extend(busy.into_iter().map(|(group, host)| (group, Obstacle::Busy { host })));
-        refused.sort_by_key(|(group, _)| *group);
-        Some(RescuePlan {
-            lost: self.judge.lost.iter().copied().collect(),
-            groups: rescues,
-            refused,
-        })
+        let Round { rescues, refused, busy, .. } = &mut self.round;
+        refused.extend(busy.iter().map(|&(group, host)| (group, Obstacle::Busy { host })));
+        let (rescues, refused) = (std::mem::take(rescues), self.round.take_refused());
+        Some(self.judge.plan(rescues, refused))
     }
 
     /// A child may be split off after its place in a round's reports, so only two rounds show that nothing is left.
-    fn conclude_rescue(&mut self) -> Result<Option<RescuePlan>, Error> {
-        let Round { orders, unsettled, rejoining, refused, .. } = &self.round;
+    fn conclude_rescue(&mut self, is_overdue: bool) -> Result<Option<RescuePlan>, Error> {
+        let Round { orders, unsettled, electing, stalled, rejoining, refused, .. } =
+            &mut self.round;
+        if is_overdue {
+            refused.append(stalled);
+        }
         if !self.judge.forced.is_empty() {
             self.banned.clone_from(&self.judge.lost);
         }
         // A refused parent defers its children on its hosts.
-        let has_rejoined = rejoining.is_empty() || !refused.is_empty();
-        let is_quiet = unsettled.is_empty() && has_rejoined && orders.is_empty();
+        let has_rejoined = rejoining.is_empty() || is_overdue && !refused.is_empty();
+        let have_leaders = unsettled.is_empty() && electing.is_empty() && stalled.is_empty();
+        let is_quiet = have_leaders && has_rejoined && orders.is_empty();
         self.settled_rounds = if unsettled.is_empty() { self.settled_rounds + 1 } else { 0 };
         self.quiet_rounds = if is_quiet { self.quiet_rounds + 1 } else { 0 };
         // A rescued member that is down may still have splits to apply.
@@ -279,11 +297,10 @@ impl Call {
             Stage::Complete => {}
         }
         if !refused.is_empty() {
-            return Err(Error::NotRescued { groups: refused.clone() });
+            return Err(Error::NotRescued { groups: self.round.take_refused() });
         }
         let groups = std::mem::take(&mut self.judge.forced).into_values().collect();
-        let lost = self.judge.lost.iter().copied().collect();
-        Ok(Some(RescuePlan { lost, groups, refused: Vec::new() }))
+        Ok(Some(self.judge.plan(groups, Vec::new())))
     }
 }
 

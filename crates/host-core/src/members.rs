@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oarlock_raftnode::Levels;
-use oarlock_raftnode::membership::{
-    Change, ChangeRequest, Cluster, Configuration, History, Member,
-};
+use oarlock_membership::{Change, ChangeRequest, Cluster, Configuration, History, Levels, Member};
 
 /// The levels at which groups are founded. They are part of a group's cluster id, so they never change.
 const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
@@ -13,29 +10,32 @@ const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
 /// The generation of the first members of a forked group. It is above 0, so that they can be invited.
 const FORKED: u32 = 1;
 
+/// The index at which the log of a forked group begins.
+pub const FORK_INDEX: u64 = 1;
+
 /// A group's member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupMember {
+pub struct GroupMember {
     /// The id of the group.
-    pub(crate) id: u64,
-    pub(crate) member: u64,
+    pub id: u64,
+    pub member: u64,
 }
 
 /// The host of a member.
 ///
 /// A member's id is its host's id plus 2^32 times a *generation*. The members that
-/// [`Host::create`](crate::Host::create) makes have generation 0, so their ids equal their hosts' ids. Each member that
+/// `Host::create` makes have generation 0, so their ids equal their hosts' ids. Each member that
 /// is added gets a higher generation than all before it.
 #[must_use]
 pub const fn host_of(member: u64) -> u32 {
     member as u32
 }
 
-pub(crate) const fn generation_of(member: u64) -> u32 {
+pub const fn generation_of(member: u64) -> u32 {
     (member >> 32) as u32
 }
 
-pub(crate) const fn member_id(host: u32, generation: u32) -> u64 {
+pub const fn member_id(host: u32, generation: u32) -> u64 {
     (generation as u64) << 32 | host as u64
 }
 
@@ -52,14 +52,14 @@ fn replacement_url(member: u64) -> String {
 }
 
 /// The member that a member with these URLs replaces.
-pub(crate) fn replaced_by(urls: &[String]) -> Option<u64> {
+pub fn replaced_by(urls: &[String]) -> Option<u64> {
     urls.iter().find_map(|url| {
         url.strip_prefix("http://")?.strip_suffix(".replaced.invalid:1")?.parse().ok()
     })
 }
 
 /// The member that `member` has to remove now, because it replaces it and has become a voter.
-pub(crate) fn due_removal(cluster: &Cluster, member: u64) -> Option<u64> {
+pub fn due_removal(cluster: &Cluster, member: u64) -> Option<u64> {
     let successor = cluster.member(member).filter(|it| it.is_voter())?;
     replaced_by(&successor.peer_urls).filter(|old| cluster.member(*old).is_some())
 }
@@ -69,29 +69,29 @@ fn new_member(id: u64, replaced: Option<u64>) -> Member {
 }
 
 /// Whether these are the URLs that a host gives to a member.
-pub(crate) fn has_own_urls(id: u64, urls: &[String]) -> bool {
+pub fn has_own_urls(id: u64, urls: &[String]) -> bool {
     new_member(id, replaced_by(urls)).peer_urls == urls
 }
 
 /// The member of a cluster on a host.
-pub(crate) fn member_on(cluster: &Cluster, host: u32) -> Option<&Member> {
+pub fn member_on(cluster: &Cluster, host: u32) -> Option<&Member> {
     cluster.members().find(|member| host_of(member.id) == host)
 }
 
 /// An order of a group's members that differs from group to group: `SplitMix64`'s finalizer.
-pub(crate) const fn shuffled(group: u64, member: u64) -> u64 {
+pub const fn shuffled(group: u64, member: u64) -> u64 {
     let mixed = group.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ member;
     let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ mixed >> 31
 }
 
-pub(crate) fn name_of(group: u64, host: u32) -> String {
+pub fn name_of(group: u64, host: u32) -> String {
     format!("group-{group}-host-{host}")
 }
 
 /// The next member of a group, on `host`.
-pub(crate) fn next_member(cluster: &Cluster, host: u32, replaced: Option<u64>) -> Member {
+pub fn next_member(cluster: &Cluster, host: u32, replaced: Option<u64>) -> Member {
     let ids = cluster.members().map(|member| member.id).chain(cluster.removed().iter().copied());
     let generation = ids.map(generation_of).max().unwrap_or(0).saturating_add(1);
     new_member(member_id(host, generation), replaced)
@@ -104,20 +104,20 @@ fn derive_id(text: &str, hosts: &BTreeSet<u32>) -> u64 {
 }
 
 /// Set in the ids that hosts hand out, which thus differ from those that programs count.
-pub(crate) const HANDED_OUT: u64 = 1 << 63;
+pub const HANDED_OUT: u64 = 1 << 63;
 
 /// The other id of a child whose first one is taken. Each host derives the same.
-pub(crate) fn renamed_id(cluster: u64) -> u64 {
+pub fn renamed_id(cluster: u64) -> u64 {
     derive_id(&format!("renamed/{cluster:x}"), &[1].into()) | HANDED_OUT
 }
 
 /// The cluster id with which hosts of this token greet each other.
-pub(crate) fn token_id(token: &str) -> u64 {
+pub fn token_id(token: &str) -> u64 {
     derive_id(&format!("hosts/{token}"), &[1].into())
 }
 
 /// A new group. Founders with different lists derive different ids, and refuse each other.
-pub(crate) fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Cluster {
+pub fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Cluster {
     let mut cluster = Cluster::new(derive_id(&format!("{token_id:x}/{group}"), hosts));
     for &host in hosts {
         let name = name_of(group, host);
@@ -130,7 +130,7 @@ pub(crate) fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Clus
 
 /// The group `child` that the entry at `index` forks from `parent`: a member on each of its hosts, in the same role. A
 /// move that is under way goes on in both.
-pub(crate) fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
+pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
     let hosts = parent.members().map(|member| host_of(member.id)).collect();
     let voters: Vec<_> = parent.voters().map(|voter| voter.id.to_string()).collect();
     let id = derive_id(&format!("{:x}/{index}/{child}/{}", parent.id(), voters.join(",")), &hosts);

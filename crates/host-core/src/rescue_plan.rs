@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// What a [rescue](crate::Host::rescue) would do, or has done. `Display` prints a line for each group.
+/// What a rescue would do, or has done. `Display` prints a line for each group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RescuePlan {
@@ -38,25 +38,30 @@ pub struct GroupRescue {
 #[non_exhaustive]
 pub enum Obstacle {
     /// No survivor has ever received anything from a leader.
-    #[error("its survivor on host {host} is empty: remove it, and restore the group from a backup")]
+    #[error(
+        "its survivor on host {host} is empty: call `Host::remove` there, and restore the group from a backup, with \
+         a new id"
+    )]
     Empty {
         /// The host of the most advanced survivor.
         host: u32,
     },
-    /// The most advanced survivor lacks a split, so the rescued group would own keys that its child owns too.
+    /// No survivor is known to have a split, so the rescued group could own keys that a descendant owns too.
     #[error(
-        "its survivor on host {host} lacks the split of group {child}: remove it, and restore the group from a \
-         backup without the child's part"
+        "its survivor on host {host} may lack the split from which group {child} descends: back that survivor up \
+         with `NodeHandle::backup`, or keep the copy of its directory if it is held, and call `Host::remove` there; \
+         then delete the keys of other groups from a backup, and restore that with a new id"
     )]
     LacksSplit {
         /// The host of the most advanced survivor.
         host: u32,
-        /// The child, which has a survivor.
+        /// The child, or a later descendant, which has a survivor.
         child: u64,
     },
     /// A survivor's log, snapshot or own data cannot be used, and it may be the most advanced.
     #[error(
-        "its survivor on host {host} cannot be read: see that host's log, and repair or remove the survivor"
+        "its survivor on host {host} cannot be read: fix the cause that the host logs, call `Host::restart` there \
+         unless the member is held, and rescue again; `Host::remove` destroys its data, which may be the only copy"
     )]
     Unreadable {
         /// The survivor's host.
@@ -71,8 +76,11 @@ pub enum Obstacle {
         /// The hosts of two survivors that belong to different groups.
         hosts: [u32; 2],
     },
-    /// The rescued member does not run, so the other survivors are kept.
-    #[error("its rescued member on host {host} is down: fix the cause, and restart it")]
+    /// A member that the group needs does not run.
+    #[error(
+        "its member on host {host} is down: fix the cause, call `Host::restart` there, and rescue again; \
+         `Host::remove` destroys its data, which may be the only copy"
+    )]
     Down {
         /// The member's host.
         host: u32,
@@ -86,28 +94,28 @@ pub enum Obstacle {
         /// The survivor's host.
         host: u32,
     },
-    /// The most advanced survivor was [removed](crate::Host::remove), and may have a split left to apply.
+    /// The most advanced survivor was removed by `Host::remove`, and may have a split left to apply.
     #[error(
-        "its removed member on host {host} may have a split to apply: bring back a majority, or give the split up on \
-         that host, with `Host::remove` if the member is down, or with `Host::remove_host` for the lost hosts if it \
-         runs; once the member has left, list those hosts again unless a rescue has recorded them as lost"
+        "its removed member on host {host} may have a split to apply: bring back a majority, or give the split up \
+         on that host: call `Host::remove` again and `Host::remove_host` for each lost host, wait until \
+         `HostStatus::removals` is 0, and call `Host::add_host` for them again, which fails for those that a rescue \
+         has recorded"
     )]
     Leaving {
         /// The member's host.
         host: u32,
     },
-    /// A survivor that would be replaced is [paused](crate::Error::ChildExists) at a split, and has the only copy of
-    /// the child's data.
-    #[error(
-        "its survivor on host {host} is paused at a split whose child has no survivor: call `Host::rename_child` there"
-    )]
+    /// A survivor is paused at a split whose child's id is taken. The group's majority needs it, or it would be
+    /// replaced and has the only copy of the child's data.
+    #[error("its survivor on host {host} is paused at a split: call `Host::rename_child` there")]
     Paused {
         /// The survivor's host.
         host: u32,
     },
-    /// The group is a child that survives under both of its [ids](crate::Host::rename_child), and only one may serve.
+    /// The group is a child that survives under both of its ids (see `Host::rename_child`), and only one may serve.
     #[error(
-        "it is the same child as group {other}, which may be more advanced: remove it, once that one serves"
+        "it is the same child as group {other}, which may be more advanced: once group {other} serves, call \
+         `Host::remove` for the refused group on each host that has it"
     )]
     SameChild {
         /// The child's other id.
@@ -116,11 +124,22 @@ pub enum Obstacle {
     /// A survivor has lost entries or has diverged, so it takes no part. One that has diverged may hold the only copy
     /// of acknowledged writes.
     #[error(
-        "its survivor on host {host} is in quarantine: copy that host's directory if the member's data is wanted, call \
-         `Host::remove` there, and rescue again"
+        "its survivor on host {host} is in quarantine: if its data is wanted, shut that host down, copy its \
+         directory, and start it again; then call `Host::remove` there, and rescue again"
     )]
     Quarantined {
         /// The survivor's host.
+        host: u32,
+    },
+    /// The group's majority needs a member that has not started while the rescue waited. A plan does not report this
+    /// obstacle.
+    #[error(
+        "its majority needs a member on host {host}, which has not started: if that is a founder, create or restore \
+         the group there; otherwise restart or remove the groups that are down or refused there, and check \
+         `Machines::accept`; then rescue again"
+    )]
+    NotStarted {
+        /// The member's host.
         host: u32,
     },
 }

@@ -1,46 +1,56 @@
-//! Derives a round's orders from the reports of all survivors (H17 to H19). It does no I/O.
+//! Decides the next step for each group, and remembers what one call has ordered.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::journal::Split;
+use super::splits::Splits;
+use super::survey::{Survey, best_of, obstacle};
 use crate::letters::{Action, Condition, Order, Report, Stage};
-use crate::members::{generation_of, member_id, renamed_id};
-use crate::{Error, Group, GroupRescue, Obstacle, host_of};
+use crate::members::{FORK_INDEX, generation_of, member_id, renamed_id};
+use crate::{GroupRescue, Obstacle, RescuePlan, host_of};
 
-/// The reports of one round, by group.
-pub(super) type Survey = BTreeMap<u64, Vec<Report>>;
+/// A group has a member on this host, which is neither asked nor lost.
+#[derive(Clone, Copy, Debug)]
+pub struct UnknownHost(pub u32);
 
-pub(super) struct Judge {
-    pub(super) lost: BTreeSet<u32>,
+pub struct Judge {
+    pub lost: BTreeSet<u32>,
     /// By group and host, the member that was removed there last, or 0. Only for hosts that were probed.
-    pub(super) tombstones: BTreeMap<(u64, u32), u64>,
+    pub tombstones: BTreeMap<(u64, u32), u64>,
     /// The groups that this call has ordered to go on from one survivor.
-    pub(super) forced: BTreeMap<u64, GroupRescue>,
+    pub forced: BTreeMap<u64, GroupRescue>,
     /// The rescued groups that are not complete, with the hosts whose new members do not vote yet.
     incomplete: BTreeMap<u64, BTreeSet<u32>>,
     /// By group, the hosts of the survivors that the rescued one had removed before. They get no successor.
     left: BTreeMap<u64, BTreeSet<u32>>,
     /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
     buried: BTreeSet<(u64, u32)>,
-    /// Each child with its split, which a single report may lack. Namesakes have different ones.
-    splits: BTreeSet<(u64, Split)>,
+    splits: Splits,
+    /// By group and host, all members of this round, also the leaving ones. Each has what keeps it from running.
+    members: BTreeMap<(u64, u32), Option<Obstacle>>,
 }
 
 /// What follows from one survey.
 #[derive(Default)]
-pub(super) struct Round {
+pub struct Round {
     /// By host.
-    pub(super) orders: BTreeMap<u32, Vec<Order>>,
+    pub orders: BTreeMap<u32, Vec<Order>>,
     /// The groups that have yet to be forced.
-    pub(super) rescues: Vec<GroupRescue>,
-    pub(super) refused: Vec<(u64, Obstacle)>,
+    pub rescues: Vec<GroupRescue>,
+    pub refused: Vec<(u64, Obstacle)>,
     /// The groups that cannot be judged yet, each with the host that they wait for.
-    pub(super) busy: Vec<(u64, u32)>,
+    pub busy: Vec<(u64, u32)>,
     /// The groups that are on their way to a leader.
-    pub(super) unsettled: Vec<u64>,
-    /// Those that have one, and wait for their other members.
-    pub(super) rejoining: Vec<u64>,
+    pub unsettled: Vec<u64>,
+    /// Those that need no order for that.
+    pub electing: Vec<u64>,
+    /// The groups that are refused if nothing changes for a while.
+    pub stalled: Vec<(u64, Obstacle)>,
+    /// The hosts on which a member has yet to start.
+    awaited: BTreeSet<u32>,
+    /// Those that have a leader, and wait for their other members.
+    pub rejoining: Vec<u64>,
+    /// Whether one of those members runs, and so will vote without help.
+    pub is_catching_up: bool,
 }
 
 impl Round {
@@ -61,7 +71,14 @@ impl Round {
         self.order_each(Action::Release, reports.iter().filter(belongs));
     }
 
-    pub(super) fn keep_only_probes(&mut self) {
+    /// In ascending order, each with one obstacle.
+    pub fn take_refused(&mut self) -> Vec<(u64, Obstacle)> {
+        self.refused.sort_by_key(|(group, _)| *group);
+        self.refused.dedup_by_key(|(group, _)| *group);
+        std::mem::take(&mut self.refused)
+    }
+
+    pub fn keep_only_probes(&mut self) {
         self.orders.retain(|_, orders| {
             orders.retain(|order| order.action() == Action::Probe);
             !orders.is_empty()
@@ -69,63 +86,40 @@ impl Round {
     }
 }
 
-impl Report {
-    const fn end(&self) -> (u64, u64) {
-        (self.last_term, self.last_index)
-    }
-
-    /// Of equal logs, that of a voter goes first, and then that on the lowest host.
-    fn rank(&self) -> impl Ord + use<> {
-        let votes = self.quorums.iter().all(|it| it.ids.contains(&self.member));
-        (self.last_term, self.last_index, votes, Reverse(self.host()))
-    }
-
-    /// Whether this member's log says that the group has no more use for the `other`.
-    fn supersedes(&self, other: &Self) -> bool {
-        let is_stray = other.last_index == 0 && !self.members.contains(&other.member);
-        self.member != other.member
-            && self.cluster == other.cluster
-            && (self.removed.contains(&other.member) || is_stray)
-    }
-
-    /// Whether this member of a parent is known to have a `split`. An entry above the commit index may be another one,
-    /// unless its host `has_child`.
-    const fn has_split(&self, split: Split, has_child: bool) -> bool {
-        self.cluster != split.cluster
-            || split.index <= if has_child { self.last_index } else { self.commit }
-    }
-
-    /// Whether one of the `reports` is a copy that still counts as a member.
-    fn needs_copy(&self, reports: &[Self]) -> bool {
-        reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
-    }
-}
-
 impl Judge {
-    pub(super) fn new(lost: BTreeSet<u32>) -> Self {
-        let (tombstones, forced, incomplete, left, buried, splits) = Default::default();
-        Self { lost, tombstones, forced, incomplete, left, buried, splits }
+    pub fn new(lost: BTreeSet<u32>) -> Self {
+        let (tombstones, forced, incomplete, left, buried, splits, members) = Default::default();
+        Self { lost, tombstones, forced, incomplete, left, buried, splits, members }
+    }
+
+    #[must_use]
+    pub fn plan(&self, groups: Vec<GroupRescue>, refused: Vec<(u64, Obstacle)>) -> RescuePlan {
+        RescuePlan { lost: self.lost.iter().copied().collect(), groups, refused }
     }
 
     /// `survey` has the reports of all `hosts`, the slowest of which is at this `stage`.
-    pub(super) fn judge(
+    pub fn judge(
         &mut self,
         survey: &mut Survey,
         hosts: &BTreeSet<u32>,
         stage: Stage,
-    ) -> Result<Round, Error> {
+    ) -> Result<Round, UnknownHost> {
         let mut round = Round::default();
+        let members = survey.values().flatten().map(|it| ((it.group, it.host()), it.stoppage()));
+        self.members = members.collect();
+        let leavers = survey.values().flatten().filter(|it| it.is_leaving);
+        let leavers = Vec::from_iter(leavers.map(|it| (it.group, it.host(), it.stoppage())));
         survey.retain(|_, reports| self.set_leavers_aside(reports, &mut round));
-        let obstacles = self.obstacles_of_splits(survey);
+        let obstacles = self.splits.obstacles(survey);
         for (&group, reports) in &*survey {
             let leads = |it: &&Report| {
                 it.condition() == Condition::Leading
                     && self.has_majority(it, reports)
                     && !it.needs_copy(reports)
-                    && self.needed_in_quarantine(it, reports).is_none()
+                    && self.needed_failure(it, reports).is_none()
             };
             if let Some(leader) = reports.iter().filter(leads).max_by_key(|it| it.rank()) {
-                self.complete(leader, reports, stage, &mut round);
+                self.complete(leader, reports, hosts, stage, &mut round);
             } else if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
                 round.busy.push((group, busy.host()));
                 round.unsettled.push(group);
@@ -135,7 +129,43 @@ impl Judge {
                 self.revive(best, reports, hosts, obstacles.get(&group).copied(), &mut round);
             }
         }
+        if stage == Stage::Rescuing {
+            self.bury_ancestors(survey, hosts, &mut round);
+        }
+        // Its keys may be what the new member waits for, and the program does not see it.
+        for (group, host, why) in leavers.into_iter().filter(|it| round.awaited.contains(&it.1)) {
+            round.stalled.push((group, why.unwrap_or(Obstacle::Leaving { host })));
+        }
         Ok(round)
+    }
+
+    /// Gives a tombstone to the absent founders of each first ancestor that is not rescued. An invitation to a
+    /// descendant would make them bootstrap it again, with the keys of all its descendants (H19).
+    fn bury_ancestors(&self, survey: &Survey, hosts: &BTreeSet<u32>, round: &mut Round) {
+        let refused = BTreeSet::from_iter(round.refused.iter().map(|(group, _)| *group));
+        let creations = survey.values().flatten().filter_map(|it| it.creation.as_ref());
+        let founders = creations
+            .filter(|it| !survey.contains_key(&it.group) || refused.contains(&it.group))
+            .flat_map(|it| it.founders.iter().map(|host| (it.group, *host)));
+        for key @ (group, host) in BTreeSet::from_iter(founders) {
+            let may_come = self.tombstones.get(&key).is_none_or(|last| *last == 0);
+            if hosts.contains(&host) && may_come && !self.members.contains_key(&key) {
+                round.order(host, group, Action::Bury, host.into());
+                round.unsettled.push(group);
+            }
+        }
+    }
+
+    /// Notes that a group waits for its member on a host. The host defers that while an ancestor there is down (H13).
+    fn await_start(&self, of: &Report, host: u32, round: &mut Round) {
+        if !self.members.contains_key(&(of.group, host)) {
+            let first = of.creation.as_ref().map(|it| it.group);
+            let mut ancestors = of.split.map(|it| it.parent).into_iter().chain(first);
+            round
+                .refused
+                .extend(ancestors.find_map(|it| Some((it, (*self.members.get(&(it, host))?)?))));
+            round.awaited.insert(host);
+        }
     }
 
     /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. It is not if
@@ -165,51 +195,6 @@ impl Judge {
         !reports.is_empty()
     }
 
-    /// The groups whose rescue would give the keys of a split two owners, or none (H18).
-    fn obstacles_of_splits(&mut self, survey: &Survey) -> BTreeMap<u64, Obstacle> {
-        self.splits.extend(survey.values().flatten().filter_map(|it| Some((it.group, it.split?))));
-        let mut obstacles = BTreeMap::new();
-        // By split, the rank and the id of the child that may be rescued.
-        let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
-        for &(child, split) in &self.splits {
-            // A member whose log is not known may have the longest, and may not say its split.
-            let is_unknown =
-                |it: &Report| matches!(it.condition(), Condition::Busy | Condition::Unreadable);
-            let is_own = |it: &&Report| it.split.map_or(is_unknown(it), |it| it == split);
-            let own = || survey.get(&child).into_iter().flatten().filter(is_own);
-            let Some(end) = own().map(|it| (is_unknown(it), it.end())).max() else { continue };
-            let parents = survey.get(&split.parent).map_or(&[][..], Vec::as_slice);
-            let has_split =
-                |it: &Report| it.has_split(split, own().any(|own| own.host() == it.host()));
-            if let Some(best) = best_of(parents)
-                && !parents.iter().any(has_split)
-            {
-                obstacles.insert(split.parent, Obstacle::LacksSplit { host: best.host(), child });
-            }
-            with_data.extend(own().any(|it| it.last_index > 0).then_some(split));
-            let owner = owners.entry(split).or_insert((end, child));
-            let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
-            *owner = winner;
-            if loser != winner {
-                obstacles.insert(loser.1, Obstacle::SameChild { other: winner.1 });
-            }
-        }
-        for (&group, reports) in survey {
-            let is_only_copy = |it: &&Report| {
-                it.paused_at != 0
-                    && best_of(reports).is_some_and(|best| best.paused_at != it.paused_at)
-                    && !with_data.contains(&Split {
-                        parent: group,
-                        cluster: it.cluster,
-                        index: it.paused_at,
-                    })
-            };
-            let paused = reports.iter().find(is_only_copy);
-            obstacles.extend(paused.map(|it| (group, Obstacle::Paused { host: it.host() })));
-        }
-        obstacles
-    }
-
     /// Whether a member runs, or may yet: a founder or a child that was never here can still start by itself.
     fn survives(&self, group: u64, member: u64, reports: &[Report]) -> bool {
         let host = host_of(member);
@@ -222,31 +207,45 @@ impl Judge {
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
-        self.has_majority_without(of, reports, |_| false)
+        self.has_majority_with(of, reports, |_| true)
     }
 
-    /// The host of a member in quarantine, if the others are no majority.
-    fn needed_in_quarantine(&self, of: &Report, reports: &[Report]) -> Option<u32> {
-        let host = reports.iter().find(|it| it.is_quarantined)?.host();
-        (!self.has_majority_without(of, reports, |it| it.is_quarantined)).then_some(host)
-    }
-
-    fn has_majority_without(
+    /// Counts only the surviving voters that pass the test, which gets the report of each that has one.
+    fn has_majority_with(
         &self,
         of: &Report,
         reports: &[Report],
-        is_out: impl Fn(&Report) -> bool,
+        counts: impl Fn(Option<&Report>) -> bool,
     ) -> bool {
         // A host that has had the child under its first id joins the second only once that has had a leader (H14).
-        let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= Group::FORK_INDEX;
-        let is_present = |id: u64| reports.iter().any(|it| it.member == id);
+        let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= FORK_INDEX;
         let survives = |id: &&u64| {
+            let report = reports.iter().find(|it| it.member == **id);
             self.survives(of.group, **id, reports)
-                && (!awaits_none || is_present(**id))
-                && !reports.iter().any(|it| it.member == **id && is_out(it))
+                && (!awaits_none || report.is_some())
+                && counts(report)
         };
         let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();
         !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
+    }
+
+    /// What is wrong with a voter that the majority needs (H17).
+    fn needed_failure(&self, of: &Report, reports: &[Report]) -> Option<Obstacle> {
+        let is_sound = |it: Option<&Report>| it.is_none_or(|it| of.failure_of(it).is_none());
+        let mut voters = reports.iter().filter(|it| of.has_voter(it.member));
+        voters
+            .find_map(|it| of.failure_of(it))
+            .filter(|_| !self.has_majority_with(of, reports, is_sound))
+    }
+
+    /// The host of a voter that the majority needs, and that has yet to start.
+    fn needed_absentee(&self, of: &Report, reports: &[Report]) -> Option<u32> {
+        let is_sound = |it: Option<&Report>| it.is_some_and(|it| of.failure_of(it).is_none());
+        let is_absent = |id: &&u64| {
+            self.survives(of.group, **id, reports) && reports.iter().all(|it| it.member != **id)
+        };
+        let absent = of.quorums.iter().flat_map(|it| &it.ids).find(is_absent)?;
+        (!self.has_majority_with(of, reports, is_sound)).then(|| host_of(*absent))
     }
 
     /// Whether it is known which of the members without a report were removed. If not, their hosts are asked.
@@ -256,7 +255,7 @@ impl Judge {
         reports: &[Report],
         hosts: &BTreeSet<u32>,
         round: &mut Round,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool, UnknownHost> {
         let is_open = |host: &u32| {
             !self.lost.contains(host)
                 && !self.tombstones.contains_key(&(best.group, *host))
@@ -264,7 +263,7 @@ impl Judge {
         };
         let open: BTreeSet<_> = best.members.iter().copied().map(host_of).filter(is_open).collect();
         if let Some(&host) = open.difference(hosts).next() {
-            return Err(Error::UnknownHost { host });
+            return Err(UnknownHost(host));
         }
         open.iter().for_each(|host| round.order(*host, best.group, Action::Probe, 0));
         round.unsettled.extend((!open.is_empty()).then_some(best.group));
@@ -282,16 +281,19 @@ impl Judge {
     ) {
         let (group, host) = (best.group, best.host());
         let has_majority = self.has_majority(best, reports);
-        if has_majority && !best.needs_copy(reports) {
+        let absentee = self.needed_absentee(best, reports);
+        let needs_buried = absentee.is_some_and(|host| self.buried.contains(&(group, host)));
+        if has_majority && !needs_buried && !best.needs_copy(reports) {
             round.release(best, reports);
-            if let Some(host) = self.needed_in_quarantine(best, reports) {
-                return round.refused.push((group, Obstacle::Quarantined { host }));
-            }
-            if self.incomplete.contains_key(&group) || reports.iter().any(Report::is_held) {
-                match best.condition() {
-                    Condition::Down => round.refused.push((group, Obstacle::Down { host })),
-                    _ => round.unsettled.push(group),
-                }
+            if let Some(obstacle) = self.needed_failure(best, reports) {
+                round.refused.push((group, obstacle));
+            } else if let Some(host) = absentee {
+                self.await_start(best, host, round);
+                round.stalled.push((group, Obstacle::NotStarted { host }));
+            } else if self.incomplete.contains_key(&group) || reports.iter().any(Report::is_held) {
+                round.unsettled.push(group);
+            } else {
+                round.electing.push(group);
             }
             return;
         }
@@ -355,7 +357,14 @@ impl Judge {
 
     /// Replaces the survivors that a rescue has left behind. Each keeps its data until the rescued member leads, and
     /// has added its successor, so that a later call still finds what is left to do.
-    fn complete(&mut self, leader: &Report, reports: &[Report], stage: Stage, round: &mut Round) {
+    fn complete(
+        &mut self,
+        leader: &Report,
+        reports: &[Report],
+        surveyed: &BTreeSet<u32>,
+        stage: Stage,
+        round: &mut Round,
+    ) {
         let group = leader.group;
         round.release(leader, reports);
         let has_left =
@@ -364,17 +373,30 @@ impl Judge {
         round.order_each(Action::Retire, superseded().filter(has_left));
         let outdated = || superseded().filter(|it| !has_left(it));
         let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
-        let votes = |id| leader.quorums.iter().any(|it| it.ids.contains(&id));
         let mut hosts = self.incomplete.remove(&group).unwrap_or_default();
-        hosts.retain(|host| !member_on(*host).is_some_and(votes));
+        hosts.retain(|host| !member_on(*host).is_some_and(|id| leader.has_voter(id)));
         hosts.extend(outdated().map(Report::host));
+        // An earlier call may have added them.
+        hosts
+            .extend(leader.joining.iter().copied().map(host_of).filter(|it| surveyed.contains(it)));
+        let mut successors = reports.iter().filter(|it| leader.joining.contains(&it.member));
+        round.is_catching_up |= successors.clone().any(|it| leader.failure_of(it).is_none());
+        round.refused.extend(successors.find_map(|it| leader.failure_of(it)).map(|it| (group, it)));
         if hosts.is_empty() {
             return;
         }
         round.rejoining.push(group);
+        hosts.iter().for_each(|host| self.await_start(leader, *host, round));
         if stage != Stage::Rescuing {
-            round
-                .order_each(Action::Retire, outdated().filter(|it| member_on(it.host()).is_some()));
+            // One at a time, so that the group is never more than one copy short (H18).
+            let is_empty =
+                |host: &u32| member_on(*host).is_some() && outdated().all(|it| it.host() != *host);
+            if !hosts.iter().any(is_empty) {
+                round.order_each(
+                    Action::Retire,
+                    outdated().find(|it| member_on(it.host()).is_some()),
+                );
+            }
             if let Some(&host) = hosts.iter().find(|host| member_on(**host).is_none()) {
                 // The rescued log may not know the last member there, whose tombstone would refuse the new one.
                 let present = reports.iter().find(|it| it.host() == host).map(|it| it.member);
@@ -384,85 +406,5 @@ impl Judge {
             }
         }
         self.incomplete.insert(group, hosts);
-    }
-}
-
-fn best_of(reports: &[Report]) -> Option<&Report> {
-    reports.iter().max_by_key(|it| it.rank())
-}
-
-fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
-    if let Some(unreadable) = reports.iter().find(|it| it.condition() == Condition::Unreadable) {
-        return Some(Obstacle::Unreadable { host: unreadable.host() });
-    }
-    // The rescue would replace it, and it may have acknowledged writes that the best one lacks (M20).
-    if let Some(other) = reports.iter().find(|it| it.is_quarantined && it.member != best.member) {
-        return Some(Obstacle::Quarantined { host: other.host() });
-    }
-    let is_foreign = |it: &&Report| {
-        let differs = it.history != 0 && best.history != 0 && it.history != best.history;
-        it.cluster != best.cluster || differs && !best.supersedes(it)
-    };
-    if let Some(other) = reports.iter().find(is_foreign) {
-        return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
-    }
-    // Term 1 is that of the founding. A child or a restored group has its content at index 1.
-    let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
-    (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SPLIT: Split = Split { parent: 1, cluster: 0, index: 5 };
-
-    fn report(group: u64, member: u64, last_index: u64, split: Option<Split>) -> Report {
-        let (condition, commit) = (Condition::Held.into(), last_index);
-        Report {
-            group,
-            member,
-            condition,
-            last_term: 1,
-            last_index,
-            commit,
-            split,
-            ..Report::default()
-        }
-    }
-
-    fn obstacles(reports: impl IntoIterator<Item = Report>) -> Vec<(u64, Obstacle)> {
-        let mut survey = Survey::new();
-        reports.into_iter().for_each(|it| survey.entry(it.group).or_default().push(it));
-        Judge::new(BTreeSet::new()).obstacles_of_splits(&survey).into_iter().collect()
-    }
-
-    #[test]
-    fn an_empty_member_of_a_child_is_no_copy_of_its_data() {
-        let with_child = |last_index| {
-            let paused = Report { paused_at: SPLIT.index, ..report(1, 1, 5, None) };
-            obstacles([paused, report(1, 2, 9, None), report(7, 2, last_index, Some(SPLIT))])
-        };
-        assert_eq!(
-            (with_child(0), with_child(1)),
-            (vec![(1, Obstacle::Paused { host: 1 })], vec![])
-        );
-    }
-
-    #[test]
-    fn a_child_that_cannot_be_read_may_be_ahead_of_its_other_id() {
-        let unreadable =
-            Report { condition: Condition::Unreadable.into(), ..report(7, 1, 0, Some(SPLIT)) };
-        assert_eq!(
-            obstacles([unreadable, report(8, 2, 1, Some(SPLIT))]),
-            [(8, Obstacle::SameChild { other: 7 })]
-        );
-    }
-
-    #[test]
-    fn a_namesake_that_is_a_child_too_hides_no_split() {
-        let namesake = report(7, 3, 1, Some(Split { parent: 2, ..SPLIT }));
-        let reports = [report(7, 1, 4, Some(SPLIT)), namesake, report(8, 2, 1, Some(SPLIT))];
-        assert_eq!(obstacles(reports), [(8, Obstacle::SameChild { other: 7 })]);
     }
 }

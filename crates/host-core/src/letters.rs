@@ -6,40 +6,40 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use crate::host_of;
-use crate::journal::Split;
+use crate::origin::{Creation, Lineage, Split};
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Letter {
+pub struct Letter {
     #[prost(message, optional, tag = "1")]
-    pub(crate) request: Option<Request>,
+    pub request: Option<Request>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) answer: Option<Answer>,
+    pub answer: Option<Answer>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Request {
+pub struct Request {
     /// A random number for each call.
     #[prost(fixed64, tag = "1")]
-    pub(crate) call: u64,
+    pub call: u64,
     /// Counts the call's requests to this host, from 0.
     #[prost(uint64, tag = "2")]
-    pub(crate) number: u64,
+    pub number: u64,
     /// The hosts to refuse for ever, before any order is carried out.
     #[prost(uint32, repeated, tag = "3")]
-    pub(crate) lost: Vec<u32>,
+    pub lost: Vec<u32>,
     #[prost(message, repeated, tag = "4")]
-    pub(crate) orders: Vec<Order>,
+    pub orders: Vec<Order>,
     /// The first group to report on after the orders.
     #[prost(uint64, optional, tag = "5")]
-    pub(crate) report_from: Option<u64>,
+    pub report_from: Option<u64>,
     /// The stage that a restart from copies has reached.
     #[prost(enumeration = "Stage", optional, tag = "6")]
-    pub(crate) stage: Option<i32>,
+    pub stage: Option<i32>,
 }
 
 /// How far a restart from copies has come. It only ever falls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
-pub(crate) enum Stage {
+pub enum Stage {
     Complete = 0,
     /// No group is founded, because it may exist on hosts that have yet to invite this one.
     Rejoining = 1,
@@ -48,18 +48,18 @@ pub(crate) enum Stage {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct Order {
+pub struct Order {
     #[prost(uint64, tag = "1")]
-    pub(crate) group: u64,
+    pub group: u64,
     #[prost(enumeration = "Action", tag = "2")]
-    pub(crate) action: i32,
+    pub action: i32,
     /// The member that is meant; for [`Action::Add`], the lowest id that the new one may get.
     #[prost(uint64, tag = "3")]
-    pub(crate) member: u64,
+    pub member: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-pub(crate) enum Action {
+pub enum Action {
     /// Says which member of the group was removed here last.
     Probe = 0,
     Hold = 1,
@@ -75,32 +75,32 @@ pub(crate) enum Action {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Answer {
+pub struct Answer {
     #[prost(fixed64, tag = "1")]
-    pub(crate) call: u64,
+    pub call: u64,
     #[prost(uint64, tag = "2")]
-    pub(crate) number: u64,
+    pub number: u64,
     #[prost(enumeration = "Outcome", tag = "3")]
-    pub(crate) outcome: i32,
+    pub outcome: i32,
     #[prost(uint32, repeated, tag = "4")]
-    pub(crate) linked: Vec<u32>,
+    pub linked: Vec<u32>,
     /// The hosts that this one refuses for ever.
     #[prost(uint32, repeated, tag = "5")]
-    pub(crate) lost: Vec<u32>,
+    pub lost: Vec<u32>,
     #[prost(enumeration = "Stage", tag = "6")]
-    pub(crate) stage: i32,
+    pub stage: i32,
     #[prost(message, repeated, tag = "7")]
-    pub(crate) reports: Vec<Report>,
+    pub reports: Vec<Report>,
     /// The first group that did not fit.
     #[prost(uint64, optional, tag = "8")]
-    pub(crate) more_from: Option<u64>,
+    pub more_from: Option<u64>,
     /// For each probed group, the member that was removed last, or 0.
     #[prost(btree_map = "uint64, uint64", tag = "9")]
-    pub(crate) removed: BTreeMap<u64, u64>,
+    pub removed: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The host has restarted, has served another call since, or cannot write.
     Interrupted = 0,
     /// Ask again.
@@ -110,55 +110,63 @@ pub(crate) enum Outcome {
 
 /// One member.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Report {
+pub struct Report {
     #[prost(uint64, tag = "1")]
-    pub(crate) group: u64,
+    pub group: u64,
     #[prost(uint64, tag = "2")]
-    pub(crate) member: u64,
+    pub member: u64,
     #[prost(enumeration = "Condition", tag = "3")]
-    pub(crate) condition: i32,
+    pub condition: i32,
     #[prost(fixed64, tag = "4")]
-    pub(crate) cluster: u64,
+    pub cluster: u64,
     /// The committed history, or 0.
     #[prost(fixed64, tag = "5")]
-    pub(crate) history: u64,
+    pub history: u64,
     #[prost(uint64, tag = "6")]
-    pub(crate) last_term: u64,
+    pub last_term: u64,
     #[prost(uint64, tag = "7")]
-    pub(crate) last_index: u64,
+    pub last_index: u64,
     #[prost(uint64, tag = "8")]
-    pub(crate) commit: u64,
+    pub commit: u64,
     /// It needs a majority of each: both halves of a joint configuration, at both ends of the uncommitted tail.
     #[prost(message, repeated, tag = "9")]
-    pub(crate) quorums: Vec<Voters>,
+    pub quorums: Vec<Voters>,
     /// With learners.
     #[prost(uint64, repeated, tag = "10")]
-    pub(crate) members: Vec<u64>,
+    pub members: Vec<u64>,
     /// The members whose removal is committed.
     #[prost(uint64, repeated, tag = "11")]
-    pub(crate) removed: Vec<u64>,
+    pub removed: Vec<u64>,
     /// The split that has made the group.
     #[prost(message, optional, tag = "12")]
-    pub(crate) split: Option<Split>,
-    /// The member is removed, and stays with entries that it may not have applied (H13). It takes no orders.
+    pub split: Option<Split>,
+    /// The member is removed, and stays with entries that it may not have applied. It takes no orders.
     #[prost(bool, tag = "13")]
-    pub(crate) is_leaving: bool,
-    /// The index of the split at which the member is paused (H14), or 0.
+    pub is_leaving: bool,
+    /// The index of the split at which the member is paused, or 0.
     #[prost(uint64, tag = "14")]
-    pub(crate) paused_at: u64,
-    /// The member is in quarantine, or its log has a verdict (M19).
+    pub paused_at: u64,
+    /// The member is in quarantine, or its log has a verdict.
     #[prost(bool, tag = "15")]
-    pub(crate) is_quarantined: bool,
+    pub is_quarantined: bool,
+    /// These two are as in the group's origin.
+    #[prost(message, optional, tag = "16")]
+    pub lineage: Option<Lineage>,
+    #[prost(message, optional, tag = "17")]
+    pub creation: Option<Creation>,
+    /// In a group that was rescued, the future voters that replace no member.
+    #[prost(uint64, repeated, tag = "18")]
+    pub joining: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Voters {
+pub struct Voters {
     #[prost(uint64, repeated, tag = "1")]
-    pub(crate) ids: Vec<u64>,
+    pub ids: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-pub(crate) enum Condition {
+pub enum Condition {
     /// It starts, stops, or applies its log, so what it knows of the members may be outdated.
     Busy = 0,
     Leading = 1,
@@ -173,34 +181,34 @@ pub(crate) enum Condition {
 }
 
 impl Request {
-    pub(crate) fn letter(self) -> Bytes {
+    pub fn letter(self) -> Bytes {
         Letter { request: Some(self), answer: None }.encode_to_vec().into()
     }
 }
 
 impl Answer {
-    pub(crate) fn to(request: &Request, outcome: Outcome) -> Self {
+    pub fn to(request: &Request, outcome: Outcome) -> Self {
         let Request { call, number, .. } = *request;
         Self { call, number, outcome: outcome.into(), ..Self::default() }
     }
 
-    pub(crate) fn letter(self) -> Bytes {
+    pub fn letter(self) -> Bytes {
         Letter { request: None, answer: Some(self) }.encode_to_vec().into()
     }
 }
 
 impl Report {
-    pub(crate) const fn host(&self) -> u32 {
+    pub const fn host(&self) -> u32 {
         host_of(self.member)
     }
 
-    pub(crate) fn is_held(&self) -> bool {
+    pub fn is_held(&self) -> bool {
         matches!(self.condition(), Condition::Held | Condition::Copied)
     }
 }
 
 /// The bytes of orders or reports after which a letter is full, if a frame has at most `max_frame`.
-pub(crate) fn page_bytes(max_frame: usize) -> usize {
+pub fn page_bytes(max_frame: usize) -> usize {
     (max_frame / 4).min(64 << 10)
 }
 

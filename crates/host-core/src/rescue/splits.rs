@@ -1,0 +1,203 @@
+//! Finds the groups whose rescue would give keys two owners, or none (H18).
+//!
+//! A member that lacks a split still owns the keys of all that descend from it. So each surviving child is checked
+//! against its nearest surviving ancestor, which is checked against its own in turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::survey::{Survey, best_of};
+use crate::Obstacle;
+use crate::letters::{Condition, Report};
+use crate::origin::{Lineage, Split};
+
+/// Each child with its split and its lineage, which a single report may lack. Namesakes have different splits.
+#[derive(Default)]
+pub(super) struct Splits(BTreeMap<(u64, Split), Lineage>);
+
+impl Splits {
+    pub(super) fn obstacles(&mut self, survey: &Survey) -> BTreeMap<u64, Obstacle> {
+        for report in survey.values().flatten() {
+            let Some(split) = report.split else { continue };
+            let known = self.0.entry((report.group, split)).or_default();
+            if let Some(lineage) = report.lineage.as_ref().filter(|it| it.depth > known.depth) {
+                known.clone_from(lineage);
+            }
+        }
+        let (mut obstacles, mut ancestors) = (BTreeMap::new(), Ancestors::new(survey));
+        // By split, the rank and the id of the child that may be rescued.
+        let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
+        for (&(child, split), lineage) in &self.0 {
+            // A member whose log is not known may have the longest, and may not say its split.
+            let is_unknown =
+                |it: &Report| matches!(it.condition(), Condition::Busy | Condition::Unreadable);
+            let is_own = |it: &&Report| it.split.map_or(is_unknown(it), |it| it == split);
+            let own = || survey.get(&child).into_iter().flatten().filter(is_own);
+            let Some(end) = own().map(|it| (is_unknown(it), it.end())).max() else { continue };
+            let has_child = |host| own().any(|it| it.host() == host);
+            ancestors.check(child, split, lineage, has_child, &mut obstacles);
+            with_data.extend(own().any(|it| it.last_index > 0).then_some(split));
+            let owner = owners.entry(split).or_insert((end, child));
+            let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
+            *owner = winner;
+            if loser != winner {
+                obstacles.insert(loser.1, Obstacle::SameChild { other: winner.1 });
+            }
+        }
+        ancestors.check_distant(&mut obstacles);
+        for (&group, reports) in survey {
+            let is_only_copy = |it: &&Report| {
+                it.paused_at != 0
+                    && best_of(reports).is_some_and(|best| best.paused_at != it.paused_at)
+                    && !with_data.contains(&Split {
+                        parent: group,
+                        cluster: it.cluster,
+                        index: it.paused_at,
+                    })
+            };
+            let paused = reports.iter().find(is_only_copy);
+            obstacles.extend(paused.map(|it| (group, Obstacle::Paused { host: it.host() })));
+        }
+        obstacles
+    }
+}
+
+/// Checks the surviving ancestors of children.
+struct Ancestors<'a> {
+    survey: &'a Survey,
+    /// The groups of each cluster id. A renamed child has two.
+    groups: BTreeSet<(u64, u64)>,
+    /// By first ancestor: the number of generations that the lineage of some child does not reach, and that child.
+    unlisted: BTreeMap<u64, (u64, u64)>,
+}
+
+impl<'a> Ancestors<'a> {
+    fn new(survey: &'a Survey) -> Self {
+        let groups = survey.values().flatten().map(|it| (it.cluster, it.group)).collect();
+        Self { survey, groups, unlisted: BTreeMap::new() }
+    }
+
+    /// `has_child` tells whether a host has a member of the `child`.
+    fn check(
+        &mut self,
+        child: u64,
+        own: Split,
+        lineage: &Lineage,
+        has_child: impl Fn(u32) -> bool,
+        obstacles: &mut BTreeMap<u64, Obstacle>,
+    ) {
+        for (generations, &split) in (1..).zip([&own].into_iter().chain(&lineage.splits)) {
+            let mut is_checked_itself = false;
+            for &(_, group) in self.groups.range((split.cluster, 0)..=(split.cluster, u64::MAX)) {
+                let reports = &self.survey[&group];
+                let has_split =
+                    |it: &Report| it.has_split(split, split == own && has_child(it.host()));
+                if let Some(best) = best_of(reports).filter(|_| !reports.iter().any(has_split)) {
+                    obstacles.insert(group, Obstacle::LacksSplit { host: best.host(), child });
+                }
+                // A member that an earlier release has invited may know fewer ancestors.
+                let mut depths = reports.iter().filter_map(|it| Some(it.lineage.as_ref()?.depth));
+                is_checked_itself |=
+                    depths.any(|it| it.saturating_add(generations) >= lineage.depth);
+            }
+            if is_checked_itself {
+                return;
+            }
+        }
+        let unlisted = (lineage.depth.saturating_sub(1 + lineage.splits.len() as u64), child);
+        let known = self.unlisted.entry(lineage.root).or_default();
+        *known = unlisted.max(*known);
+    }
+
+    /// A group in the generations that a lineage does not reach may be an ancestor that lacks the split.
+    fn check_distant(&self, obstacles: &mut BTreeMap<u64, Obstacle>) {
+        for (&group, reports) in self.survey {
+            let Some(best) = best_of(reports) else { continue };
+            let lineage = reports.iter().find_map(|it| it.lineage.as_ref());
+            let (root, depth) = lineage.map_or((best.cluster, 0), |it| (it.root, it.depth));
+            if let Some(&(_, child)) = self.unlisted.get(&root).filter(|it| depth < it.0) {
+                obstacles.entry(group).or_insert(Obstacle::LacksSplit { host: best.host(), child });
+            }
+        }
+    }
+}
+
+impl Report {
+    /// Whether this member of a parent is known to have a `split`. An entry above the commit index may be another one,
+    /// unless its host `has_child`.
+    const fn has_split(&self, split: Split, has_child: bool) -> bool {
+        self.cluster != split.cluster
+            || split.index <= if has_child { self.last_index } else { self.commit }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SPLIT: Split = Split { parent: 1, cluster: 1, index: 5 };
+
+    fn report(group: u64, member: u64, last_index: u64, split: Option<Split>) -> Report {
+        let (condition, commit) = (Condition::Held.into(), last_index);
+        Report {
+            group,
+            member,
+            cluster: group,
+            condition,
+            last_term: 1,
+            last_index,
+            commit,
+            split,
+            ..Report::default()
+        }
+    }
+
+    fn obstacles(reports: impl IntoIterator<Item = Report>) -> Vec<(u64, Obstacle)> {
+        let mut survey = Survey::new();
+        reports.into_iter().for_each(|it| survey.entry(it.group).or_default().push(it));
+        Splits::default().obstacles(&survey).into_iter().collect()
+    }
+
+    #[test]
+    fn an_empty_member_of_a_child_is_no_copy_of_its_data() {
+        let with_child = |last_index| {
+            let paused = Report { paused_at: SPLIT.index, ..report(1, 1, 5, None) };
+            obstacles([paused, report(1, 2, 9, None), report(7, 2, last_index, Some(SPLIT))])
+        };
+        assert_eq!(
+            (with_child(0), with_child(1)),
+            (vec![(1, Obstacle::Paused { host: 1 })], vec![])
+        );
+    }
+
+    #[test]
+    fn a_child_that_cannot_be_read_may_be_ahead_of_its_other_id() {
+        let unreadable =
+            Report { condition: Condition::Unreadable.into(), ..report(7, 1, 0, Some(SPLIT)) };
+        assert_eq!(
+            obstacles([unreadable, report(8, 2, 1, Some(SPLIT))]),
+            [(8, Obstacle::SameChild { other: 7 })]
+        );
+    }
+
+    #[test]
+    fn a_parent_that_knows_fewer_ancestors_than_its_child_hides_none() {
+        let split = |parent| Split { parent, cluster: parent, index: 5 };
+        let member = |group, last_index, depth, splits| Report {
+            lineage: Some(Lineage { root: 1, depth, splits }).filter(|_| depth > 0),
+            ..report(group, 1, last_index, Some(split(group - 1)).filter(|_| depth > 0))
+        };
+        let reports = [
+            member(1, 4, 0, vec![]),
+            member(3, 9, 1, vec![]),
+            member(4, 9, 3, vec![split(2), split(1)]),
+        ];
+        assert_eq!(obstacles(reports), [(1, Obstacle::LacksSplit { host: 1, child: 4 })]);
+    }
+
+    #[test]
+    fn a_namesake_that_is_a_child_too_hides_no_split() {
+        let namesake = report(7, 3, 1, Some(Split { parent: 2, cluster: 2, ..SPLIT }));
+        let reports = [report(7, 1, 4, Some(SPLIT)), namesake, report(8, 2, 1, Some(SPLIT))];
+        assert_eq!(obstacles(reports), [(8, Obstacle::SameChild { other: 7 })]);
+    }
+}

@@ -1,0 +1,86 @@
+//! What the reports on one group's members say about each other.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::Obstacle;
+use crate::letters::{Condition, Report};
+
+/// The reports of one round, by group.
+pub type Survey = BTreeMap<u64, Vec<Report>>;
+
+impl Report {
+    pub(super) const fn end(&self) -> (u64, u64) {
+        (self.last_term, self.last_index)
+    }
+
+    /// Of equal logs, that of a voter goes first, and then that on the lowest host.
+    pub(super) fn rank(&self) -> impl Ord + use<> {
+        let votes = self.quorums.iter().all(|it| it.ids.contains(&self.member));
+        (self.last_term, self.last_index, votes, Reverse(self.host()))
+    }
+
+    /// Whether this member's log says that the group has no more use for the `other`.
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
+        let is_stray = other.last_index == 0 && !self.members.contains(&other.member);
+        self.member != other.member
+            && self.cluster == other.cluster
+            && (self.removed.contains(&other.member) || is_stray)
+    }
+
+    pub(super) fn has_voter(&self, member: u64) -> bool {
+        self.quorums.iter().any(|it| it.ids.contains(&member))
+    }
+
+    /// Why the member does not run until an operator acts.
+    pub(super) fn stoppage(&self) -> Option<Obstacle> {
+        let host = self.host();
+        match self.condition() {
+            _ if self.is_quarantined => Some(Obstacle::Quarantined { host }),
+            _ if self.is_leaving && self.is_held() => Some(Obstacle::Leaving { host }),
+            Condition::Unreadable => Some(Obstacle::Unreadable { host }),
+            Condition::Down if self.paused_at != 0 => Some(Obstacle::Paused { host }),
+            Condition::Down => Some(Obstacle::Down { host }),
+            _ => None,
+        }
+    }
+
+    /// Why the `other` takes no part in this member's group until an operator acts.
+    pub(super) fn failure_of(&self, other: &Self) -> Option<Obstacle> {
+        let is_foreign = other.condition() != Condition::Busy && self.is_foreign(other);
+        let hosts = [self.host(), other.host()];
+        other.stoppage().or_else(|| is_foreign.then_some(Obstacle::TwoHistories { hosts }))
+    }
+
+    /// Whether the `other` is of another group with the same id.
+    pub(super) fn is_foreign(&self, other: &Self) -> bool {
+        let differs = other.history != 0 && self.history != 0 && other.history != self.history;
+        other.cluster != self.cluster || differs && !self.supersedes(other)
+    }
+
+    /// Whether one of the `reports` is a copy that still counts as a member.
+    pub(super) fn needs_copy(&self, reports: &[Self]) -> bool {
+        reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
+    }
+}
+
+pub(super) fn best_of(reports: &[Report]) -> Option<&Report> {
+    reports.iter().max_by_key(|it| it.rank())
+}
+
+/// Why a group cannot go on from its `best` survivor.
+pub(super) fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
+    if let Some(unreadable) = reports.iter().find(|it| it.condition() == Condition::Unreadable) {
+        return Some(Obstacle::Unreadable { host: unreadable.host() });
+    }
+    // The rescue would replace it, and it may have acknowledged writes that the best one lacks (M20).
+    if let Some(other) = reports.iter().find(|it| it.is_quarantined && it.member != best.member) {
+        return Some(Obstacle::Quarantined { host: other.host() });
+    }
+    if let Some(other) = reports.iter().find(|it| best.is_foreign(it)) {
+        return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
+    }
+    // Term 1 is that of the founding. A child or a restored group has its content at index 1.
+    let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
+    (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
+}

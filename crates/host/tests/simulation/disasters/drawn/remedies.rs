@@ -1,0 +1,83 @@
+//! Does what the message of each obstacle advises, and checks that the obstacle is true.
+
+use oarlock_host::{Error, Obstacle};
+
+use super::super::site::url;
+use super::Run;
+
+impl Run {
+    pub(super) fn follow_remedies(&mut self, refused: &[(u64, Obstacle)]) {
+        for &(group, obstacle) in refused {
+            if let Obstacle::Down { host } | Obstacle::Unreadable { host } = obstacle {
+                assert!(
+                    self.site.damage.lock().contains(&(host, group)),
+                    "{obstacle}, and is sound"
+                );
+            }
+        }
+        self.site.applied.lock().clear(); // a group may now go on from a shorter log
+        refused.iter().for_each(|(group, obstacle)| self.follow_remedy(*group, *obstacle));
+    }
+
+    fn follow_remedy(&mut self, group: u64, obstacle: Obstacle) {
+        log::info!("group {group} is refused: {obstacle}");
+        match obstacle {
+            Obstacle::Empty { host } => {
+                self.count("empty survivors");
+                let state = self.states.get(&host).and_then(|it| it.get(&group));
+                assert!(state.is_none_or(|it| it.keys.is_empty()), "{obstacle}, and has {state:?}");
+                self.remove(host, group);
+            }
+            Obstacle::LacksSplit { host, .. } => {
+                self.count("splits that a survivor lacks");
+                self.remove(host, group);
+            }
+            Obstacle::Down { host } | Obstacle::Unreadable { host } => {
+                self.count("members that were down");
+                self.mend(host, group);
+            }
+            Obstacle::NotStarted { host } => {
+                self.count("members that had not started");
+                self.site.host(host).status().down.into_iter().for_each(|it| self.mend(host, it));
+            }
+            Obstacle::Leaving { host } => {
+                self.count("removed members with entries to apply");
+                self.give_up_split(host, group);
+            }
+            _ => panic!("group {group} is refused: {obstacle}\n{}", self.site.describe()),
+        }
+    }
+
+    fn remove(&mut self, host: u32, group: u64) {
+        self.given_up.insert((host, group));
+        let removed = self.site.host(host).remove(group);
+        assert!(matches!(removed, Ok(()) | Err(Error::NotFound { .. })), "{removed:?}");
+    }
+
+    /// Repairs a member that is damaged, or removes it.
+    fn mend(&mut self, host: u32, group: u64) {
+        if !self.site.damage.lock().contains(&(host, group)) {
+            return;
+        }
+        if self.random.u8(..3) == 0 {
+            return self.remove(host, group);
+        }
+        self.site.damage.lock().remove(&(host, group));
+        match self.site.host(host).restart(group) {
+            // A deletion may have reached it since. A member that is held waits for the next call.
+            Ok(_) | Err(Error::Removed { .. } | Error::NotFound { .. }) => {}
+            Err(error) => assert!(format!("{error:?}").contains("is held"), "{error:?}"),
+        }
+    }
+
+    fn give_up_split(&mut self, host: u32, group: u64) {
+        self.remove(host, group);
+        let lost = self.site.lost.clone();
+        lost.iter().for_each(|it| self.site.host(host).remove_host(*it));
+        self.site.within(100, |it| it.host(host).status().removals == 0);
+        for other in lost {
+            let listed = self.site.host(host).add_host(other, &url(other));
+            assert!(matches!(listed, Ok(()) | Err(Error::LostHost { .. })), "{listed:?}");
+        }
+    }
+}
