@@ -9,12 +9,15 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::wal::{RealVfs, Vfs};
-use oarlock_raftnode::{Backup, Bytes, NodeError, SnapshotView, StateMachine, WalOptions, WalView};
+use oarlock_raftnode::{
+    Backup, Bytes, Levels, NodeError, SnapshotView, StateMachine, WalOptions, WalView,
+};
 
 use crate::{Error, Service, machine, migration};
 
@@ -106,6 +109,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     {
         shared.is_upgrade.store(false, Ordering::Relaxed);
     }
+    let versions = Arc::clone(&shared.versions);
     drop(shared);
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);
     let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
@@ -123,6 +127,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         return Err(no_data()); // it was still joining
     }
     let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
+    versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
     let mut view = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
     drop((state, log));
     write_file(path, cluster.levels().machine, &mut *view).map_err(failed)?;

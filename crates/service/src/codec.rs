@@ -7,10 +7,14 @@
 //! migrated snapshot:  header of format 2 | version of the last migration: u32 LE | MessagePack
 //! answer:             MessagePack
 //! ```
+//!
+//! A snapshot with a [nested option](nested) has format 3 in place of 1, and 4 in place of 2.
 
+use std::cell::Cell;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use oarlock_raftnode::Bytes;
+use oarlock_raftnode::levels::SERVICE_NESTED_OPTIONS;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
@@ -22,12 +26,17 @@ use digest::{Detail, digest};
 mod dropped;
 pub(crate) use dropped::Findings;
 
+mod nested;
+use nested::Marking;
+
 mod outline;
 use outline::Outline;
 
 const PLAIN: u8 = 1;
 /// Written from the library level `SERVICE_MIGRATIONS` on.
 const MIGRATED: u8 = 2;
+/// Added to either, from the library level `SERVICE_NESTED_OPTIONS` on.
+const NESTED: u8 = 2;
 
 /// The most arrays and maps within each other. Decoding recurses, and this depth fits the 2 MiB of a thread's stack,
 /// also in a debug build.
@@ -45,8 +54,8 @@ pub(crate) enum CodecError {
     #[error("it is too long")]
     TooLong,
     #[error(
-        "{} comes back from serde as another value; look for `Some(None)`, `Some(())`, an untagged enum with an \
-         earlier variant that accepts it, or a hash map or set that is written as one text",
+        "{} comes back from serde as another value; look for an untagged enum with an earlier variant that accepts \
+         it, a hash map or set that is written as one text, or in a command for `Some(None)` and `Some(())`",
         subject(.0)
     )]
     Changed(String),
@@ -60,8 +69,12 @@ pub(crate) enum CodecError {
     Decode(#[from] rmp_serde::decode::Error),
     #[error("{0} bytes are left after decoding it")]
     Trailing(usize),
-    #[error("decoding skips a part of it, such as a field")]
-    Skipped,
+    #[error("decoding skips {}", .0.as_ref().map_or("a part of it, such as a field".into(), |it| subject(it)))]
+    Skipped(Option<String>),
+    #[error(
+        "it has a value such as `Some(None)`, which needs library level {SERVICE_NESTED_OPTIONS}"
+    )]
+    Nested,
 }
 
 fn subject(path: &str) -> String {
@@ -79,23 +92,60 @@ pub(crate) struct Stored<'a, T> {
     pub(crate) value: T,
     pub(crate) needed: u32,
     pub(crate) writer: u32,
+    /// Whether the body tells `Some(None)` from `None`.
+    pub(crate) is_nested: bool,
     body: &'a [u8],
 }
 
 impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
-    /// Looks for stored fields that `T` does not read, apart from the `removed` ones.
+    /// Looks for stored values that `T` does not keep, apart from those of the `removed` fields.
     pub(crate) fn unread_fields(&self, removed: &[&str]) -> Result<Findings, CodecError> {
+        self.compare(&self.encode(&self.value)?, removed)
+    }
+
+    /// Whether it is `other`, and nothing else is stored.
+    pub(crate) fn holds_only(&self, other: &T) -> bool {
+        let hash = |value: &T| digest(value, Detail::Types, usize::MAX, None).ok();
+        hash(&self.value) == hash(other)
+            && self.unread_fields(&[]).is_ok_and(|it| it.dropped.is_none())
+    }
+
+    fn encode(&self, value: &T) -> Result<Vec<u8>, CodecError> {
+        let bytes = Vec::with_capacity(self.body.len());
+        if self.is_nested {
+            encode(bytes, &Marking::new(value, &Cell::default()))
+        } else {
+            encode(bytes, value)
+        }
+    }
+
+    fn compare(&self, again: &[u8], removed: &[&str]) -> Result<Findings, CodecError> {
         let hash = |value: &T| digest(value, Detail::Types, usize::MAX, None);
-        let (expected, again) = (hash(&self.value)?, encode(Vec::new(), &self.value)?);
-        let is_same = |bytes: &[u8]| decode(bytes).and_then(|it| hash(&it)).ok() == Some(expected);
-        Ok(dropped::find(self.body, &again, removed, &is_same))
+        let expected = hash(&self.value)?;
+        let is_same = |bytes: &[u8]| {
+            decode_body(bytes, self.is_nested).and_then(|it| hash(&it)).ok() == Some(expected)
+        };
+        Ok(dropped::find(self.body, again, removed, &is_same))
+    }
+
+    /// Data of this program's own version that it does not read whole comes from a changed program, whose members
+    /// would have another state (V2).
+    fn check_whole(&self) -> Result<(), CodecError> {
+        let again = self.encode(&self.value)?;
+        if dropped::has_same_content(self.body, &again) {
+            return Ok(());
+        }
+        match self.compare(&again, &[])?.dropped {
+            None if again.len() >= self.body.len() => Ok(()), // it has only gained fields
+            field => Err(CodecError::Skipped(field)),
+        }
     }
 }
 
 /// A command as an entry's data, and the version that it needs. Fails unless the same command comes back, since an
 /// unreadable entry would end every member, and a changed one is not what the caller has asked for (V3).
 pub(crate) fn encode_command<S: Service>(command: &S::Command) -> Result<(Bytes, u32), CodecError> {
-    let needed = S::version(command);
+    let needed = S::version(command).max(S::REMOVED_MIGRATION); // V12
     let header = header::<S>(PLAIN, needed);
     check_header::<S>(&header)?;
     Ok((encode_checked(header, command, MAX_COMMAND_DEPTH, usize::MAX)?.into(), needed))
@@ -107,6 +157,7 @@ pub(crate) fn encode_migration<S: Service>(version: u32) -> Bytes {
 
 pub(crate) fn decode_entry<S: Service>(bytes: &[u8]) -> Result<Logged<'_, S::Command>, CodecError> {
     match check_header::<S>(bytes)? {
+        (_, Stored { is_nested: true, .. }) => Err(CodecError::Format),
         (MIGRATED, Stored { needed, body: [], .. }) => Ok(Logged::Migration(needed)),
         (MIGRATED, _) => Err(CodecError::Format),
         (_, header) => decode_versioned::<S, _>(&header).map(Logged::Command),
@@ -115,9 +166,24 @@ pub(crate) fn decode_entry<S: Service>(bytes: &[u8]) -> Result<Logged<'_, S::Com
 
 /// A state, and the version of its last migration.
 pub(crate) fn decode_state<S: Service>(bytes: &[u8]) -> Result<(Stored<'_, S>, u32), CodecError> {
+    let (header, migrated) = state_header::<S>(bytes)?;
+    Ok((decode_versioned::<S, _>(&header)?, migrated))
+}
+
+/// The same without decoding the state.
+pub(crate) fn state_header<S: Service>(bytes: &[u8]) -> Result<(Stored<'_, ()>, u32), CodecError> {
     let (format, mut header) = check_header::<S>(bytes)?;
     let migrated = if format == MIGRATED { take_number(&mut header.body)? } else { 0 };
-    Ok((decode_versioned::<S, _>(&header)?, migrated))
+    Ok((header, migrated))
+}
+
+/// What the header of a snapshot says, and what its readers know.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Form {
+    /// The oldest version that may read it.
+    pub(crate) needed: u32,
+    pub(crate) migrated: u32,
+    pub(crate) may_nest: bool,
 }
 
 /// Fails for a state that no snapshot can hold. Call it before anything else recurses into the state.
@@ -131,12 +197,12 @@ pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
 }
 
 /// Writes a snapshot to `spool`, and decodes it from there (V4), so that the state and its decoded copy are never in
-/// memory together. `needed` is the oldest version that may read it.
+/// memory together.
 ///
 /// The inner error says what is wrong with the state. After [`CodecError::Changed`] alone, the snapshot can be read.
 pub(crate) fn write_state<S: Service>(
     state: S,
-    (needed, migrated): (u32, u32),
+    Form { needed, migrated, may_nest }: Form,
     spool: &mut (impl Read + Write + Seek),
 ) -> io::Result<Result<(), CodecError>> {
     let mut outline = Outline::new();
@@ -149,22 +215,29 @@ pub(crate) fn write_state<S: Service>(
     spool.write_all(&header)?;
     // The digest has met any error of the state itself, so this one is the disk's.
     let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
-    encode(BufWriter::new(&mut *spool), &state).map_err(failed)?.flush()?;
+    let is_nested = Cell::new(false);
+    encode(BufWriter::new(&mut *spool), &Marking::new(&state, &is_nested))
+        .map_err(failed)?
+        .flush()?;
     drop(state);
-    let start = header.len() as u64;
-    let len = spool.stream_position()? - start;
-    spool.seek(io::SeekFrom::Start(start))?;
-    let mut reader =
-        rmp_serde::Deserializer::new(BufReader::new(&mut *spool)).with_human_readable();
-    Ok(S::deserialize(&mut reader).map_err(CodecError::from).and_then(|again| {
-        outline.begin_second();
-        if digest(&again, Detail::Types, MAX_DEPTH, Some(&mut outline))? == before {
-            return Ok(());
-        }
-        let is_readable = encode(Length(0), &again)?.0 as u64 >= len; // as `decode_versioned` judges it
-        let path = outline.difference();
-        Err(if is_readable { CodecError::Changed(path) } else { CodecError::Shortened(path) })
-    }))
+    if is_nested.get() && !may_nest {
+        return Ok(Err(CodecError::Nested));
+    }
+    header[0] += if is_nested.get() { NESTED } else { 0 };
+    spool.rewind()?;
+    spool.write_all(&header)?;
+    let again = read::<S>(&mut BufReader::new(&mut *spool), is_nested.get());
+    outline.begin_second();
+    match again.and_then(|it| digest(&it, Detail::Types, MAX_DEPTH, Some(&mut outline))) {
+        Ok(after) if after != before => {}
+        same => return Ok(same.map(drop)),
+    }
+    // Only a load shows whether a start would accept it (V2).
+    let (mut bytes, path) = (Vec::new(), outline.difference());
+    spool.rewind()?;
+    spool.read_to_end(&mut bytes)?;
+    let is_readable = decode_state::<S>(&bytes).is_ok();
+    Ok(Err(if is_readable { CodecError::Changed(path) } else { CodecError::Shortened(path) }))
 }
 
 /// Fails unless the same answer comes back from at most `max_len` bytes.
@@ -176,7 +249,7 @@ pub(crate) fn encode_answer<T: Serialize + DeserializeOwned>(
 }
 
 pub(crate) fn decode_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode(bytes)
+    decode_body(bytes, false)
 }
 
 /// Appends `value` to `bytes`, if what serde sees of it is the same after decoding.
@@ -191,7 +264,7 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
     if bytes.len() > max_len {
         return Err(CodecError::TooLong);
     }
-    let again: T = decode_shallow(&bytes[start..])?;
+    let again: T = decode_shallow(&bytes[start..], false)?;
     if digest(&again, Detail::Types, max_depth, None)? == before {
         return Ok(bytes);
     }
@@ -202,32 +275,16 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
     Err(CodecError::Changed(outline.difference()))
 }
 
-/// Values of other versions may have fields that this one does not need. One of the same version that has such a field
-/// comes from a changed program, whose members would have another state (V2). The field shows in a shorter encoding,
-/// whatever the order of hash maps, and also in tagged and flattened types, where serde reports no unknown field.
+/// Values of other versions may have fields that this one does not need.
 fn decode_versioned<'a, S: Service, T: Serialize + DeserializeOwned>(
     header: &Stored<'a, ()>,
 ) -> Result<Stored<'a, T>, CodecError> {
-    let Stored { needed, writer, body, .. } = *header;
-    let value = decode(body)?;
-    if writer == S::VERSION && encode(Length(0), &value)?.0 < body.len() {
-        return Err(CodecError::Skipped);
+    let Stored { needed, writer, is_nested, body, .. } = *header;
+    let stored = Stored { value: decode_body(body, is_nested)?, needed, writer, is_nested, body };
+    if writer == S::VERSION {
+        stored.check_whole()?;
     }
-    Ok(Stored { value, needed, writer, body })
-}
-
-/// Counts what is written.
-struct Length(usize);
-
-impl Write for Length {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    Ok(stored)
 }
 
 fn header<S: Service>(format: u8, needed: u32) -> Vec<u8> {
@@ -239,14 +296,16 @@ fn header<S: Service>(format: u8, needed: u32) -> Vec<u8> {
 
 /// Returns the format and the header. The check precedes decoding, because serde skips unknown fields (V2).
 fn check_header<S: Service>(bytes: &[u8]) -> Result<(u8, Stored<'_, ()>), CodecError> {
-    let Some((format @ &(PLAIN | MIGRATED), mut body)) = bytes.split_first() else {
+    let (&format, mut body) = bytes.split_first().ok_or(CodecError::Format)?;
+    let is_nested = format > MIGRATED;
+    let format @ (PLAIN | MIGRATED) = (if is_nested { format - NESTED } else { format }) else {
         return Err(CodecError::Format);
     };
     let (needed, writer) = (take_number(&mut body)?, take_number(&mut body)?);
     if needed > S::VERSION {
         return Err(CodecError::Version { needed, own: S::VERSION });
     }
-    Ok((*format, Stored { value: (), needed, writer, body }))
+    Ok((format, Stored { value: (), needed, writer, is_nested, body }))
 }
 
 fn take_number(bytes: &mut &[u8]) -> Result<u32, CodecError> {
@@ -262,21 +321,28 @@ fn encode<W: Write>(mut bytes: W, value: &impl Serialize) -> Result<W, CodecErro
     Ok(bytes)
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    // rmp-serde counts the depth of enums only when it skips them. Each level takes a byte.
+fn decode_body<T: DeserializeOwned>(bytes: &[u8], is_nested: bool) -> Result<T, CodecError> {
+    // rmp-serde counts the depth of enums only when it skips them, and takes an extension for a level. Each level
+    // takes a byte.
     if bytes.len() > MAX_DEPTH {
         let mut skipping = rmp_serde::Deserializer::from_read_ref(bytes);
-        skipping.set_max_depth(MAX_DEPTH + 1);
+        skipping.set_max_depth(MAX_DEPTH + 1 + usize::from(is_nested));
         IgnoredAny::deserialize(&mut skipping)?;
     }
-    decode_shallow(bytes)
+    decode_shallow(bytes, is_nested)
 }
 
 /// Decodes bytes whose depth is known to be within the limit.
-fn decode_shallow<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, CodecError> {
-    let value =
-        T::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes).with_human_readable())?;
+fn decode_shallow<T: DeserializeOwned>(mut bytes: &[u8], is_nested: bool) -> Result<T, CodecError> {
+    let value = read(&mut bytes, is_nested)?;
     if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }
+}
+
+fn read<T: DeserializeOwned>(bytes: &mut impl Read, is_nested: bool) -> Result<T, CodecError> {
+    if is_nested {
+        return Ok(nested::decode(bytes)?);
+    }
+    Ok(T::deserialize(&mut rmp_serde::Deserializer::new(bytes).with_human_readable())?)
 }
 
 #[cfg(test)]

@@ -48,5 +48,7 @@ mod members;
 mod migration;
 mod proposer;
 mod queue;
+#[cfg(test)]
+mod upgrades;
 mod view;
 mod waits;

@@ -13,7 +13,7 @@ use oarlock_raftnode::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, Logged, Stored};
+use crate::codec::{self, Form, Logged, Stored};
 use crate::migration::Versions;
 use crate::view::View;
 use crate::waits::Waits;
@@ -91,6 +91,9 @@ impl<S: Service> Machine<S> {
         stored: &Stored<'_, T>,
     ) -> Result<bool, ApplyError> {
         let is_upgrade = self.shared.is_upgrade.load(Ordering::Relaxed);
+        if stored.writer < S::VERSION {
+            self.shared.versions.has_old_data.store(true, Ordering::Release);
+        }
         if stored.writer >= S::VERSION || self.shared.versions.level() >= S::VERSION || !is_upgrade
         {
             return Ok(false);
@@ -98,11 +101,11 @@ impl<S: Service> Machine<S> {
         let findings = stored.unread_fields(S::REMOVED_FIELDS)?;
         let Some(field) = findings.dropped else { return Ok(findings.has_alias) };
         Err(format!(
-            "version {} would drop the field `{field}`, in which {what} of version {} has a value. Until the version \
-             rises, the earlier program still starts. If the field was renamed, keep its stored name with \
-             `#[serde(rename)]`, or add an `alias` if no old member has to read it. If its values are to go, list it \
-             in `Service::REMOVED_FIELDS`. To move them, keep the field for one more version, with a migration in \
-             `Service::MIGRATIONS`",
+            "version {} would drop the field `{field}`, in which {what} of version {} has a value, or a part of that \
+             value. Until the version rises, the earlier program still starts. If the field was renamed, keep its \
+             stored name with `#[serde(rename)]`, or add an `alias` if no old member has to read it. If its values are \
+             to go, list it in `Service::REMOVED_FIELDS`. To move or convert them, keep the field as it is for one \
+             more version, with a migration in `Service::MIGRATIONS`",
             S::VERSION,
             stored.writer
         )
@@ -115,7 +118,11 @@ impl<S: Service> Machine<S> {
             return Ok(());
         }
         let (_, migration) = S::MIGRATIONS.iter().find(|it| it.0 == version).ok_or_else(|| {
-            format!("the entry runs the migration to version {version}, which `Service::MIGRATIONS` lacks: add it")
+            let advice = match version <= S::REMOVED_MIGRATION {
+                true => go_through::<S>(),
+                false => "which `Service::MIGRATIONS` lacks: add it".into(),
+            };
+            format!("the entry runs the migration to version {version}, {advice}")
         })?;
         if !self.is_dry_run {
             self.change(migration)?;
@@ -141,6 +148,36 @@ impl<S: Service> Machine<S> {
     }
 }
 
+fn go_through<S: Service>() -> String {
+    format!(
+        "which this program no longer has. Go through version {0}, or a later one that still has migration {0}: start \
+         it on all members, or restore the backup with it. Once the migration has run, wait for \
+         `handle().snapshot_now` on each member, and start this program again. If the cluster has begun after version \
+         {0}, see `Service::REMOVED_MIGRATION`",
+        S::REMOVED_MIGRATION
+    )
+}
+
+/// Nothing else shows that a program has left a migration out without saying so (V12).
+fn warn_of_unknown_migration<S: Service>(writer: u32, migrated: u32) {
+    let knows = |version| S::MIGRATIONS.iter().any(|it| it.0 == version);
+    if (S::REMOVED_MIGRATION + 1..=S::VERSION).contains(&migrated) && !knows(migrated) {
+        log::warn!(
+            "the state has run migration {migrated}, which this program lacks, so it would load an older backup or \
+             directory without that migration: set `Service::REMOVED_MIGRATION` to {migrated}"
+        );
+    } else if S::REMOVED_MIGRATION == 0
+        && writer.saturating_add(1) < S::VERSION
+        && !knows(writer + 1)
+    {
+        log::warn!(
+            "the state goes from version {writer} straight to {}: if a version in between had a migration that this \
+             program lacks, that migration is skipped; set `Service::REMOVED_MIGRATION` to prevent that",
+            S::VERSION
+        );
+    }
+}
+
 impl<S: Service> StateMachine for Machine<S> {
     /// `None` for an answer that was not kept, or does not decode. An error there would end every member, for one
     /// caller's sake.
@@ -153,6 +190,15 @@ impl<S: Service> StateMachine for Machine<S> {
             Logged::Command(command) => command,
             Logged::Migration(version) => return self.migrate(version).map(|()| None),
         };
+        // Only a cluster that has begun without the removed migration has such a command as its first one (V12).
+        if self.shared.versions.migrated() < S::REMOVED_MIGRATION {
+            if command.needed < S::REMOVED_MIGRATION {
+                return Err(
+                    format!("a command is from before a migration, {}", go_through::<S>()).into()
+                );
+            }
+            self.shared.versions.set_migrated(S::REMOVED_MIGRATION);
+        }
         self.check_fields("a command", &command)?;
         if let Some(version) =
             self.shared.versions.next_migration().filter(|it| *it <= command.needed)
@@ -173,15 +219,35 @@ impl<S: Service> StateMachine for Machine<S> {
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         // An older program would not find the field under its new name, and go on without the value.
         let needed = if self.has_alias { S::VERSION } else { self.shared.versions.level() };
-        let versions = (needed, self.shared.versions.migrated());
-        Ok(Box::new(View::take(Arc::clone(&self.shared), versions, self.dir.clone())))
+        let versions = &self.shared.versions;
+        let form = Form {
+            needed,
+            migrated: versions.migrated(),
+            may_nest: versions.may_nest.load(Ordering::Relaxed),
+        };
+        Ok(Box::new(View::take(Arc::clone(&self.shared), form, self.dir.clone())))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
-        let (stored, migrated) = codec::decode_state::<S>(&bytes)
-            .map_err(|error| format!("the state cannot be read: {error}; {ADVICE}"))?;
+        let unreadable = |error| format!("the state cannot be read: {error}; {ADVICE}");
+        let (header, migrated) = codec::state_header::<S>(&bytes).map_err(unreadable)?;
+        let decoded = codec::decode_state::<S>(&bytes);
+        // A new cluster may take a snapshot before its first command.
+        let is_initial = || decoded.as_ref().is_ok_and(|it| it.0.holds_only(&S::default()));
+        if migrated < S::REMOVED_MIGRATION
+            && !(header.needed >= S::REMOVED_MIGRATION && is_initial())
+        {
+            return Err(
+                format!("the state is from before a migration, {}", go_through::<S>()).into()
+            ); // V12
+        }
+        let (stored, _) = decoded.map_err(unreadable)?;
+        if !self.is_dry_run {
+            warn_of_unknown_migration::<S>(stored.writer, migrated);
+        }
+        self.shared.versions.may_nest.fetch_or(stored.is_nested, Ordering::Relaxed);
         let is_ahead = stored.needed > self.shared.versions.level(); // it was written with `has_alias`
         self.has_alias |= self.check_fields("the state", &stored)? || is_ahead;
         let mut state = stored.value;

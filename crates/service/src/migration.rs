@@ -1,4 +1,4 @@
-//! The steps of an upgrade: the check of the log before it (V8), and the migrations after it (V9).
+//! The steps of an upgrade: the check of the log before it (V8, V12), and the migrations after it (V9).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use oarlock_raftnode::bootstrap::{ReplayError, Replayed, replay};
-use oarlock_raftnode::levels::SERVICE_MIGRATIONS;
+use oarlock_raftnode::levels::{SERVICE_MIGRATIONS, SERVICE_NESTED_OPTIONS};
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::sessions::SessionCommand;
 use oarlock_raftnode::{
@@ -35,17 +35,26 @@ pub(crate) struct Versions {
     migrated: AtomicU32,
     /// Whether a migration has run since the last snapshot that was asked for.
     wants_snapshot: AtomicBool,
+    /// Whether the state was built from data of an earlier version.
+    pub(crate) has_old_data: AtomicBool,
+    /// Whether all members read a snapshot with nested options.
+    pub(crate) may_nest: AtomicBool,
 }
 
 impl Versions {
     pub(crate) fn of<S: Service>() -> Self {
         const {
-            let (mut at, mut last) = (0, 0);
+            assert!(
+                S::REMOVED_MIGRATION <= S::VERSION,
+                "`Service::REMOVED_MIGRATION` is above `Service::VERSION`"
+            );
+            let (mut at, mut last) = (0, S::REMOVED_MIGRATION);
             while at < S::MIGRATIONS.len() {
                 let version = S::MIGRATIONS[at].0;
                 assert!(
                     last < version && version <= S::VERSION,
-                    "`Service::MIGRATIONS` needs ascending versions from 1 up to `Service::VERSION`"
+                    "`Service::MIGRATIONS` needs ascending versions above `Service::REMOVED_MIGRATION`, up to \
+                     `Service::VERSION`"
                 );
                 (at, last) = (at + 1, version);
             }
@@ -55,6 +64,8 @@ impl Versions {
             level: AtomicU32::new(0),
             migrated: AtomicU32::new(0),
             wants_snapshot: AtomicBool::new(false),
+            has_old_data: AtomicBool::new(false),
+            may_nest: AtomicBool::new(false),
         }
     }
 
@@ -77,6 +88,18 @@ impl Versions {
     pub(crate) fn note_migration(&self, version: u32) {
         self.wants_snapshot.store(true, Release);
         self.set_migrated(version);
+    }
+
+    pub(crate) fn follow_library(&self, levels: Levels) {
+        self.may_nest.fetch_or(levels.library >= SERVICE_NESTED_OPTIONS, Relaxed);
+    }
+
+    /// Whether to take a snapshot now, which the caller does. After a migration, the next version need not read the
+    /// fields that it has emptied. After an upgrade, the stored state is of this version, so that a program which is
+    /// changed without a new version is caught (V2).
+    pub(crate) fn take_snapshot_wish<S: Service>(&self) -> bool {
+        let has_risen = self.level() >= S::VERSION && self.has_old_data.swap(false, Acquire);
+        self.wants_snapshot.swap(false, Acquire) || has_risen
     }
 
     /// The version of the first migration that has yet to run.
@@ -161,28 +184,32 @@ pub(crate) fn forget_first_entry<S: Service>(handle: &Handle<S>) {
     drop(handle.compact_log(1, SNAPSHOT_TIMEOUT)); // it goes on without a caller
 }
 
-/// Starts the thread that proposes each migration while this member leads, and ends after the last one.
-///
-/// It takes a snapshot after each, so that the next version need not read the fields that a migration has emptied.
+/// Starts the thread that follows an upgrade: it proposes each migration while this member leads, and takes the
+/// snapshots that the upgrade asks for. It ends when the cluster has the levels of this program.
 pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) -> io::Result<()> {
-    if versions.migrations.is_empty() {
-        return Ok(());
-    }
+    versions.follow_library(handle.levels());
     let (handle, versions) = (handle.clone(), Arc::clone(versions));
     let run = move || {
         let mut events = handle.subscribe();
         while handle.end().is_none() {
+            versions.follow_library(handle.levels());
             let next = versions.next_migration();
-            if versions.wants_snapshot.swap(false, Acquire) {
+            let is_done =
+                next.is_none() && versions.level() >= S::VERSION && versions.may_nest.load(Relaxed);
+            if versions.take_snapshot_wish::<S>() {
                 // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
                 let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
                 forget_first_entry::<S>(&handle);
             }
-            let Some(version) = next else { return };
-            let is_due = handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, version))
-                && handle.leader() == handle.id();
-            if !(is_due && handle.propose(codec::encode_migration::<S>(version)).wait().is_ok()) {
-                let _ = events.wait(PAUSE);
+            let is_due = |version: &u32| {
+                handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, *version))
+                    && handle.leader() == handle.id()
+            };
+            match next.filter(is_due) {
+                _ if is_done => return,
+                Some(version)
+                    if handle.propose(codec::encode_migration::<S>(version)).wait().is_ok() => {}
+                _ => _ = events.wait(PAUSE),
             }
         }
     };

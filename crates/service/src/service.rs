@@ -16,11 +16,15 @@ use serde::de::DeserializeOwned;
 /// of maps may be of any type. A `Vec<u8>` is encoded as a list of numbers. `bytes::Bytes` and `serde_bytes` are
 /// smaller and faster.
 ///
-/// Some values do not survive a round trip through serde: `Some(None)` and `Some(())` come back as `None`, and an
-/// untagged enum as the first variant that accepts it. A command with such a value is refused, with the path of the
-/// field. If the state contains such a value, the next snapshot reports it with the event
+/// Some values do not survive a round trip through serde: an untagged enum comes back as the first variant that accepts
+/// it, and in a command `Some(None)` and `Some(())` come back as `None`. A command with such a value is refused, with
+/// the path of the field. If the state contains such an enum, the next snapshot reports it with the event
 /// [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that serde sees are found this way; `simulate`
 /// compares with `==`.
+///
+/// The state keeps a `Some` around a null, such as `Some(None)` or `Some(serde_json::Value::Null)`. An answer that has
+/// one is not stored for a retry, and so can get [lost](crate::Error::Answer). In commands and answers, use a plain
+/// `Value` or an enum of your own.
 ///
 /// A command may nest structs, collections and enums 96 levels deep, and a state 127 levels. No snapshot is taken of a
 /// deeper state, which is reported by the same event.
@@ -41,6 +45,7 @@ use serde::de::DeserializeOwned;
 ///   name but writes the new one, which old members do not know.
 /// - **A removed field.** List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
 /// - **A new structure of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
+/// - **A migration that is no longer needed.** Replace it by [`REMOVED_MIGRATION`](Self::REMOVED_MIGRATION).
 ///
 /// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member ends if it meets an
 /// unknown field in data of its own version, because that shows that `VERSION` was not raised. `simulate_upgrade`
@@ -131,8 +136,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// others with [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
     ///
     /// Like `apply`, a migration must be deterministic. A new cluster runs the migrations too. Each member takes a
-    /// snapshot after a migration, so a later version can leave the migration out once every member has run it. If the
-    /// log contains a migration that a member's program lacks, the member ends at that entry.
+    /// snapshot after a migration, so a later version can [remove](Self::REMOVED_MIGRATION) the migration once every
+    /// member has that snapshot. If the log contains a migration that a member's program lacks, the member ends at that
+    /// entry.
     ///
     /// ```
     /// # use oarlock_service::{Entry, Service};
@@ -163,6 +169,18 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// ```
     #[expect(clippy::type_complexity)]
     const MIGRATIONS: &'static [(u32, fn(&mut Self))] = &[];
+
+    /// The version of the last migration that was removed from [`MIGRATIONS`](Self::MIGRATIONS). Remove the oldest
+    /// ones first, and keep this constant in all later versions.
+    ///
+    /// The program refuses a directory or a backup whose state has not run that migration, and names the version to go
+    /// through. A new cluster begins as if it had run. Without this constant, the program cannot tell that a state
+    /// lacks the migration, so it logs a warning when it loads one that has run a migration which it does not know.
+    ///
+    /// If a cluster was bootstrapped after the migration was removed, and without this constant, do not set it yet: the
+    /// program would refuse that cluster's data. First release a version `N` with the empty migration `(N, |_| {})`. In
+    /// the version after it, remove that migration, and set this constant to `N`.
+    const REMOVED_MIGRATION: u32 = 0;
 
     /// Whether `clone` shares the state's structure, as `Arc` and the collections of `imbl` or `rpds` do, and so cannot
     /// overflow the stack. Snapshots and comparisons then block commands only for that `clone`.

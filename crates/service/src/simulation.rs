@@ -208,7 +208,11 @@ where
     fn restore(&self, record: usize) -> Result<S, String> {
         let state = &self.records[record].state;
         let mut spool = io::Cursor::new(Vec::new());
-        let written = codec::write_state(state.clone(), (0, 0), &mut spool);
+        let written = codec::write_state(
+            state.clone(),
+            codec::Form { may_nest: true, ..<_>::default() },
+            &mut spool,
+        );
         let again = written.map_err(|error| error.to_string())?.and_then(|()| {
             let mut again = codec::decode_state::<S>(spool.get_ref())?.0.value;
             again.after_load();

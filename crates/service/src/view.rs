@@ -13,7 +13,7 @@ use oarlock_raftnode::SnapshotView;
 use tempfile::SpooledTempFile;
 
 use crate::Service;
-use crate::codec::{self, CodecError};
+use crate::codec::{self, CodecError, Form};
 use crate::machine::Shared;
 
 /// A longer encoding waits for its check in a temporary file.
@@ -29,13 +29,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// Returns when the state is copied. `versions` are those of the snapshot's header, and `dir` takes a temporary
-    /// file.
-    pub(crate) fn take<S: Service>(
-        shared: Arc<Shared<S>>,
-        versions: (u32, u32),
-        dir: PathBuf,
-    ) -> Self {
+    /// Returns when the state is copied. `dir` takes a temporary file.
+    pub(crate) fn take<S: Service>(shared: Arc<Shared<S>>, form: Form, dir: PathBuf) -> Self {
         let (copying, copied) = mpsc::channel::<()>();
         let encoder = thread::Builder::new().name("oarlock-encode".into()).spawn(move || {
             let state =
@@ -47,7 +42,7 @@ impl View {
             drop((shared, copying));
             let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, dir);
             let verdict = match copy {
-                Ok(copy) => codec::write_state(copy, versions, &mut spool)?,
+                Ok(copy) => codec::write_state(copy, form, &mut spool)?,
                 Err(too_deep) => Err(too_deep),
             };
             Ok((spool, verdict.err()))
@@ -77,6 +72,10 @@ impl SnapshotView for View {
             CodecError::Changed(_) => format!(
                 "the state changes when it is loaded from a snapshot or a backup: {fault}. Replace the value with a \
                  command, before a member restarts"
+            ),
+            CodecError::Nested => format!(
+                "the state cannot be stored yet: {fault}. No snapshot or backup succeeds until the cluster has that \
+                 level: upgrade and start all members, and lift any limit of the levels"
             ),
             _ => format!(
                 "the state is unfit for serde: {fault}. No snapshot or backup succeeds until a command has replaced \

@@ -1,13 +1,14 @@
 //! Random values of every kind in serde's data model, under each of its representations: a value comes back equal, or
 //! is refused (V3).
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use fastrand::Rng;
 use oarlock_raftnode::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{decode_answer, encode_answer, fingerprint};
+use super::{Marking, decode_answer, encode_answer, fingerprint};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Value {
@@ -194,4 +195,26 @@ fn each_value_comes_back_equal_or_is_refused() {
         }
     }
     assert!(accepted > 3000 && changed > 300, "{accepted} accepted, {changed} changed");
+}
+
+/// V4. Only an untagged enum, or a flattened key that is also a field, still changes a state.
+#[test]
+fn a_snapshot_keeps_nested_options_under_each_representation() {
+    let mut nested = 0;
+    for seed in 0..5000 {
+        let (value, is_used) = (value(&mut Rng::with_seed(seed), 3), Cell::new(false));
+        let text = format!("{value:?}");
+        // serde buffers tagged and flattened values, and has no buffer for 128 bits or for a unit struct.
+        if ["Untagged", "Wide", "Marker", "\"note\""].iter().any(|it| text.contains(it)) {
+            continue;
+        }
+        let bytes = super::encode(Vec::new(), &Marking::new(&value, &is_used)).expect("it encodes");
+        let again = super::decode_body::<Value>(&bytes, true);
+        assert_eq!(again.as_ref().ok(), Some(&value), "V4: seed {seed}: {again:?}");
+        if !is_used.get() {
+            assert_eq!(super::encode(Vec::new(), &value).ok(), Some(bytes), "seed {seed}");
+        }
+        nested += u32::from(is_used.get());
+    }
+    assert!(nested > 200, "{nested}");
 }

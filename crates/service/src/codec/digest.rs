@@ -55,7 +55,7 @@ enum Kind {
 }
 
 /// Combines two hashes in this order, with the finalizer of `SplitMix64`.
-const fn mix(first: u64, second: u64) -> u64 {
+pub(super) const fn mix(first: u64, second: u64) -> u64 {
     let x = first.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29).wrapping_add(second);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

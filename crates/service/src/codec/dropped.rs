@@ -3,11 +3,16 @@
 //! serde reports no unknown field of tagged, untagged and flattened types, and a field with an alias is missing from a
 //! new encoding just as a dropped one is. So comparing the stored encoding with a new one only yields suspects. Each is
 //! then tried: its value is replaced, and if the result decodes to the same as before, nothing has read the field.
+//!
+//! A number that a narrower float rounds, and an element that a set merges with another, are tried in the same way: the
+//! stored value is replaced by the one that has come back.
 
 use std::collections::{HashMap, HashSet};
 
 use rmp::Marker;
 use twox_hash::XxHash3_64;
+
+use super::digest::mix;
 
 /// A text that no stored field is expected to hold, as MessagePack.
 const REPLACEMENT: &[u8] = b"\xa8\0oarlock";
@@ -20,10 +25,28 @@ const MAX_NEW_NAMES: usize = 16;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// The name of the first field that has a value, is not read, and is not declared as removed.
+    /// The name of the first field that has a value, is not read, and is not declared as removed; or of the outermost
+    /// one around a value that is not kept whole.
     pub(crate) dropped: Option<String>,
     /// Whether a field is read under a name that is no longer written.
     pub(crate) has_alias: bool,
+}
+
+/// Whether two encodings differ at most in the order within their arrays and maps. Both must be nested within the
+/// limit.
+pub(crate) fn has_same_content(mut one: &[u8], mut other: &[u8]) -> bool {
+    fn hash(rest: &mut &[u8]) -> Option<u64> {
+        let all = *rest;
+        let (parts, width) = match token(rest)? {
+            Token::Array(len) => (len, 1),
+            Token::Map(len) => (len, 2),
+            _ => (0, 0),
+        };
+        let head = XxHash3_64::oneshot(&all[..all.len() - rest.len()]);
+        let mut part = || (0..width).try_fold(head, |before, _| Some(mix(before, hash(rest)?)));
+        (0..parts).try_fold(head, |sum, _| Some(sum.wrapping_add(part()?)))
+    }
+    one == other || one.len() == other.len() && hash(&mut one) == hash(&mut other)
 }
 
 /// Compares `stored` with `again`, the encoding of what it decodes to. Both must be nested within the limit.
@@ -35,7 +58,16 @@ pub(crate) fn find(
     decodes_the_same: &dyn Fn(&[u8]) -> bool,
 ) -> Findings {
     let (trials, findings) = (HashMap::new(), Findings::default());
-    let mut search = Search { stored, again, removed, decodes_the_same, trials, findings };
+    let mut search = Search {
+        stored,
+        again,
+        removed,
+        decodes_the_same,
+        trials,
+        value_trials: HashSet::new(),
+        field: None,
+        findings,
+    };
     search.compare(stored, again);
     if search.trials.len() == MAX_TRIALS {
         log::warn!(
@@ -52,6 +84,10 @@ struct Search<'a> {
     decodes_the_same: &'a dyn Fn(&[u8]) -> bool,
     /// Whether a field is read, by its key and the keys of its struct in both encodings.
     trials: HashMap<(&'a [u8], [u64; 2]), bool>,
+    /// The values that were tried, by their outermost field and their markers. They take no trial from a field.
+    value_trials: HashSet<(&'a [u8], [u8; 2])>,
+    /// The key of the outermost field around the value that is being compared.
+    field: Option<&'a [u8]>,
     findings: Findings,
 }
 
@@ -65,7 +101,16 @@ impl<'a> Search<'a> {
         if stored == again || self.findings.dropped.is_some() {
             return Some(());
         }
+        let whole = (stored, again);
         match (token(&mut stored)?, token(&mut again)) {
+            (Token::Array(len), Some(Token::Array(fewer)))
+                if fewer < len && self.is_lost(whole) =>
+            {
+                Some(())
+            }
+            (Token::Other, Some(Token::Other)) if is_rounded(whole) && self.is_lost(whole) => {
+                Some(())
+            }
             (Token::Array(len), other) => (0..len).try_for_each(|_| {
                 let other = matches!(other, Some(Token::Array(_))).then(|| split_value(&mut again));
                 self.compare(split_value(&mut stored)?, other.flatten().unwrap_or_default())
@@ -87,7 +132,9 @@ impl<'a> Search<'a> {
             pairs.iter().map(|it| XxHash3_64::oneshot(it.0)).fold(0, u64::wrapping_add)
         };
         let shapes = [stored, again].map(hashes);
-        stored.iter().try_for_each(|&(key, value)| {
+        let outer = self.field;
+        let compared = stored.iter().try_for_each(|&(key, value)| {
+            self.field = outer.or(Some(key));
             if let Some(other) = new.get(key) {
                 return self.compare(value, other);
             }
@@ -113,7 +160,32 @@ impl<'a> Search<'a> {
                 added.iter().find(|pair| token(&mut &*pair.1) == Some(kind)).or(added.first());
             let (other_key, other) = alike.map_or_else(Pair::default, |pair| **pair);
             self.compare(key, other_key).and_then(|()| self.compare(value, other))
-        })
+        });
+        self.field = outer;
+        compared
+    }
+
+    /// Whether it makes no difference to decode what has come back of a stored value, which is less.
+    fn is_lost(&mut self, (stored, again): (&'a [u8], &'a [u8])) -> bool {
+        let name = match self.field.and_then(|mut key| token(&mut key)) {
+            Some(Token::Text(name)) => name,
+            _ => b"",
+        };
+        if !self.removed.iter().any(|removed| removed.as_bytes() == name)
+            && self.value_trials.len() < MAX_TRIALS / 4
+            && self.value_trials.insert((name, [stored[0], again[0]]))
+            && self.decodes_the_same_with(stored, again)
+        {
+            self.findings.dropped = Some(String::from_utf8_lossy(name).escape_debug().collect());
+        }
+        self.findings.dropped.is_some()
+    }
+
+    fn decodes_the_same_with(&self, value: &'a [u8], replacement: &[u8]) -> bool {
+        let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
+        (self.decodes_the_same)(
+            &[&self.stored[..start], replacement, &self.stored[start + value.len()..]].concat(),
+        )
     }
 
     fn is_read(&mut self, (key, value): Pair<'a>, shapes: [u64; 2], has_new_field: bool) -> bool {
@@ -122,14 +194,26 @@ impl<'a> Search<'a> {
         } else if self.trials.len() == MAX_TRIALS {
             return true;
         }
-        let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
-        let replaced =
-            [&self.stored[..start], REPLACEMENT, &self.stored[start + value.len()..]].concat();
-        let is_read = !(self.decodes_the_same)(&replaced);
+        let is_read = !self.decodes_the_same_with(value, REPLACEMENT);
         self.findings.has_alias |=
             is_read && has_new_field && !self.again.windows(key.len()).any(|it| it == key);
         self.trials.insert((key, shapes), is_read);
         is_read
+    }
+}
+
+/// Whether a stored number has come back as the nearest float, and that has another value.
+#[expect(clippy::float_cmp, reason = "any difference is a loss")]
+fn is_rounded((stored, again): (&[u8], &[u8])) -> bool {
+    use rmp::decode::{read_f32, read_f64, read_int};
+    let (whole, wide) = (read_int::<i128, _>(&mut &*stored).ok(), read_f64(&mut &*stored).ok());
+    match (read_f32(&mut &*again), read_f64(&mut &*again)) {
+        (Ok(again), _) => {
+            whole.is_some_and(|it| it as f32 == again && it != again as i128)
+                || wide.is_some_and(|it| it as f32 == again && it != f64::from(again))
+        }
+        (_, Ok(again)) => whole.is_some_and(|it| it as f64 == again && it != again as i128),
+        _ => false,
     }
 }
 

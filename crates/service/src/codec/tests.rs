@@ -90,7 +90,7 @@ fn a_newer_command_is_refused_although_serde_could_decode_it() {
 fn a_field_that_was_added_without_a_new_version_is_not_skipped() {
     let new = entry::<Program<New, 0, 0>>(&New::Set { ttl: 5, key: 7 });
     let read = decode_command::<Program<Old, 0, 0>>(&new);
-    assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
+    assert!(matches!(read, Err(CodecError::Skipped(_))), "V2: {read:?}");
 
     #[derive(Debug, Serialize, Deserialize)]
     #[serde(tag = "kind")]
@@ -104,7 +104,7 @@ fn a_field_that_was_added_without_a_new_version_is_not_skipped() {
     }
     let new = entry::<Program<NewTagged, 0, 0>>(&NewTagged::Set { key: 7, ttl: 5 });
     let read = decode_command::<Program<Tagged, 0, 0>>(&new);
-    assert!(matches!(read, Err(CodecError::Skipped)), "V2: {read:?}");
+    assert!(matches!(read, Err(CodecError::Skipped(_))), "V2: {read:?}");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
     assert_eq!(&encode_migration::<S>(2)[..], b"\x02\x02\0\0\0\x03\0\0\0");
     let snapshot = |migrated| {
         let mut spool = io::Cursor::new(Vec::new());
-        write_state(S::default(), (3, migrated), &mut spool)
+        write_state(S::default(), Form { needed: 3, migrated, may_nest: true }, &mut spool)
             .expect("no disk")
             .expect("a sound state");
         let bytes = spool.into_inner();
@@ -282,8 +282,13 @@ fn findings<T: Serialize + DeserializeOwned>(
 ) -> (Option<String>, bool) {
     let stored: serde_json::Value = serde_json::from_str(json).expect("JSON");
     let body = &encode(Vec::new(), &stored).expect("it encodes");
-    let stored =
-        Stored::<T> { value: decode(body).expect("it decodes"), needed: 0, writer: 0, body };
+    let stored = Stored::<T> {
+        value: decode_answer(body).expect("it decodes"),
+        needed: 0,
+        writer: 0,
+        is_nested: false,
+        body,
+    };
     let Findings { dropped, has_alias } = stored.unread_fields(removed).expect("it encodes");
     (dropped, has_alias)
 }
@@ -370,4 +375,114 @@ fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() 
         (None, true),
         "an alias counts without a value too"
     );
+}
+
+/// V2.
+#[test]
+fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Renamed {
+        #[serde(default)]
+        quantity: u32,
+        #[serde(default)]
+        stock: HashMap<u8, u8>,
+    }
+    let read = |name: &str| {
+        let stock = BTreeMap::from_iter((0..50_u8).map(|it| (it, it)));
+        let mut bytes = [&header::<Program<Old, 0, 0>>(PLAIN, 0)[..], b"\x82"].concat();
+        bytes = encode(encode(bytes, &name).expect("a text"), &7).expect("a number");
+        bytes = encode(encode(bytes, &"stock").expect("a text"), &stock).expect("a map");
+        decode_command::<Program<Renamed, 0, 0>>(&bytes)
+    };
+    assert_eq!(read("quantity").expect("only the order differs").quantity, 7);
+    for name in ["qty", "quantiyt", "the_quantity"] {
+        let read = read(name);
+        assert!(matches!(&read, Err(CodecError::Skipped(Some(it))) if it == name), "V2: {read:?}");
+    }
+}
+
+/// V8.
+#[test]
+fn a_narrower_type_is_found_only_if_it_changes_a_stored_value() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct State {
+        rates: Vec<f32>,
+        total: f64,
+        tags: HashMap<String, HashSet<u8>>,
+    }
+    for (json, dropped) in [
+        (r#"{"rates":[0.5,3],"total":9007199254740992,"tags":{"a":[1,2,3]}}"#, None),
+        (r#"{"rates":[0.5,0.1]}"#, Some("rates")),
+        (r#"{"total":9007199254740993}"#, Some("total")),
+        (r#"{"tags":{"a":[1,2,3],"secret":[1,2,1]}}"#, Some("tags")),
+    ] {
+        assert_eq!(findings::<State>(json, &[]).0.as_deref(), dropped, "V8: {json}");
+        assert_eq!(
+            findings::<State>(json, &Vec::from_iter(dropped)).0,
+            None,
+            "it is declared: {json}"
+        );
+    }
+}
+
+/// V4.
+#[test]
+fn nested_options_keep_their_bytes_and_wait_for_their_level() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Job(Option<serde_json::Value>, Option<Option<()>>, Option<u8>);
+    impl Service for Job {
+        type Command = ();
+        type Output = ();
+        fn apply(&mut self, (): ()) {}
+    }
+    let job = Job(Some(serde_json::Value::Null), Some(Some(())), None);
+    let write = |migrated, may_nest| {
+        let mut spool = io::Cursor::new(Vec::new());
+        let written = write_state(job.clone(), Form { needed: 0, migrated, may_nest }, &mut spool);
+        written.expect("no disk").map(|()| spool.into_inner())
+    };
+    assert!(matches!(write(0, false), Err(CodecError::Nested)), "V4");
+    for (migrated, header) in
+        [(0, &b"\x03\0\0\0\0\0\0\0\0"[..]), (2, b"\x04\0\0\0\0\0\0\0\0\x02\0\0\0")]
+    {
+        let bytes = write(migrated, true).expect("V4: it comes back");
+        assert_eq!(bytes, [header, b"\x93\xd4S\x01\xd4S\x02\xc0"].concat());
+        let (stored, read) = decode_state::<Job>(&bytes).expect("it decodes");
+        assert_eq!((&stored.value, read), (&job, migrated));
+        for len in 0..bytes.len() {
+            assert!(decode_state::<Job>(&bytes[..len]).is_err(), "it is cut off");
+        }
+    }
+}
+
+/// V4.
+#[test]
+fn a_state_that_changes_is_stored_only_if_a_start_accepts_it() {
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Number {
+        Float(f64),
+        Whole(u64),
+    }
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct State {
+        number: Option<Number>,
+        #[serde(skip_deserializing)]
+        rate: f64,
+    }
+    impl Service for State {
+        type Command = ();
+        type Output = ();
+        fn apply(&mut self, (): ()) {}
+    }
+    for (whole, rate, is_stored) in
+        [(1 << 53, 0.0, true), (1 << 53 | 1, 0.0, false), (1 << 53, 0.1, true)]
+    {
+        let (state, mut spool) =
+            (State { number: Some(Number::Whole(whole)), rate }, io::Cursor::new(Vec::new()));
+        let verdict = write_state(state, Form::default(), &mut spool).expect("no disk");
+        assert_eq!(matches!(verdict, Err(CodecError::Changed(_))), is_stored, "V4: {verdict:?}");
+        assert_eq!(decode_state::<State>(spool.get_ref()).is_ok(), is_stored, "V4");
+    }
 }

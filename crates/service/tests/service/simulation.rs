@@ -15,7 +15,15 @@ struct Store {
     seen: HashSet<u8>,
     order: Vec<u8>,
     time: u64,
-    nested: Option<Option<u8>>,
+    number: Option<Number>,
+}
+
+/// A small number comes back as `Narrow`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Number {
+    Narrow(u8),
+    Wide(u64),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -25,7 +33,7 @@ enum Order {
     AnyKey,
     ListKeys,
     Stamp,
-    Nest,
+    Widen,
     Divide(u8),
     #[serde(skip_deserializing)]
     Unreadable,
@@ -50,7 +58,7 @@ impl Service for Store {
             Order::Stamp => {
                 self.time = SystemTime::now().duration_since(UNIX_EPOCH).expect("later").as_secs();
             }
-            Order::Nest => self.nested = Some(None),
+            Order::Widen => self.number = Some(Number::Wide(1)),
             Order::Divide(key) => self.time /= u64::from(self.values.get(&key) != Some(&0)),
             Order::Unreadable => {}
         }
@@ -88,7 +96,7 @@ fn a_clock_that_counts_whole_seconds_is_found() {
 
 #[test]
 fn what_serde_changes_or_cannot_read_is_found() {
-    finds(Order::Nest, &["the state does not survive serde", "the field `nested`"]);
+    finds(Order::Widen, &["the state does not survive serde", "the field `number`"]);
     finds(Order::Unreadable, &["the command Unreadable is refused"]);
 }
 

@@ -3,6 +3,7 @@
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use oarlock_service::raftnode::Levels;
 use oarlock_service::raftnode::WaitError;
 use oarlock_service::{NodeEvent, Service};
 use serde::{Deserialize, Serialize, Serializer};
@@ -91,17 +92,27 @@ fn a_joiner_gets_the_state_by_a_snapshot() {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Holder {
+    #[default]
+    Nobody,
+    Narrow(u8),
+    /// A small number comes back as `Narrow`.
+    Wide(u64),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Door {
-    holder: Option<Option<u8>>,
+    holder: Holder,
     /// Beyond what is checked in memory.
     padding: String,
 }
 
 impl Service for Door {
-    type Command = Option<u8>;
+    type Command = u64;
     type Output = ();
-    fn apply(&mut self, holder: Option<u8>) {
-        (self.holder, self.padding) = (Some(holder), "x".repeat(5 << 20));
+    fn apply(&mut self, holder: u64) {
+        (self.holder, self.padding) = (Holder::Wide(holder), "x".repeat(5 << 20));
     }
 }
 
@@ -110,17 +121,53 @@ impl Service for Door {
 fn a_state_that_a_snapshot_changes_is_reported_until_it_is_mended() {
     let sites = Sites::new(1);
     let node = sites.found::<Door>(1).remove(0);
-    node.propose(None).wait().expect("it is applied");
+    node.propose(1).wait().expect("it is applied");
     node.handle().snapshot_now(BOUND).wait().expect("snapshots go on");
     let fault = node.handle().status().snapshot_fault.expect("V4: it is reported");
     assert!(fault.contains("the field `holder` comes back"), "{fault}");
     event(&node, |event| *event == NodeEvent::SnapshotFault { reason: fault.clone() });
-    node.propose(Some(1)).wait().expect("it is applied");
+    node.propose(1000).wait().expect("it is applied");
     node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
     assert_eq!(node.handle().status().snapshot_fault, None);
     drop(node);
-    let door = sites.found::<Door>(1)[0].read(|door| (door.holder, door.padding.len())).wait();
-    assert_eq!(door.ok(), Some((Some(Some(1)), 5 << 20)));
+    let door = sites.found::<Door>(1)[0]
+        .read(|door| (matches!(door.holder, Holder::Wide(1000)), door.padding.len()))
+        .wait();
+    assert_eq!(door.ok(), Some((true, 5 << 20)));
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Job {
+    result: Option<serde_json::Value>,
+}
+
+impl Service for Job {
+    type Command = serde_json::Value;
+    type Output = ();
+    fn apply(&mut self, result: serde_json::Value) {
+        self.result.get_or_insert(result);
+    }
+}
+
+/// V4.
+#[test]
+fn a_null_in_an_option_waits_for_its_level_and_survives_snapshots_and_backups() {
+    let (sites, other) = (Sites::new(1), Sites::new(1));
+    let (finished, backup) = (Job { result: Some(().into()) }, sites.root.path().join("backup"));
+    let held = sites.at::<Job>(0).config(|it| it.max_levels(Levels::new(6, 0)));
+    let node = started(held.found(&sites.urls));
+    node.propose(().into()).wait().expect("it is applied");
+    let refused = node.backup(&backup).wait();
+    assert!(format!("{refused:?}").contains("library level 7"), "V4: {refused:?}");
+    drop(node);
+    let node = sites.found::<Job>(1).remove(0);
+    until("the level", || node.backup(&backup).wait().ok());
+    node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+    drop(node);
+    let restored = started(other.at::<Job>(0).restore(&backup, &other.urls));
+    for node in [sites.found::<Job>(1).remove(0), restored] {
+        assert_eq!(node.read(Job::clone).wait().expect("it is confirmed"), finished, "V4");
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -84,6 +84,28 @@ impl Service for Cleaned {
     }
 }
 
+/// The same, but it says so, and drops the old field whatever it holds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Declared {
+    addresses: Vec<String>,
+    migrations: u32,
+}
+
+impl Service for Declared {
+    type Command = String;
+    type Output = ();
+    const VERSION: u32 = 2;
+    const REMOVED_FIELDS: &[&str] = &["mail"];
+    const REMOVED_MIGRATION: u32 = 1;
+    fn apply(&mut self, mail: String) {
+        self.addresses.push(mail);
+    }
+    fn version(_: &String) -> u32 {
+        0
+    }
+}
+
 fn alone<S: Service>(sites: &Sites) -> Result<Node<S>, Error> {
     sites.at(0).found(&sites.urls[..1]).wait().map(|node| node.with_timeout(BOUND))
 }
@@ -311,4 +333,68 @@ fn a_panic_names_its_entry() {
     let text = fails(node.until_end().wait(), "index ").to_string();
     let index = text.split("index ").nth(1).and_then(|it| it.split(' ').next()).expect("the index");
     assert!(text.contains(&format!("at entry {index})")), "{text}");
+}
+
+/// V12.
+#[test]
+fn no_log_snapshot_or_backup_skips_a_migration_that_was_removed() {
+    let (sites, other) = (Sites::new(1), Sites::new(1));
+    let backup = sites.root.path().join("backup");
+    for has_snapshot in [false, true] {
+        let old = alone::<Contact>(&sites).expect("the way back is open");
+        old.propose("ann".into()).wait().expect("it is applied");
+        old.backup(&backup).wait().expect("it is written");
+        if has_snapshot {
+            old.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+        }
+        drop(old);
+        let refused = alone::<Declared>(&sites);
+        assert!(matches!(refused, Err(Error::Upgrade { .. })), "V12: {refused:?}");
+        fails(refused, "Go through version 1");
+    }
+    let refused = other.at::<Declared>(0).restore(&backup, &other.urls).wait();
+    assert!(refused.is_err(), "V12: the backup is restored");
+    fails(refused, "Go through version 1");
+
+    let restored = started(other.at::<Migrated>(0).restore(&backup, &other.urls));
+    for (sites, between) in
+        [(&other, restored), (&sites, alone::<Migrated>(&sites).expect("it starts"))]
+    {
+        between.propose("new".into()).wait().expect("it follows the migration");
+        between.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+        drop(between);
+        assert_eq!(
+            state(&alone::<Declared>(sites).expect("the advice works")).addresses,
+            ["ann", "new"]
+        );
+    }
+}
+
+/// V12.
+#[test]
+fn a_new_cluster_begins_after_the_migration_that_was_removed() {
+    let sites = Sites::new(1);
+    for (round, has_snapshot) in [true, false, true, false].into_iter().enumerate() {
+        let node = alone::<Declared>(&sites).expect("V12: it has begun without the migration");
+        assert_eq!(state(&node).addresses.len(), round);
+        if has_snapshot {
+            node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
+        }
+        node.propose("ann".into()).wait().expect("it is applied");
+    }
+}
+
+/// V2.
+#[test]
+fn a_field_that_is_renamed_without_a_version_is_missed_also_after_an_upgrade() {
+    contact!(Kept, 1, mail, &[]);
+    let sites = with_mail(1);
+    let held = started(sites.at::<Kept>(0).max_version(0).found(&sites.urls));
+    let before = held.handle().status().snapshot_index;
+    drop(held);
+    let node = alone::<Kept>(&sites).expect("nothing has changed");
+    let has_snapshot = || node.handle().status().snapshot_index > before;
+    until("a snapshot of this version (V2)", || has_snapshot().then_some(()));
+    drop(node);
+    fails(alone::<Renamed>(&sites), "decoding skips the field `mail`");
 }

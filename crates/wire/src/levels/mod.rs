@@ -30,7 +30,7 @@ mod hello;
 pub use hello::Readable;
 
 /// The highest library level that this version reads and writes.
-pub const LIBRARY: u32 = 6;
+pub const LIBRARY: u32 = 7;
 
 /// The library level from which the log may hold a [`Profile`](oarlock_membership::Profile), or a
 /// [`ChangeRequest`](oarlock_membership::ChangeRequest) that is not plain.
@@ -49,3 +49,6 @@ pub const HISTORY: u32 = 5;
 
 /// The library level from which a service of `oarlock-service` runs its migrations.
 pub const SERVICE_MIGRATIONS: u32 = 6;
+
+/// The library level from which a snapshot of `oarlock-service` tells `Some(None)` from `None`.
+pub const SERVICE_NESTED_OPTIONS: u32 = 7;
