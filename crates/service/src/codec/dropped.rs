@@ -84,8 +84,8 @@ struct Search<'a> {
     decodes_the_same: &'a dyn Fn(&[u8]) -> bool,
     /// Whether a field is read, by its key and the keys of its struct in both encodings.
     trials: HashMap<(&'a [u8], [u64; 2]), bool>,
-    /// The values that were tried, by their outermost field and their markers. They take no trial from a field.
-    value_trials: HashSet<(&'a [u8], [u8; 2])>,
+    /// The values that were tried, by their outermost field, their new key and their markers.
+    value_trials: HashSet<([&'a [u8]; 2], [u8; 2])>,
     /// The key of the outermost field around the value that is being compared.
     field: Option<&'a [u8]>,
     findings: Findings,
@@ -101,16 +101,10 @@ impl<'a> Search<'a> {
         if stored == again || self.findings.dropped.is_some() {
             return Some(());
         }
-        let whole = (stored, again);
+        if self.is_lost(stored, again, &[]) {
+            return Some(());
+        }
         match (token(&mut stored)?, token(&mut again)) {
-            (Token::Array(len), Some(Token::Array(fewer)))
-                if fewer < len && self.is_lost(whole) =>
-            {
-                Some(())
-            }
-            (Token::Other, Some(Token::Other)) if is_rounded(whole) && self.is_lost(whole) => {
-                Some(())
-            }
             (Token::Array(len), other) => (0..len).try_for_each(|_| {
                 let other = matches!(other, Some(Token::Array(_))).then(|| split_value(&mut again));
                 self.compare(split_value(&mut stored)?, other.flatten().unwrap_or_default())
@@ -156,6 +150,9 @@ impl<'a> Search<'a> {
                 }
                 return Some(());
             }
+            if added.iter().any(|(new_key, other)| self.is_lost(value, other, new_key)) {
+                return Some(());
+            }
             let alike =
                 added.iter().find(|pair| token(&mut &*pair.1) == Some(kind)).or(added.first());
             let (other_key, other) = alike.map_or_else(Pair::default, |pair| **pair);
@@ -165,15 +162,22 @@ impl<'a> Search<'a> {
         compared
     }
 
-    /// Whether it makes no difference to decode what has come back of a stored value, which is less.
-    fn is_lost(&mut self, (stored, again): (&'a [u8], &'a [u8])) -> bool {
+    /// Whether less has come back of a stored value, and decoding that makes no difference. `new_key` tells apart the
+    /// fields that may be an alias's.
+    fn is_lost(&mut self, stored: &'a [u8], again: &'a [u8], new_key: &'a [u8]) -> bool {
+        let is_less = match (token(&mut &*stored), token(&mut &*again)) {
+            (Some(Token::Array(len)), Some(Token::Array(other))) => other < len,
+            (Some(Token::Other), Some(Token::Other)) => is_rounded(stored, again),
+            _ => false,
+        };
         let name = match self.field.and_then(|mut key| token(&mut key)) {
             Some(Token::Text(name)) => name,
             _ => b"",
         };
-        if !self.removed.iter().any(|removed| removed.as_bytes() == name)
+        if is_less
+            && !self.removed.iter().any(|removed| removed.as_bytes() == name)
             && self.value_trials.len() < MAX_TRIALS / 4
-            && self.value_trials.insert((name, [stored[0], again[0]]))
+            && self.value_trials.insert(([name, new_key], [stored[0], again[0]]))
             && self.decodes_the_same_with(stored, again)
         {
             self.findings.dropped = Some(String::from_utf8_lossy(name).escape_debug().collect());
@@ -204,7 +208,7 @@ impl<'a> Search<'a> {
 
 /// Whether a stored number has come back as the nearest float, and that has another value.
 #[expect(clippy::float_cmp, reason = "any difference is a loss")]
-fn is_rounded((stored, again): (&[u8], &[u8])) -> bool {
+fn is_rounded(stored: &[u8], again: &[u8]) -> bool {
     use rmp::decode::{read_f32, read_f64, read_int};
     let (whole, wide) = (read_int::<i128, _>(&mut &*stored).ok(), read_f64(&mut &*stored).ok());
     match (read_f32(&mut &*again), read_f64(&mut &*again)) {

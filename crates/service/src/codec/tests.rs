@@ -410,12 +410,18 @@ fn a_narrower_type_is_found_only_if_it_changes_a_stored_value() {
         rates: Vec<f32>,
         total: f64,
         tags: HashMap<String, HashSet<u8>>,
+        #[serde(alias = "left")]
+        first: HashSet<u8>,
+        #[serde(alias = "right")]
+        second: HashSet<u8>,
     }
     for (json, dropped) in [
         (r#"{"rates":[0.5,3],"total":9007199254740992,"tags":{"a":[1,2,3]}}"#, None),
         (r#"{"rates":[0.5,0.1]}"#, Some("rates")),
         (r#"{"total":9007199254740993}"#, Some("total")),
         (r#"{"tags":{"a":[1,2,3],"secret":[1,2,1]}}"#, Some("tags")),
+        (r#"{"left":[1,2],"right":[3,4,5]}"#, None),
+        (r#"{"left":[1,2],"right":[3,4,4]}"#, Some("right")),
     ] {
         assert_eq!(findings::<State>(json, &[]).0.as_deref(), dropped, "V8: {json}");
         assert_eq!(
