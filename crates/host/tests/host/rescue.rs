@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};
-use oarlock_host::{Error, Host, RescuePlan};
+use oarlock_host::{Error, Host, Obstacle, RescuePlan};
 use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
 
 use crate::guards::{copy, replace};
@@ -87,7 +87,7 @@ fn a_lost_host_whose_url_is_taken_is_rescued_at_an_unused_one() {
     assert_eq!(rescue(&survivor, &[2]).expect("nothing answers there").lost, [2]);
 }
 
-/// The rescue leaves group 2 alone, because the late founder completes its majority.
+/// The rescue names group 2 and leaves it alone, because the late founder completes its majority.
 #[test]
 fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
     let sites = Sites::new(3);
@@ -96,7 +96,12 @@ fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
     append(&hosts[0], 1, 5);
     hosts[0].create(2, 1..=3).expect("it is founded");
     hosts.truncate(2);
-    assert_eq!(rescue(&hosts[0], &[3]).expect("both answer").groups.len(), 1);
+    let (outcome, refused) = (rescue(&hosts[0], &[3]), [(2, Obstacle::NotStarted { host: 2 })]);
+    assert!(
+        matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
+        "{outcome:?}"
+    );
+    append(&hosts[0], 1, 7);
     assert!(matches!(hosts[1].create(3, 1..=3), Err(Error::LostHost { host: 3 })));
     hosts[1].create(2, 1..=3).expect("host 1 runs it");
     append(&hosts[1], 2, 6);
