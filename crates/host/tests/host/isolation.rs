@@ -150,7 +150,9 @@ fn groups_that_hang_leave_a_sound_one_a_backlog() {
     }
     wait_until("they hold the whole budget", || host.status().memory.backlog >= budgets.backlog);
     append(&host, 100, 6); // with passes, in which it learns its share
+    lists.set(100, Quirk::HangsInApply, true); // so that none is answered before the last is proposed
     let burst: Vec<_> = (0..16).map(|_| sound.propose(vec![0; 8])).collect();
+    lists.set(100, Quirk::HangsInApply, false);
     let errors: Vec<_> = burst.into_iter().filter_map(|it| it.wait().err()).collect();
     (1..=20).for_each(|group| lists.set(group, Quirk::HangsInApply, false));
     assert_eq!(errors, [], "(H5)");

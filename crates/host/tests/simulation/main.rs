@@ -185,8 +185,8 @@ fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
 /// Few seeds have that order of events (H9). If the planted bug for it escapes, search with it for another seed.
 #[test]
 fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
-    run_seeds(22..23, World::run, |_| false);
-    run_seeds(4008..4009, World::run, |_| false);
+    run_seeds(222..223, World::run, |_| false);
+    run_seeds(2004..2005, World::run, |_| false);
 }
 
 #[test]

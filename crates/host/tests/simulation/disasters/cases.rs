@@ -197,7 +197,7 @@ fn a_joint_configuration_needs_a_majority_of_both_halves() {
     site.steps(200); // removals wait until the members have been connected for a while
     site.wait(leader.enter_joint(vec![Change::Remove(2), Change::Remove(3)])).expect("all run");
     site.lose(&[2, 3]);
-    assert_eq!(winners(&site.rescue(1).expect("it survives")), [(1, 1)], "(H17)");
+    assert_eq!(winners(&site.rescue(1).expect("it survives (H17)")), [(1, 1)], "(H17)");
     site.command(1, 1, &[7]);
 }
 
