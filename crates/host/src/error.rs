@@ -382,8 +382,9 @@ fn remedy(cause: &Error) -> &'static str {
     };
     match remedy {
         Some(Remedy::Replace | Remedy::Join) => {
-            ": call `Host::remove`, and replace the member by `Host::move_member` on another of the group's hosts, or \
-             by `Host::rescue` if the group has no majority"
+            ": if the group has another sound member, call `Host::remove`, which destroys this one's data, and replace \
+             it by `Host::move_member` on another of the group's hosts, or by `Host::rescue` if it has no majority; \
+             otherwise this is the only copy, so keep it, and put its files back or call `Host::rescue`"
         }
         Some(Remedy::SaveAndReplace) => {
             ": it may hold the only copy of acknowledged writes, so copy the host's directory while it is shut down; \

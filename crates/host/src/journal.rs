@@ -141,7 +141,7 @@ impl Journal {
         }
         journal.stored += deleted.len();
         journal.deleted = deleted.into_iter().collect();
-        journal.compacted = journal.deleted.len() + journal.booted.len();
+        journal.compacted = journal.len();
         Ok(journal)
     }
 
@@ -161,6 +161,14 @@ impl Journal {
             }
         }
         Ok(())
+    }
+
+    /// The number of [`facts`](Self::facts).
+    fn len(&self) -> usize {
+        let narrowed = self.undelivered.values().filter(|hosts| !hosts.is_empty()).count();
+        let of_members = self.leaving.len() + self.discarded.len() + self.pauses.len();
+        let of_groups = self.inherited.len() + self.origins.len() + self.booted.len();
+        of_members + of_groups + self.deleted.len() + self.undelivered.len() + narrowed
     }
 
     /// Whether the journal has grown by an eighth since its last compaction, so that all compactions take linear time.
@@ -380,7 +388,7 @@ mod tests {
         let written = Facts::decode(&[ENTRY, ADDED].concat()[..]).expect("facts").facts;
         journal.add(written.clone());
         let (facts, mut again) = (journal.facts(), Journal::default());
-        assert_eq!(facts.len(), written.len());
+        assert_eq!((facts.len(), journal.len()), (written.len(), written.len()));
         again.add(facts.clone());
         assert_eq!(again.facts(), facts);
         for fact in &facts {

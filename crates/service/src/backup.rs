@@ -9,7 +9,6 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
@@ -109,7 +108,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     {
         shared.is_upgrade.store(false, Ordering::Relaxed);
     }
-    let versions = Arc::clone(&shared.versions);
+    shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
     drop(shared);
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);
     let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
@@ -127,7 +126,6 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         return Err(no_data()); // it was still joining
     }
     let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
-    versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
     let mut view = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
     drop((state, log));
     write_file(path, cluster.levels().machine, &mut *view).map_err(failed)?;

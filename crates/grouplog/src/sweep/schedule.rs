@@ -13,8 +13,8 @@ const TABLE_RATIO: u64 = 16;
 /// The oldest entries are copied only while the records take this many times the space of the live ones. So an entry
 /// is copied again only after twice the live bytes were appended, and at most 1.5 bytes are written for each.
 const SPACE_RATIO: u64 = 3;
-/// A replay reads all that a removed group has written since the last sweep, which is at least about so many bytes. A
-/// sweep is due once that is more than its tables take, and more than the least.
+/// An estimate of what a removed group leaves for a replay to read. A sweep is due once all removals since the last one
+/// have left more than its tables take, and more than the minimum.
 const REMOVED_BYTES: u64 = 2 << 10;
 const MIN_REMOVED_BYTES: u64 = 256 << 10;
 

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use oarlock_grouplog::{Error as LogFault, GroupLog};
+use oarlock_grouplog::Error as LogFault;
 use oarlock_host_core::members::GroupMember;
 use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
 use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, Space};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
-use crate::guard::Guard;
 use crate::journal::Kind;
 use crate::record::RECORD_GROUP;
 use crate::run::Replica;
@@ -63,7 +62,7 @@ impl<R: Send + 'static> Entry<R> {
 
 impl<M: Machines> Groups<M> {
     /// Among these groups, queues the jobs that remove the members which their groups have removed, and that continue
-    /// removals.
+    /// removals. The one job that writes the record also compacts the journal.
     pub(super) fn follow_removals(self: &Arc<Self>, ids: &BTreeSet<u64>) {
         let (mut due, mut unsettled) = (Vec::new(), Vec::new());
         let table = self.table.read();
@@ -79,8 +78,14 @@ impl<M: Machines> Groups<M> {
         self.engine.scheduler.unsettled.lock().extend(unsettled);
         let (destroyed, recorded): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|(_, step)| *step == Step::Destroy);
-        if !recorded.is_empty() {
+        if !recorded.is_empty() || self.is_compaction_due() {
             self.in_job(RECORD_GROUP, move |claim| {
+                let Groups { engine, .. } = &*claim.groups;
+                if claim.groups.is_compaction_due()
+                    && let Err(error) = engine.guard.record.compact_journal(&engine.log)
+                {
+                    log::warn!("host {} cannot compact its journal: {error:?}", engine.guard.host);
+                }
                 if let Err(error) =
                     claim.groups.record_steps(recorded.into_iter().map(|(id, _)| id))
                 {
@@ -151,21 +156,10 @@ impl<M: Machines> Groups<M> {
         record.removals().into_iter().for_each(|it| self.stop_for_removal(it, Removal::Decided));
     }
 
-    /// Queues the compaction of the journal, if that is due. A full disk keeps its space for removals.
-    pub(super) fn follow_journal(&self) {
-        let (guard, log) = (Arc::clone(&self.engine.guard), self.engine.log.clone());
-        let is_due = move |guard: &Guard, log: &GroupLog| {
-            guard.record.journal().wants_compaction() && log.space() == Space::Enough
-        };
-        if is_due(&guard, &log) {
-            self.engine.jobs.short.push(Box::new(move || {
-                if is_due(&guard, &log)
-                    && let Err(error) = guard.record.compact_journal(&log)
-                {
-                    log::warn!("host {} cannot compact its journal: {error:?}", guard.host);
-                }
-            }));
-        }
+    /// A full disk keeps its space for removals.
+    fn is_compaction_due(&self) -> bool {
+        let has_grown = self.engine.guard.record.journal().wants_compaction();
+        has_grown && self.engine.log.space() == Space::Enough
     }
 
     /// The removal of a claimed member was recorded.

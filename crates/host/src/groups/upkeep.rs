@@ -131,7 +131,6 @@ impl<M: Machines> Groups<M> {
             self.follow_leavers();
             self.follow_orders();
             self.end_reservations();
-            self.follow_journal();
             self.limit_log(&mut upkeep.log_space);
         }
     }

@@ -76,6 +76,19 @@ fn the_journal_keeps_one_fact_of_a_deleted_group_whenever_the_power_is_cut() {
 }
 
 #[test]
+fn a_start_does_not_rewrite_a_journal_that_has_nothing_to_drop() {
+    let mut site = Site::new(1, 1);
+    create(&mut site, &(CREATED..CREATED + 300));
+    site.steps(25);
+    site.host(1).create(2, [1]).expect("it syncs the journal");
+    site.start(1);
+    let before = journal(&site);
+    site.steps(25);
+    site.host(1).create(1, [1]).expect("it syncs the journal");
+    assert_eq!(journal(&site), before, "(H27)");
+}
+
+#[test]
 fn a_restart_repeats_deletions_only_to_the_host_that_was_away() {
     let (mut site, groups) = (Site::new(3, 1), CREATED..CREATED + 100);
     site.stop(3);
