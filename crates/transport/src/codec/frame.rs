@@ -272,43 +272,41 @@ pub(crate) fn read_body(
     header: &Header,
     key: &mut ChecksumKey,
 ) -> Result<(Bytes, Vec<Bytes>), FrameError> {
-    let mut body = Vec::new();
-    while body.len() < header.len {
-        let target = header.len.min(INITIAL_CAPACITY.max(body.len() * 2));
-        body.reserve_exact(target - body.len());
-        let want = (target - body.len()) as u64;
-        if reader.by_ref().take(want).read_to_end(&mut body)? as u64 != want {
-            return Err(FrameError::Truncated);
-        }
+    let mut body = Vec::with_capacity(header.len.min(INITIAL_CAPACITY));
+    read_up_to(reader, &mut body, 4 * header.payloads)?;
+    // The checksum can only be verified at the frame's end. With a damaged length, that end might lie minutes of small
+    // frames ahead, so the length is first compared with those of the parts.
+    let parts = payload_lens(&body).map(u64::from).sum::<u64>() + (body.len() + header.head) as u64;
+    if parts != header.len as u64 {
+        return Err(FrameError::Malformed("the parts do not add up to the whole"));
     }
+    read_up_to(reader, &mut body, header.len)?;
     let mut hasher = key.next();
     hasher.update(&header.bytes[4..]);
     hasher.update(&body);
     if hasher.finalize().to_be_bytes() != header.bytes[..4] {
         return Err(FrameError::Checksum);
     }
-    split_body(Bytes::from(body), header)
-}
-
-fn split_body(mut body: Bytes, header: &Header) -> Result<(Bytes, Vec<Bytes>), FrameError> {
-    let short = FrameError::Malformed("the parts are longer than the whole");
-    if 4 * header.payloads + header.head > body.len() {
-        return Err(short);
-    }
+    let mut body = Bytes::from(body);
     let lens = body.split_to(4 * header.payloads);
     let head = body.split_to(header.head);
-    let mut payloads = Vec::with_capacity(header.payloads);
-    for len in lens.chunks_exact(4) {
-        let len = u32::from_be_bytes([len[0], len[1], len[2], len[3]]) as usize;
-        if len > body.len() {
-            return Err(short);
+    Ok((head, payload_lens(&lens).map(|len| body.split_to(len as usize)).collect()))
+}
+
+/// Reads until `body` has `len` bytes.
+fn read_up_to(reader: &mut impl BufRead, body: &mut Vec<u8>, len: usize) -> Result<(), FrameError> {
+    while body.len() < len {
+        let want = len.min(INITIAL_CAPACITY.max(body.len() * 2)) - body.len();
+        body.reserve_exact(want);
+        if reader.by_ref().take(want as u64).read_to_end(body)? != want {
+            return Err(FrameError::Truncated);
         }
-        payloads.push(body.split_to(len));
     }
-    if !body.is_empty() {
-        return Err(FrameError::Malformed("the parts are shorter than the whole"));
-    }
-    Ok((head, payloads))
+    Ok(())
+}
+
+fn payload_lens(table: &[u8]) -> impl Iterator<Item = u32> {
+    table.chunks_exact(4).map(|len| u32::from_be_bytes([len[0], len[1], len[2], len[3]]))
 }
 
 #[cfg(test)]
@@ -479,6 +477,24 @@ mod tests {
         for end in 1..bytes.len() {
             let result = read(&bytes[..end], &mut ChecksumKey::greeting(), LIMITS);
             assert!(matches!(result, Err(FrameError::Truncated)), "cut at {end}: {result:?}");
+        }
+    }
+
+    /// A receiver that believed a damaged length would take the following frames for the rest of this one, for minutes.
+    #[test]
+    fn a_damaged_length_is_noticed_without_waiting_for_more_bytes() {
+        let limits = FrameLimits { body: 16 << 20, payloads: 1 << 16 };
+        for payloads in [vec![], vec![vec![]], vec![vec![7; 100], vec![8; 3]]] {
+            let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, b"head", &payloads);
+            for bit in 0..8 * bytes.len() {
+                let mut bytes = bytes.clone();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                let result = read(&bytes, &mut ChecksumKey::greeting(), limits);
+                assert!(
+                    !matches!(result, Ok(_) | Err(FrameError::Truncated)),
+                    "bit {bit}: {result:?}"
+                );
+            }
         }
     }
 

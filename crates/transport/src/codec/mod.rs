@@ -9,8 +9,9 @@
 //!
 //! Numbers are big-endian. The checksum (CRC-32) covers all bytes after it. Its initial value depends on the
 //! connection's key and the frame's number, so a frame from another connection, or one out of order, has a wrong
-//! checksum. It protects against accidents, not against forgery. The preface and the encoding of a
-//! [`Refusal`](crate::Refusal) are the same in every version.
+//! checksum. It protects against accidents, not against forgery. The lengths of the parts must add up to `len`, which
+//! is checked before the rest of the body is awaited. The preface and the encoding of a [`Refusal`](crate::Refusal)
+//! are the same in every version.
 
 mod frame;
 pub use frame::FrameError;
