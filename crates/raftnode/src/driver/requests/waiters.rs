@@ -122,7 +122,12 @@ pub(crate) struct ResultBatcher<R> {
     waiters: Arc<Waiters<R>>,
     /// Always empty between calls; kept for its capacity.
     spare: Vec<(u64, Applied<R>)>,
+    /// The same. Without it, a slow machine would allocate more, because it delivers fewer answers at a time.
+    found: Vec<Answer<R>>,
 }
+
+/// A result, and the caller that waits for it.
+type Answer<R> = (Resolver<Applied<R>, ProposeError>, Applied<R>);
 
 /// Answers that are held back, and a time before the first one was added.
 #[derive(Debug)]
@@ -138,7 +143,7 @@ impl<R> ResultBatcher<R> {
     const LONGEST: Duration = Duration::from_micros(100);
 
     pub(crate) const fn new(waiters: Arc<Waiters<R>>) -> Self {
-        Self { waiters, spare: Vec::new() }
+        Self { waiters, spare: Vec::new(), found: Vec::new() }
     }
 
     /// A batch is about to be applied.
@@ -167,19 +172,24 @@ impl<R> ResultBatcher<R> {
     /// Answers those of the proposals that are this node's, without holding any back.
     pub(crate) fn give_now(&self, answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
         let own = answers.filter(|(id, _)| self.waiters.is_own(*id));
-        self.waiters.applied(&mut own.map(|(id, applied)| (id.sequence, applied)).collect());
+        let mut answers = own.map(|(id, applied)| (id.sequence, applied)).collect();
+        self.waiters.applied(&mut answers, &mut Vec::new());
     }
 
     /// Delivers everything that is held back.
     pub(crate) fn flush(&mut self) {
         std::mem::swap(&mut self.waiters.buffered.lock().answers, &mut self.spare);
         if !self.spare.is_empty() {
-            self.waiters.applied(&mut self.spare);
+            self.waiters.applied(&mut self.spare, &mut self.found);
         }
     }
 
     /// Keeps only one buffer, in the place where [`WaiterTable::trim`] finds it.
     pub(crate) fn drop_spare(&mut self) {
+        self.found = Vec::new();
+        if self.spare.capacity() == 0 {
+            return;
+        }
         let (spare, mut buffered) = (std::mem::take(&mut self.spare), self.waiters.buffered.lock());
         if buffered.answers.capacity() == 0 {
             buffered.answers = spare;
@@ -287,8 +297,8 @@ impl<R> Waiters<R> {
         refused
     }
 
-    /// Answers proposals with their results, if their callers still wait.
-    fn applied(&self, answers: &mut Vec<(u64, Applied<R>)>) {
+    /// Answers proposals with their results, if their callers still wait. `found` is an empty buffer.
+    fn applied(&self, answers: &mut Vec<(u64, Applied<R>)>, found: &mut Vec<Answer<R>>) {
         if let Some(timing) = &self.timing {
             for (sequence, applied) in answers.iter() {
                 let proposed =
@@ -299,7 +309,7 @@ impl<R> Waiters<R> {
             }
         }
         // Wake callers only after the lock is released, since they will want it next.
-        let (mut found, mut numbered) = (Vec::new(), Vec::new());
+        let mut numbered = Vec::new();
         let mut table = self.table.lock();
         for (sequence, applied) in answers.drain(..) {
             match table.take(sequence) {
@@ -310,7 +320,7 @@ impl<R> Waiters<R> {
         }
         drop(table);
         deliver(numbered);
-        for (resolver, applied) in found {
+        for (resolver, applied) in found.drain(..) {
             resolver.resolve(Ok(applied));
         }
     }
@@ -379,7 +389,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         }
         let mut answers = std::mem::take(&mut buffered.answers);
         drop(buffered);
-        self.applied(&mut answers);
+        self.applied(&mut answers, &mut Vec::new());
     }
 
     fn expired(&self, now: Instant) -> Vec<ProposalId> {
