@@ -176,7 +176,6 @@ impl<L: Leader> Cluster<L> {
         window: impl Future<Output = Result<()>>,
     ) -> Result<Measured> {
         let terms = || self.leaders.iter().map(L::term).sum::<u64>();
-        let counters = || Counters::read((self.traffic)());
         let (noise, phase, terms_before) = (Noise::new(), Arc::new(Phase::default()), terms());
         let mut callers = Vec::new();
         for (leader, acknowledged) in self.leaders.iter().zip(&*self.acknowledged) {
@@ -188,12 +187,13 @@ impl<L: Leader> Cluster<L> {
         }
         runtime.block_on(async {
             tokio::time::sleep(warm_up).await;
-            let (before, begun) = (counters()?, Instant::now());
+            let (before, begun) = (Counters::read((self.traffic)())?, Instant::now());
             phase.is_timed.store(true, Relaxed);
             let outcome = window.await;
             phase.is_timed.store(false, Relaxed);
-            let (time, after) = (begun.elapsed(), counters()?);
+            let (time, mut after) = (begun.elapsed(), Counters::read(Traffic::default())?);
             phase.is_over.store(true, Relaxed);
+            after.traffic = (self.traffic)(); // last, because it visits all groups
             let (mut writes, mut refused) = (0, 0);
             for (caller, acknowledged) in callers {
                 let calls = tokio::time::timeout(PATIENCE, caller).await???;

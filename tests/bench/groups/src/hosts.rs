@@ -46,8 +46,8 @@ impl Leader for Node {
 
 /// A state machine whose state is its group's tally.
 pub(crate) struct Machine {
-    tallies: Tallies,
-    at: usize,
+    pub(crate) tallies: Tallies,
+    pub(crate) at: usize,
 }
 
 impl StateMachine for Machine {
@@ -74,7 +74,7 @@ impl StateMachine for Machine {
     }
 }
 
-pub(crate) struct Counters(Tallies);
+pub(crate) struct Counters(pub(crate) Tallies);
 
 impl Machines for Counters {
     type Machine = Machine;

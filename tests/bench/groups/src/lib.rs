@@ -1,6 +1,7 @@
 //! Measures the log of many groups, and their host.
 
 mod callers;
+mod counts;
 mod footprint;
 mod hosts;
 mod idle;
@@ -35,6 +36,7 @@ const GROUPS: Bench = Bench {
         writes::ALONE,
         writes::LOOPED,
         writes::COSTS,
+        counts::COUNTS,
         writes::SATURATED,
         writes::OVERLOAD,
         isolation::ISOLATION,
@@ -50,6 +52,7 @@ const GROUPS: Bench = Bench {
     peer_version: |_| None,
     child: |args| match args.child.as_deref().and_then(|task| task.split_once(' ')) {
         Some((footprint::CHILD, task)) => footprint::child(task, args),
+        Some((counts::CHILD, task)) => counts::child(task, args),
         Some((idle::CHILD, task)) => idle::child(task, args),
         _ => open::child(args),
     },

@@ -28,7 +28,7 @@ pub struct Traffic {
 /// The counters at one moment.
 #[derive(Debug)]
 pub struct Counters {
-    traffic: Traffic,
+    pub traffic: Traffic,
     allocations: usize,
     /// By thread: the nanoseconds on a processor, and how often it got one, as in Linux's `sched-stats`.
     threads: BTreeMap<std::ffi::OsString, [u64; 2]>,

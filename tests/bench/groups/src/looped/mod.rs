@@ -6,6 +6,7 @@
 
 mod network;
 mod raft_thread;
+mod stepped;
 mod storage;
 mod writer;
 
@@ -26,11 +27,11 @@ use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport}
 use raft_engine::Engine;
 use tokio::sync::oneshot;
 
-pub(crate) use self::writer::PURGE_BYTES;
 use self::{
     network::{Inboxes, Outbox},
     raft_thread::{Event, RaftThread},
 };
+pub(crate) use self::{stepped::SteppedLoop, writer::PURGE_BYTES};
 use crate::callers::{
     Cluster, HOSTS, Leader, PATIENCE, Tallies, home, in_parallel, tallies, wait_for,
 };
@@ -117,11 +118,11 @@ impl Host {
         for (number, queue) in queues.into_iter().enumerate() {
             let (to_apply, committed) = channel();
             let own = (1..=groups).filter(|&group| host.inboxes.number(group) == number);
-            let outbox = Outbox::new(&host.transport);
+            let outbox = Outbox::new(Arc::clone(&host.transport) as _);
             let thread = RaftThread::new(id, own, &engine, outbox, to_writer.clone(), to_apply)?;
             host.spawn("loop-raft", move || thread.run(number, &queue))?;
             let applied = Arc::clone(&host.applied);
-            host.spawn("loop-apply", move || raft_thread::apply(&committed, &applied))?;
+            host.spawn("loop-apply", move || raft_thread::apply(committed.iter(), &applied))?;
         }
         let (transport, inboxes) = (Arc::clone(&host.transport), host.inboxes.clone());
         host.spawn("loop-writer", move || writer::run(&engine, &writes, &transport, &inboxes))?;

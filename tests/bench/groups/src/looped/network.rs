@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_raftnode::transport::{
-    Envelope, FrameFault, Handler, Lane, PeerInfo, Refusal, TcpTransport, Transport,
+    Envelope, FrameFault, Handler, Lane, PeerInfo, Refusal, Transport,
 };
 use protobuf::{CodedInputStream, CodedOutputStream, Message as _, ProtobufResult};
 use raft::eraftpb::{Message, MessageType};
@@ -61,12 +61,12 @@ impl Bundles {
 /// The messages of a round that wait for no write.
 pub(super) struct Outbox {
     pub(super) bundles: Bundles,
-    transport: Arc<TcpTransport>,
+    transport: Arc<dyn Transport>,
 }
 
 impl Outbox {
-    pub(super) fn new(transport: &Arc<TcpTransport>) -> Self {
-        Self { bundles: Bundles::default(), transport: Arc::clone(transport) }
+    pub(super) fn new(transport: Arc<dyn Transport>) -> Self {
+        Self { bundles: Bundles::default(), transport }
     }
 
     pub(super) fn flush(&mut self) {

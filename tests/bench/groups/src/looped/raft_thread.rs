@@ -96,7 +96,7 @@ pub(super) struct RaftThread {
 
 /// What a round collects, besides the messages that wait for nothing.
 #[derive(Default)]
-struct Round {
+pub(super) struct Round {
     write: Write,
     after_write: Bundles,
     committed: Vec<Committed>,
@@ -146,33 +146,8 @@ impl RaftThread {
         loop {
             let first = inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now()));
             for event in first.into_iter().chain(inbox.try_iter().take(ROUND_EVENTS)) {
-                match event {
-                    Event::Propose { group, data, caller } => {
-                        let group = self.touch(group)?;
-                        group.waiting.push(Entry { data, ..Entry::default() });
-                        group.callers.push(caller);
-                    }
-                    Event::Messages(rows) => {
-                        for (group, message) in rows {
-                            let _ = self.touch(group)?.raw.step(message); // as if it were lost
-                        }
-                    }
-                    Event::Persisted(readies) => {
-                        for (group, ready) in readies {
-                            let group = self.touch(group)?;
-                            group.persisted = ready;
-                            group.raw.on_persist_ready(ready);
-                        }
-                    }
-                    Event::Unreachable(peer) => {
-                        self.touch_all(|it| it.raw.report_unreachable(peer));
-                    }
-                    Event::TakeLead(reply) => {
-                        let (host, mut is_done) = (self.host, true);
-                        self.touch_all(|group| is_done &= group.take_lead(host));
-                        reply.send(is_done)?;
-                    }
-                    Event::Stop => return Ok(()),
+                if !self.handle(event)? {
+                    return Ok(());
                 }
             }
             let now = Instant::now();
@@ -182,6 +157,39 @@ impl RaftThread {
             }
             self.finish(number, &mut round)?;
         }
+    }
+
+    /// Returns whether the thread goes on.
+    pub(super) fn handle(&mut self, event: Event) -> Result<bool> {
+        match event {
+            Event::Propose { group, data, caller } => {
+                let group = self.touch(group)?;
+                group.waiting.push(Entry { data, ..Entry::default() });
+                group.callers.push(caller);
+            }
+            Event::Messages(rows) => {
+                for (group, message) in rows {
+                    let _ = self.touch(group)?.raw.step(message); // as if it were lost
+                }
+            }
+            Event::Persisted(readies) => {
+                for (group, ready) in readies {
+                    let group = self.touch(group)?;
+                    group.persisted = ready;
+                    group.raw.on_persist_ready(ready);
+                }
+            }
+            Event::Unreachable(peer) => {
+                self.touch_all(|it| it.raw.report_unreachable(peer));
+            }
+            Event::TakeLead(reply) => {
+                let (host, mut is_done) = (self.host, true);
+                self.touch_all(|group| is_done &= group.take_lead(host));
+                reply.send(is_done)?;
+            }
+            Event::Stop => return Ok(false),
+        }
+        Ok(true)
     }
 
     fn touch(&mut self, id: u64) -> Result<&mut Group> {
@@ -202,7 +210,7 @@ impl RaftThread {
         }
     }
 
-    fn finish(&mut self, number: usize, round: &mut Round) -> Result<()> {
+    pub(super) fn finish(&mut self, number: usize, round: &mut Round) -> Result<()> {
         for id in self.touched.drain(..) {
             let Some(group) = &mut self.groups[id as usize] else { continue };
             group.is_touched = false;
@@ -312,8 +320,8 @@ impl Group {
 }
 
 /// The apply thread. A caller whose entry was replaced gets no answer.
-pub(super) fn apply(rounds: &Receiver<Vec<Committed>>, applied: &Tallies) -> Result<()> {
-    for Committed { group, entries, proposals } in rounds.iter().flatten() {
+pub(super) fn apply(rounds: impl Iterator<Item = Vec<Committed>>, applied: &Tallies) -> Result<()> {
+    for Committed { group, entries, proposals } in rounds.flatten() {
         let mut proposals = proposals.into_iter().peekable();
         for entry in &entries {
             let proposal = proposals.next_if(|proposal| proposal.index == entry.index);

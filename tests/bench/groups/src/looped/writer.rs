@@ -70,21 +70,39 @@ pub(super) fn run(
         });
         let mut batch = LogBatch::default();
         while let Ok(first) = writes.recv() {
-            let (mut envelopes, mut readies) = (Vec::new(), vec![Vec::new(); inboxes.0.len()]);
-            for mut write in [first].into_iter().chain(writes.try_iter()) {
-                batch.merge(&mut write.batch)?;
-                envelopes.append(&mut write.envelopes);
-                readies[write.thread].append(&mut write.readies);
-            }
-            engine.write(&mut batch, true)?; // an empty batch costs no sync
-            if !envelopes.is_empty() {
-                transport.send(envelopes);
-            }
-            for (inbox, readies) in inboxes.0.iter().zip(readies).filter(|it| !it.1.is_empty()) {
-                let _ = inbox.send(Event::Persisted(readies)); // a thread that has ended needs nothing
-            }
+            write_all(
+                [first].into_iter().chain(writes.try_iter()),
+                &mut batch,
+                engine,
+                transport,
+                inboxes,
+            )?;
         }
         drop(running);
         purger.join().map_err(|_| "the purge has panicked")?
     })
+}
+
+/// Makes rounds durable with one write, and then passes on what has waited for them. `batch` is kept for its capacity.
+pub(super) fn write_all(
+    writes: impl Iterator<Item = Write>,
+    batch: &mut LogBatch,
+    engine: &Engine,
+    transport: &dyn Transport,
+    inboxes: &Inboxes,
+) -> Result<()> {
+    let (mut envelopes, mut readies) = (Vec::new(), vec![Vec::new(); inboxes.0.len()]);
+    for mut write in writes {
+        batch.merge(&mut write.batch)?;
+        envelopes.append(&mut write.envelopes);
+        readies[write.thread].append(&mut write.readies);
+    }
+    engine.write(batch, true)?; // an empty batch costs no sync
+    if !envelopes.is_empty() {
+        transport.send(envelopes);
+    }
+    for (inbox, readies) in inboxes.0.iter().zip(readies).filter(|it| !it.1.is_empty()) {
+        let _ = inbox.send(Event::Persisted(readies)); // a thread that has ended needs nothing
+    }
+    Ok(())
 }
