@@ -80,7 +80,7 @@ impl<M: Machines> Groups<M> {
             due.into_iter().partition(|(_, step)| *step == Step::Destroy);
         if !recorded.is_empty() || self.is_compaction_due() {
             self.in_job(RECORD_GROUP, move |claim| {
-                let Groups { engine, .. } = &*claim.groups;
+                let Self { engine, .. } = &*claim.groups;
                 if claim.groups.is_compaction_due()
                     && let Err(error) = engine.guard.record.compact_journal(&engine.log)
                 {
