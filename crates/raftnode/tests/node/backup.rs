@@ -81,9 +81,10 @@ fn a_founder_that_comes_late_catches_up() {
         }
         start(&mut cluster, ids[2], lines(10));
         cluster.settle(10 + entries);
+        // The lines are visible before a restore is counted. The next entry is applied after that.
+        cluster.handle(ids[2]).propose("it takes part").wait().expect("applied");
         let installed = cluster.handle(ids[2]).stats().snapshots_installed;
         assert_eq!(installed > 0, entries == 100, "by a snapshot only if the log is too short");
-        cluster.handle(ids[2]).propose("it takes part").wait().expect("applied");
     }
 }
 
