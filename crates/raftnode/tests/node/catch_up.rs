@@ -84,7 +84,8 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     cluster.settle(62);
     let stats = cluster.handle(leader).stats();
     assert_eq!((stats.snapshots_sent, stats.snapshots_send_failed), (1, 0), "sent, and in vain");
-    assert_eq!(cluster.handle(slow).stats().snapshots_installed, 1);
+    let installed = || Some(cluster.handle(slow).stats().snapshots_installed).filter(|it| *it > 0);
+    assert_eq!(wait_for("the snapshot to be counted", installed), 1);
 }
 
 /// No entry follows, so the new snapshot has the id of the lost one.
