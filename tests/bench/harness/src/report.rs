@@ -35,6 +35,8 @@ pub enum Unit {
     Mebibytes,
     /// The rate of calls that take the sample's time each.
     PerSecond,
+    /// Events of any kind.
+    Count,
 }
 
 /// A number with a column of its own, such as a ratio.
@@ -54,19 +56,20 @@ impl Unit {
             Self::Bytes => "B",
             Self::Mebibytes => "MiB",
             Self::PerSecond => "calls/s",
+            Self::Count => "count",
         }
     }
 
     pub(crate) fn named(name: &str) -> Option<Self> {
-        use Unit::{Bytes, Mebibytes, Microseconds, Milliseconds, Nanoseconds, PerSecond};
-        let all = [Nanoseconds, Microseconds, Milliseconds, Bytes, Mebibytes, PerSecond];
+        use Unit::{Bytes, Count, Mebibytes, Microseconds, Milliseconds, Nanoseconds, PerSecond};
+        let all = [Nanoseconds, Microseconds, Milliseconds, Bytes, Mebibytes, PerSecond, Count];
         all.into_iter().find(|unit| unit.name() == name)
     }
 
     /// A sample (nanoseconds or bytes) as it is shown, to three digits.
     pub fn show(self, sample: f64) -> String {
         let value = match self {
-            Self::Nanoseconds | Self::Bytes => sample,
+            Self::Nanoseconds | Self::Bytes | Self::Count => sample,
             Self::Microseconds => sample / 1e3,
             Self::Milliseconds => sample / 1e6,
             Self::Mebibytes => sample / (1 << 20) as f64,

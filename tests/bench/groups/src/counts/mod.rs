@@ -65,7 +65,7 @@ pub(crate) const COUNTS: Work = Work {
     run: |setting, report| {
         for (case, ours, groups, callers) in CASES {
             for name in [ours, LOOP] {
-                let mut row = Row::new(COUNTS.name, format!("{case}, {name}"), Unit::Nanoseconds);
+                let mut row = Row::new(COUNTS.name, format!("{case}, {name}"), Unit::Count);
                 let dir = setting.dir.join(format!("{case} {name}"));
                 let profile = profile(&dir, &format!("{CHILD} {groups} {callers} {name}"))?;
                 let each = |count: u64| count as f64 / counted_writes(groups * callers) as f64;
