@@ -143,10 +143,15 @@ fn groups_that_hang_leave_a_sound_one_a_backlog() {
     let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
     let sound = host.create(100, [1]).expect("it is founded");
     append(&host, 100, 5);
+    // All are founded first: without a share, a group that still writes its first entries would refuse the proposal.
+    for group in 1..=20 {
+        host.create(group, [1]).expect("it is founded");
+        append(&host, group, 1);
+    }
     let mut waiting = Vec::new();
     for group in 1..=20 {
         lists.set(group, Quirk::HangsInApply, true);
-        waiting.push(host.create(group, [1]).expect("it is founded").propose(vec![0; 60 << 10]));
+        waiting.push(host.group(group).expect("it runs").propose(vec![0; 60 << 10]));
     }
     wait_until("they hold the whole budget", || host.status().memory.backlog >= budgets.backlog);
     append(&host, 100, 6); // with passes, in which it learns its share
