@@ -63,6 +63,10 @@ pub(crate) const COUNTS: Work = Work {
             counted. Each caller writes once in a round. The simulated caches have 32 KiB for instructions, and 1 MiB \
             at the last level for data. The workload needs valgrind.",
     run: |setting, report| {
+        if let Err(error) = Command::new("valgrind").arg("--version").output() {
+            println!("skipped: cannot run valgrind ({error}); install it, and use `--only counts`");
+            return Ok(());
+        }
         for (case, ours, groups, callers) in CASES {
             for name in [ours, LOOP] {
                 let mut row = Row::new(COUNTS.name, format!("{case}, {name}"), Unit::Count);
@@ -128,7 +132,7 @@ fn profile(dir: &Path, task: &str) -> Result<String> {
     command.current_dir(dir).args(OPTIONS);
     command.args(["--dump-after=*counts::counted", "--callgrind-out-file=profile"]);
     command.arg(std::env::current_exe()?).args(["--child", task, "--dir", "."]);
-    let output = command.output().map_err(|error| format!("cannot run valgrind: {error}"))?;
+    let output = command.output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into());
     }
