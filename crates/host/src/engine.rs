@@ -98,7 +98,9 @@ impl Engine {
             }
         }
         let has_any = !round.replicas.is_empty();
+        let hold = self.links.hold(); // the acknowledgements of a round share bundles
         batch_wakes(&mut || round.replicas.drain(..).for_each(|replica| replica.sync()));
+        drop(hold);
         self.scheduler.rounds.end((self.scheduler.clock)(), needs_sync);
         has_any
     }

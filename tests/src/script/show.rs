@@ -105,7 +105,7 @@ impl World {
             writes.join(" "),
             reports.join(" "),
             node.jobs.len(),
-            node.held.len(),
+            node.held.len() + node.acks.len(),
             node.process.waiting.len()
         );
         self.env.trace.say(id, line);

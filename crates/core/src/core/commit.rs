@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use oarlock_wire::Payload;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{ReadState, StateRole};
+use raft::{Progress, ProgressState, ReadState, StateRole};
 
 use super::Core;
 use crate::Config;
@@ -148,5 +148,35 @@ impl Core {
             || self.pipeline.apply_cursor.limit.is_some()
             || raft.prs().iter().any(|(_, progress)| progress.matched > durable)
             || self.is_sole_voter()
+    }
+
+    /// Whether committed entries cannot be applied before a write is reported.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn applies_after_own_write(&self) -> bool {
+        self.raw.raft.raft_log.committed > self.pipeline.durable_index()
+            || self.pipeline.apply_cursor.limit.is_some()
+    }
+
+    /// The index of a leader's last entry, if no work waits for a follower's acknowledgement of it (O35): the entry is
+    /// committed, all followers were sent everything, and no transfer or change of members is under way.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn late_ack_index(&self) -> Option<u64> {
+        let raft = &self.raw.raft;
+        let committed = raft.raft_log.committed;
+        let has_all = |(id, progress): (&u64, &Progress)| {
+            *id == raft.id
+                || progress.state == ProgressState::Replicate
+                    && progress.next_idx > committed
+                    && !progress.is_paused()
+        };
+        let is_settled = raft.state == StateRole::Leader
+            && committed == raft.raft_log.last_index()
+            && raft.lead_transferee.is_none()
+            && self.proposals.caught_up.is_empty()
+            && raft.pending_conf_index <= self.applied
+            && raft.prs().iter().all(has_all);
+        is_settled.then_some(committed)
     }
 }

@@ -8,8 +8,8 @@
 //! * **Ticks, messages, proposals, reads**: allowed.
 //! * **Applying what is durable**: allowed, and it may lag behind (O3).
 //! * **A leader's messages**: leave at once, unless its own term is among what is in flight (O4, O15); asserted.
-//! * **A follower's or candidate's messages**: wait until their stage is durable and raft-rs has been told so (O7,
-//!   O16): [`Held`](crate::Held).
+//! * **A follower's or candidate's messages**: wait until their stage is durable, and raft-rs hears of that before any
+//!   answer (O7, O16): [`Held`](crate::Held).
 //! * **Overwriting entries in flight**: allowed. The overwritten stage counts only together with the one that
 //!   overwrites it.
 //! * **A new term**: allowed. Its votes and entries wait for its stage like any others.

@@ -1,12 +1,13 @@
 //! The order in which the stages of a Ready are carried out. A [`Driver`] supplies the I/O.
 
 use oarlock_logstore::LogError;
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::apply::MembersEntry;
 use crate::util::failpoint::fail_point;
 use crate::{
-    Core, Effects, Fetch, Held, MembersApplied, Persist, ReadsConfirmed, Restore, RoleChange,
+    AfterPersist, Core, Effects, Fetch, Held, MembersApplied, Persist, ReadsConfirmed, Restore,
+    RoleChange,
 };
 
 /// The I/O of a node: threads and sockets, or a simulation of them.
@@ -44,6 +45,18 @@ pub trait Driver {
     fn is_writing(&self) -> bool;
     /// Begins a write, behind all earlier ones.
     fn write(&mut self, persist: Persist, hint: Self::WriteHint) -> Result<(), Self::Error>;
+    /// As [`write`](Self::write), and the writer sends `ack` as soon as the write is durable. It queues its report
+    /// first, so that the core gets that before any answer to `ack`. By default `ack` waits for the report.
+    fn write_and_acknowledge(
+        &mut self,
+        persist: Persist,
+        hint: Self::WriteHint,
+        ack: Message,
+    ) -> Result<(), Self::Error> {
+        let (number, messages) = (persist.number, vec![ack]);
+        self.parts().1.hold(AfterPersist { number, messages, ..AfterPersist::default() });
+        self.write(persist, hint)
+    }
     /// Begins a read of the log.
     fn fetch(&mut self, fetch: Fetch) -> Result<(), Self::Error>;
     /// Handles all events that [`Core::poll_event`] has.
@@ -84,6 +97,7 @@ pub fn drain<D: Driver>(driver: &mut D) -> Result<bool, D::Error> {
 fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::Error> {
     let id = core(driver).id();
     let hint = driver.prepare(&mut effects);
+    let ack = take_writers_ack(driver, &mut effects);
     let Effects { now, persist, after_persist, apply } = effects;
     if let Some(role) = now.role {
         fail_point!("raftBeforePublishRole", id);
@@ -105,7 +119,30 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
         persisted(driver, persist.number);
         return Ok(());
     }
-    driver.write(persist, hint)
+    match ack {
+        Some(ack) => driver.write_and_acknowledge(persist, hint, ack),
+        None => driver.write(persist, hint),
+    }
+}
+
+/// Takes a follower's acknowledgement of new entries out of a Ready, if it waits for nothing but their sync (O7). Of
+/// several, the last says all that the others say.
+fn take_writers_ack(driver: &mut impl Driver, effects: &mut Effects) -> Option<Message> {
+    let (Effects { now, persist, after_persist, .. }, (core, held)) = (effects, driver.parts());
+    let &Message { to, term, .. } = after_persist.messages.last()?;
+    let accepts = |it: &Message| {
+        it.get_msg_type() == MessageType::MsgAppendResponse
+            && !it.reject
+            && (it.to, it.term) == (to, term)
+    };
+    let is_plain = !persist.entries.is_empty()
+        && after_persist.messages.iter().all(accepts)
+        && held.is_empty()
+        && after_persist.await_change.is_none()
+        && now.role.is_none()
+        && !core.installing()
+        && !core.gone().contains(&to);
+    if is_plain { after_persist.messages.drain(..).next_back() } else { None }
 }
 
 fn hand_to_apply(driver: &mut impl Driver, entries: Vec<Entry>) {

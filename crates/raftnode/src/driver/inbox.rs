@@ -5,7 +5,7 @@
 //! limits its size. *Data* comes from peers and callers, and is limited in number and bytes.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,8 @@ pub(crate) struct Inbox {
     queued: AtomicUsize,
     /// The lowest [`Urgency`] that is worth a wake. Set before the node thread takes the lock to sleep.
     lowest_urgency: AtomicU8,
+    /// Acknowledgements of this entry are worth no wake; 0 for none. Reset with the lock held when an iteration begins.
+    late_ack: AtomicU64,
     max_requests: usize,
     /// The event loop, if callers may run it.
     event_loop: OnceLock<Weak<dyn EventLoop>>,
@@ -134,7 +136,8 @@ pub(crate) enum Urgency {
     /// Only while the node thread waits for such reports. Otherwise the next wake finds the report.
     #[default]
     Routine,
-    /// A leader's own write: only once a follower has overtaken it. Otherwise the follower's answer finds the report.
+    /// A write for which no message is held: on a leader only once a follower has overtaken it, and on a follower once
+    /// it is committed. Otherwise the next message finds the report.
     OwnWrite,
     Prompt,
 }
@@ -154,6 +157,7 @@ impl Inbox {
             arrived,
             queued: AtomicUsize::new(0),
             lowest_urgency: AtomicU8::new(Urgency::Routine as u8),
+            late_ack: AtomicU64::new(0),
             max_requests,
             event_loop: OnceLock::new(),
             runtime: Arc::new(OwnThreads),
@@ -196,6 +200,11 @@ impl Inbox {
         }
     }
 
+    /// Lets the node sleep through acknowledgements of the entry at `index`, until its next iteration.
+    pub(crate) fn defer_acks_of(&self, index: u64) {
+        self.late_ack.store(index, Ordering::Relaxed);
+    }
+
     /// Adds something from a peer or a caller, if there is room.
     pub(crate) fn data(&self, data: Data) -> Result<(), InboxError> {
         let mut queues = self.queues.lock();
@@ -221,7 +230,9 @@ impl Inbox {
         let mut queues = self.queues.lock();
         let before = queues.data.len();
         let refused = messages.into_iter().filter_map(|data| queues.message(data).err()).count();
-        self.arrived_if(queues.data.len() > before, queues);
+        let late = self.late_ack.load(Ordering::Relaxed);
+        let is_news = |data: &Data| late == 0 || data.acknowledged() != Some(late);
+        self.arrived_if(queues.data.range(before..).any(is_news), queues);
         refused as u64
     }
 
@@ -271,6 +282,7 @@ impl Inbox {
         queues.messages = 0;
         queues.message_bytes = 0;
         self.queued.store(0, Ordering::Relaxed);
+        self.late_ack.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
         self.arrived_if(self.takes_turns && queues.keep_beyond_turn(data), queues);
@@ -350,7 +362,7 @@ impl Inbox {
 mod tests {
     use oarlock_core::ReadError;
     use oarlock_logstore::convert;
-    use raft::eraftpb::{Entry, Message};
+    use raft::eraftpb::{Entry, Message, MessageType};
 
     use super::*;
     use crate::driver::inbox::input::ReadKind;
@@ -456,6 +468,27 @@ mod tests {
         assert_eq!(runtime.1.load(Ordering::Relaxed), 0);
         inbox.wake_from(Urgency::Routine);
         assert_eq!(runtime.1.load(Ordering::Relaxed), 1, "a read would wait for the next tick");
+    }
+
+    #[test]
+    fn only_an_acknowledgement_of_the_settled_entry_wakes_nobody() {
+        let runtime = Arc::<Reentrant>::default();
+        let inbox = Arc::new(Inbox::hosted(1, Arc::clone(&runtime) as _));
+        runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
+        let wakes = |kind, index, reject| {
+            let mut message = Box::new(Message { index, reject, ..Message::default() });
+            message.set_msg_type(kind);
+            inbox.messages([Data::Message { from: 2, message }]);
+            runtime.1.swap(0, Ordering::Relaxed)
+        };
+        let response = MessageType::MsgAppendResponse;
+        assert_eq!(wakes(response, 0, false), 1, "no entry is settled");
+        inbox.defer_acks_of(7);
+        assert_eq!(wakes(response, 7, false), 0);
+        assert_eq!([wakes(response, 6, false), wakes(response, 7, true)], [1, 1]);
+        assert_eq!(wakes(MessageType::MsgRequestVote, 7, false), 1);
+        assert_eq!(empty(&inbox), (0, 5), "the next iteration finds it");
+        assert_eq!(wakes(response, 7, false), 1, "that iteration may have appended");
     }
 
     #[test]

@@ -248,9 +248,12 @@ impl Node {
     fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
         // On a host, a commit index alone waits for the next write, and shares its record, or for the next tick (O35).
         let is_routine = matches!(job, WriteJob::Write { urgency: Urgency::Routine, .. });
-        for report in self.threads.writer.submit(job)?.in_order() {
+        let mut reports = self.threads.writer.submit(job)?;
+        let ack = reports.ack.take();
+        for report in reports.in_order() {
             self.on_control(report)?;
         }
+        ack.into_iter().for_each(|ack| ack.send(&self.shared));
         if !is_routine || self.ticker.is_inert() {
             self.shared.runtime.wake(Work::Write);
         }
@@ -280,8 +283,11 @@ impl Node {
         if self.is_apply_full() && (leads || self.is_far_behind()) {
             return Some(Busy::ApplyLag);
         }
-        let max_unsynced = self.settings.max_unsynced_bytes.min(self.backlog_budget);
-        if self.unsynced > max_unsynced { Some(Busy::Unsynced) } else { None }
+        self.is_sync_behind().then_some(Busy::Unsynced)
+    }
+
+    fn is_sync_behind(&self) -> bool {
+        self.unsynced > self.settings.max_unsynced_bytes.min(self.backlog_budget)
     }
 
     /// Whether this follower's log has too many entries that its state machine has not applied. Until then, entries are

@@ -87,6 +87,8 @@ pub(crate) struct NodeState {
     /// Empty until the owner asks for metrics.
     #[cfg(feature = "metrics")]
     pub(crate) histograms: OnceLock<histograms::Histograms>,
+    /// The last entry that the writer has acknowledged to a leader. It may be ahead of the published durable index.
+    pub(crate) acknowledged_by_writer: AtomicU64,
     /// The size of the log in bytes, as the writer last reported it.
     pub(crate) log_bytes: AtomicU64,
     /// The number of steps that the apply loop has taken. The node thread uses it to detect a stall.
@@ -210,6 +212,7 @@ impl NodeState {
             incarnation: recovered.incarnation,
             birth: recovered.birth,
             start_nonce,
+            acknowledged_by_writer: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
             counters: Counters::default(),
             snapshots,

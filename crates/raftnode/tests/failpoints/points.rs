@@ -76,6 +76,8 @@ pub(crate) const SENDING: &[Point] = &[
     point("raftAfterAdvance", EVERYWHERE, Trigger::Writes, Failure::None),
     point("raftBeforeFollowerSend", FOLLOWER, Trigger::Writes, Failure::None),
     point("raftAfterFollowerSend", FOLLOWER, Trigger::Writes, Failure::None),
+    point("raftBeforeWriterSend", FOLLOWER, Trigger::Writes, Failure::None),
+    point("raftAfterWriterSend", FOLLOWER, Trigger::Writes, Failure::None),
 ];
 
 /// O3, O7, O16: writes and syncs of the log.

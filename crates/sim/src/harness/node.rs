@@ -64,6 +64,8 @@ pub struct Node<P: Process> {
     pub appended: Vec<Write>,
     /// Synced if they need that, and not reported yet.
     pub synced: Vec<Write>,
+    /// The acknowledgements that the writer sends, each with the number of the stage that has to be synced first.
+    pub acks: VecDeque<(u64, Message)>,
     /// Reads of the log that wait, if [`Process::defers_fetches`].
     pub fetches: VecDeque<Fetch>,
     /// Reads that were made, and not reported yet.
@@ -136,6 +138,7 @@ impl<P: Process> Node<P> {
             writes: VecDeque::new(),
             appended: Vec::new(),
             synced: Vec::new(),
+            acks: VecDeque::new(),
             fetches: VecDeque::new(),
             fetched: VecDeque::new(),
             jobs: VecDeque::new(),

@@ -107,6 +107,16 @@ impl<P: Process> Driver for Io<'_, '_, P> {
         Ok(())
     }
 
+    fn write_and_acknowledge(
+        &mut self,
+        persist: Persist,
+        (): (),
+        ack: Message,
+    ) -> Result<(), Error> {
+        self.node.acks.push_back((persist.number, ack));
+        self.write(persist, ())
+    }
+
     fn fetch(&mut self, fetch: Fetch) -> Result<(), Error> {
         self.node.fetches.push_back(fetch);
         Ok(())

@@ -40,6 +40,10 @@ impl Write {
         matches!(self, Self::Stage(persist) if persist.install.is_some())
     }
 
+    fn number(&self) -> Option<u64> {
+        if let Self::Stage(persist) = self { Some(persist.number) } else { None }
+    }
+
     fn must_sync(&self) -> bool {
         !matches!(self, Self::Stage(persist) if !persist.must_sync)
     }
@@ -64,12 +68,17 @@ impl<P: Process> Node<P> {
         Ok(())
     }
 
-    /// Syncs the log if an appended write needs that. A commit index alone does not, and may be lost.
+    /// Syncs the log if an appended write needs that. A commit index alone does not, and may be lost. Then sends
+    /// the acknowledgements that have waited only for that.
     pub fn sync(&mut self, cx: &mut Context<'_, P>) -> Result<(), Error> {
         if self.appended.iter().any(Write::must_sync) {
             self.force_sync(cx)?;
         }
+        let synced = self.appended.iter().filter_map(Write::number).max();
         self.synced.append(&mut self.appended);
+        let due = self.acks.partition_point(|(number, _)| Some(*number) <= synced);
+        let acks = self.acks.drain(..due).map(|(_, ack)| ack).collect();
+        self.send(acks, false, cx);
         Ok(())
     }
 

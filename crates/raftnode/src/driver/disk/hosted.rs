@@ -71,11 +71,9 @@ impl HostedWriter {
 
     /// Syncs and reports. Returns `false` when the log has failed, or is closed.
     pub(crate) fn sync(&mut self) -> bool {
-        if let Some((written, urgency)) = self.written.take()
-            && let Some(reports) =
-                guarded(&mut self.writer, &self.shared, |writer| writer.sync(written))
-        {
-            self.shared.inbox.reports(reports.in_order(), urgency);
+        if let Some((written, urgency)) = self.written.take() {
+            let (writer, shared) = (&mut self.writer, &self.shared);
+            guarded(writer, shared, |it| it.sync(written).map(|it| it.deliver(shared, urgency)));
         }
         if let Some(writer) = self.writer.take_if(|_| self.is_drained) {
             let _ = catch_unwind(AssertUnwindSafe(|| writer::close(writer))); // the node is stopping anyway

@@ -20,6 +20,7 @@ use oarlock_logstore::{LogBatch, LogError, LogStore, SnapshotMark};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
+use super::ack::Ack;
 use super::group_commit::GroupCommit;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
@@ -31,8 +32,8 @@ const MAX_GROUP: u64 = 64 << 20;
 #[derive(Debug)]
 pub(crate) enum WriteJob {
     /// A persist stage of the core; `awaited` if other members wait for it, and not only this member's own callers.
-    /// `urgency` is that of its report.
-    Write { persist: Persist, awaited: bool, urgency: Urgency },
+    /// `urgency` is that of its report, and `ack` is sent once it is durable.
+    Write { persist: Persist, awaited: bool, urgency: Urgency, ack: Option<Ack> },
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
     Mark { mark: SnapshotMark, announcement: Bytes },
@@ -83,12 +84,21 @@ pub(super) struct Unsynced {
 pub(crate) struct Reports {
     earlier: Vec<Control>,
     persisted: Option<u64>,
+    /// To be sent after them. It is the newest, which says all that earlier ones say.
+    pub(crate) ack: Option<Ack>,
 }
 
 impl Reports {
     fn push(&mut self, report: Control) {
         self.earlier.extend(self.persisted.take().map(|number| Control::Persisted { number }));
         self.earlier.push(report);
+    }
+
+    /// Queues the reports for the node, and only then sends the acknowledgement (O16).
+    pub(super) fn deliver(mut self, shared: &NodeState, urgency: Urgency) {
+        let ack = self.ack.take();
+        shared.inbox.reports(self.in_order(), urgency);
+        ack.into_iter().for_each(|ack| ack.send(shared));
     }
 
     pub(crate) fn in_order(self) -> impl Iterator<Item = Control> {
@@ -129,7 +139,8 @@ impl Writer {
         let mut after_sync = Vec::new();
         for job in jobs {
             match job {
-                WriteJob::Write { persist, .. } => {
+                WriteJob::Write { persist, ack, .. } => {
+                    reports.ack = ack.or(reports.ack.take());
                     must_sync |= persist.must_sync;
                     reports.persisted = Some(persist.number);
                     if persist.install.is_some() {
@@ -183,6 +194,7 @@ impl Writer {
             self.shared.observer.log_synced(took);
         }
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
+        reports.ack.iter().for_each(|ack| ack.note_durable(&self.shared));
         for job in after_sync {
             match job {
                 WriteJob::Release(before) => {
@@ -466,7 +478,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
             let WriteGroup { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
             let began = Instant::now();
             let reports = match writer.run(jobs) {
-                Ok(reports) => reports.in_order(),
+                Ok(reports) => reports,
                 Err(error) => return shared.inbox.control(Control::WriteFailed(error)),
             };
             if syncs {
@@ -476,9 +488,9 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
                 group_commit.ended(own, group.own, ended - began);
             }
             if urgency > Urgency::Routine && shared.inbox.wakes_for(urgency) {
-                shared.inbox.with_caller_runs(|inbox| inbox.reports(reports, urgency));
+                shared.inbox.with_caller_runs(|_| reports.deliver(&shared, urgency));
             } else {
-                shared.inbox.reports(reports, urgency);
+                reports.deliver(&shared, urgency);
             }
         }
         close(writer);
@@ -515,7 +527,7 @@ mod tests {
         let entries = (1..=count).map(|index| (1, index)).collect::<Vec<_>>();
         let persist =
             Persist { entries: self::entries(&entries), must_sync: true, ..Persist::default() };
-        WriteJob::Write { persist, awaited, urgency: Urgency::Prompt }
+        WriteJob::Write { persist, awaited, urgency: Urgency::Prompt, ack: None }
     }
 
     fn group(jobs: Vec<WriteJob>) -> WriteGroup {
@@ -566,7 +578,7 @@ mod tests {
         let commit = || {
             let hard_state = Some(HardState::default());
             let persist = Persist { hard_state, ..Persist::default() };
-            WriteJob::Write { persist, awaited: false, urgency: Urgency::Prompt }
+            WriteJob::Write { persist, awaited: false, urgency: Urgency::Prompt, ack: None }
         };
         assert!(group(vec![commit()]).goes_now());
         assert!(!group(vec![commit(), write(1, false), commit()]).goes_now());

@@ -14,7 +14,7 @@ use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
 use oarlock_wire::{Forward, ForwardReply, HelloExtension, SnapshotHead};
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use crate::driver::requests::backup::BackupRequest;
 use crate::driver::requests::conditions::{Condition, ConditionWaiter};
@@ -132,6 +132,13 @@ impl Data {
             Self::Message { message, .. } => message.entries.len(),
             _ => 0,
         }
+    }
+
+    /// The index that it acknowledges, if it is an accepting answer to an append.
+    pub(crate) fn acknowledged(&self) -> Option<u64> {
+        let Self::Message { message, .. } = self else { return None };
+        (message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject)
+            .then_some(message.index)
     }
 
     /// Whether it is a request of a caller on this node, and not a message of a peer.

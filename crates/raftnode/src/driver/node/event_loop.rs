@@ -98,7 +98,7 @@ impl LoopState {
         let node = self.node.as_mut().filter(|_| self.end.is_none())?;
         let worked = catch_unwind(AssertUnwindSafe(|| {
             work(node, &mut self.arrivals)?;
-            node.shared.inbox.wake_from(node.awaited_urgency());
+            node.set_wake_conditions();
             Ok::<_, NodeError>(node.next_wake())
         }));
         self.end = match worked {

@@ -2,6 +2,8 @@
 //!
 //! [`oarlock_core::driver::ready_loop`] calls these methods in the order that Raft demands, for the simulator too.
 
+use std::sync::atomic::Ordering;
+
 use oarlock_core::driver::entry_bytes;
 use oarlock_core::driver::ready_loop::{self, Driver};
 use oarlock_core::{
@@ -11,6 +13,7 @@ use raft::eraftpb::{Entry, Message};
 
 use super::{Node, wakeups};
 use crate::driver::apply::handoff::ApplyJob;
+use crate::driver::disk::ack::Ack;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::inbox::Urgency;
 
@@ -24,6 +27,7 @@ pub(crate) struct WriteHint {
     urgency: Urgency,
     /// The memory that the stage holds beside its entries, in bytes.
     overhead: u64,
+    ack: Option<Ack>,
 }
 
 impl Node {
@@ -55,6 +59,10 @@ impl Node {
             self.unsynced -= bytes;
         }
         ready_loop::persisted(self, number);
+        let by_writer = &self.shared.acknowledged_by_writer;
+        if self.writes.is_empty() && by_writer.load(Ordering::Relaxed) > self.core.durable_index() {
+            by_writer.store(0, Ordering::Relaxed); // a later leader has replaced these entries
+        }
     }
 }
 
@@ -82,6 +90,7 @@ impl Driver for Node {
             awaited: !leads || !held.is_empty(),
             urgency: wakeups::urgency_of_write(effects, leads),
             overhead: STAGE_BYTES * (1 + held.len() as u64),
+            ack: None,
         }
     }
 
@@ -142,13 +151,23 @@ impl Driver for Node {
     }
 
     fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
-        let WriteHint { awaited, urgency, overhead } = hint;
+        let WriteHint { awaited, urgency, overhead, ack } = hint;
         self.compactor.appended(&persist);
         let (number, bytes) = (persist.number, persist.bytes() + overhead);
         self.unsynced += bytes;
         self.writes.push_back((number, self.now, bytes));
         self.measure_disks(self.now);
-        self.submit(WriteJob::Write { persist, awaited, urgency })
+        self.submit(WriteJob::Write { persist, awaited, urgency, ack })
+    }
+
+    fn write_and_acknowledge(
+        &mut self,
+        persist: Persist,
+        hint: WriteHint,
+        ack: Message,
+    ) -> Result<(), NodeError> {
+        let ack = self.out.encode(&ack).map(|envelope| Ack { index: ack.index, envelope });
+        self.write(persist, WriteHint { urgency: Urgency::OwnWrite, ack, ..hint })
     }
 
     fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {

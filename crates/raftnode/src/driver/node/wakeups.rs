@@ -1,21 +1,31 @@
 //! Decides which reports and answers are not worth a wake (O35). A wake costs more than a small entry.
 
-use oarlock_core::Effects;
 use oarlock_core::driver::ready_loop::Driver;
+use oarlock_core::{Effects, Role};
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::Node;
 use crate::driver::inbox::Urgency;
 
 impl Node {
-    /// The lowest urgency of the reports that this node waits for.
-    pub(super) fn awaited_urgency(&self) -> Urgency {
+    /// Tells the inbox which reports and acknowledgements this node waits for.
+    pub(super) fn set_wake_conditions(&self) {
+        let inbox = &self.shared.inbox;
         if !self.can_defer_routine() {
-            Urgency::Routine
-        } else if self.core.awaits_own_write() {
-            Urgency::OwnWrite
+            return inbox.wake_from(Urgency::Routine);
+        }
+        inbox.wake_from(if self.awaits_own_write() { Urgency::OwnWrite } else { Urgency::Prompt });
+        if let Some(index) = self.core.late_ack_index() {
+            inbox.defer_acks_of(index);
+        }
+    }
+
+    /// A follower whose writer sends the acknowledgement needs the report only to apply entries, or to accept more.
+    fn awaits_own_write(&self) -> bool {
+        if self.core.vitals().role == Role::Follower {
+            self.core.applies_after_own_write() || !self.held.is_empty() || self.is_sync_behind()
         } else {
-            Urgency::Prompt
+            self.core.awaits_own_write()
         }
     }
 

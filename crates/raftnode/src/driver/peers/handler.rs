@@ -167,7 +167,9 @@ impl Handler for PeerHandler {
                 start_nonce: shared.start_nonce,
                 vitals: published.vitals,
                 history: published.history,
-                durable: published.durable,
+                durable: published
+                    .durable
+                    .max(shared.acknowledged_by_writer.load(Ordering::SeqCst)),
                 cluster: &published.cluster,
                 matched: &published.matched,
                 matched_term: published.matched_term,

@@ -53,7 +53,7 @@ impl Outbox {
                 MessageType::MsgHeartbeat => self.observe_heartbeat(message.to),
                 _ => {}
             }
-            envelopes.extend(self.sendable(wire::encode(&message)));
+            envelopes.extend(self.encode(&message));
         }
         if !envelopes.is_empty() {
             self.transport.send(envelopes);
@@ -108,6 +108,10 @@ impl Outbox {
         if !self.forwards.is_empty() {
             self.transport.send(std::mem::take(&mut self.forwards));
         }
+    }
+
+    pub(crate) fn encode(&self, message: &Message) -> Option<Envelope> {
+        self.sendable(wire::encode(message))
     }
 
     fn sendable(&self, encoded: Result<Envelope, WireError>) -> Option<Envelope> {

@@ -1,0 +1,117 @@
+//! A follower's acknowledgement of entries, which the writer sends straight after its sync (O7).
+
+use std::sync::atomic::Ordering;
+
+use oarlock_core::util::failpoint::fail_point;
+use oarlock_transport::Envelope;
+
+use crate::driver::state::NodeState;
+
+#[derive(Debug)]
+pub(crate) struct Ack {
+    /// The last entry that it acknowledges.
+    pub(crate) index: u64,
+    pub(crate) envelope: Envelope,
+}
+
+impl Ack {
+    /// The entries are durable. Call it before their report is queued, on which the node may reset the index.
+    pub(super) fn note_durable(&self, shared: &NodeState) {
+        shared.acknowledged_by_writer.store(self.index, Ordering::SeqCst);
+    }
+
+    /// Call it after the report of the write is queued (O16).
+    pub(crate) fn send(self, shared: &NodeState) {
+        fail_point!("raftBeforeWriterSend", shared.id);
+        if let Some(transport) = shared.transport.get() {
+            transport.send(vec![self.envelope]);
+        }
+        fail_point!("raftAfterWriterSend", shared.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    use bytes::Bytes;
+    use oarlock_core::bootstrap::{Boot, boot};
+    use oarlock_core::{Config, NoObserver};
+    use oarlock_logstore::{MemSnapshots, MemStore};
+    use oarlock_membership::{Cluster, Levels};
+    use oarlock_transport::{
+        Handler, Lane, PeerError, SnapshotDone, SnapshotEnvelope, Stats, Transport,
+    };
+    use oarlock_wire::Hello;
+    use oarlock_wire::levels::Gate;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::driver::disk::hosted::HostedWriter;
+    use crate::driver::disk::writer::WriteJob;
+    use crate::driver::inbox::Urgency;
+    use crate::driver::peers::handler::PeerHandler;
+
+    /// Records for each send whether a report waits in the node's inbox, and where the node's hello says its log ends.
+    struct Spy(Arc<NodeState>, Mutex<Vec<(bool, u64)>>);
+
+    impl Transport for Spy {
+        fn send(&self, _: Vec<Envelope>) {
+            let hello = Hello::decode(PeerHandler::new(Arc::clone(&self.0), None).hello(2));
+            self.1.lock().push((!self.0.inbox.is_empty(), hello.expect("a hello").last_index));
+        }
+
+        fn send_snapshot(&self, _: SnapshotEnvelope, _: Box<dyn Read + Send>, _: SnapshotDone) {}
+
+        fn add_peer(&self, _: u64, _: &[String]) -> Result<(), PeerError> {
+            Ok(())
+        }
+
+        fn update_peer(&self, _: u64, _: &[String]) -> Result<(), PeerError> {
+            Ok(())
+        }
+
+        fn remove_peer(&self, _: u64) {}
+
+        fn active_since(&self, _: u64) -> Option<Instant> {
+            None
+        }
+
+        fn pause(&self) {}
+
+        fn resume(&self) {}
+
+        fn stop(&self) {}
+
+        fn stats(&self) -> Stats {
+            Stats::default()
+        }
+    }
+
+    /// O7, O16. A hello with a shorter log would make the leader take this member for an older copy (M1).
+    #[test]
+    fn the_writer_acknowledges_after_its_sync_and_its_report() {
+        let cluster = Cluster::from_initial("t", &[("a", ["http://a:1"])]).expect("valid");
+        let id = cluster.members().next().expect("one").id;
+        let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
+        let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("it boots");
+        let (gate, observer) = (Gate::new(Levels::ZERO, Default::default()), Arc::new(NoObserver));
+        let shared =
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
+        let shared = Arc::new(shared);
+        let spy = Arc::new(Spy(Arc::clone(&shared), Mutex::default()));
+        shared.transport.get_or_init(|| Arc::clone(&spy) as _);
+
+        let (mut writer, mut jobs) = HostedWriter::new(Box::new(log), shared);
+        let ack = Some(Ack { index: 70, envelope: Envelope::new(2, Lane::Message, Bytes::new()) });
+        let persist = Default::default();
+        jobs.submit(WriteJob::Write { persist, awaited: true, urgency: Urgency::OwnWrite, ack })
+            .expect("queued");
+        writer.write();
+        assert_eq!(*spy.1.lock(), [], "it acknowledged before the sync");
+        writer.sync();
+        assert_eq!(*spy.1.lock(), [(true, 70)], "it acknowledged before the node could know");
+    }
+}
