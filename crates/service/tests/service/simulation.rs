@@ -73,7 +73,7 @@ fn orders(other: Order) -> impl Fn(&mut Rng) -> Order {
 
 #[track_caller]
 fn finds(other: Order, texts: &[&str]) {
-    let found = simulate(0..1, orders(other), |_: &Store| true).expect_err("it is found");
+    let found = simulate(0..8, orders(other), |_: &Store| true).expect_err("it is found");
     let report = format!("{found:?}");
     assert!(texts.iter().all(|text| report.contains(text)), "{report}");
 }
