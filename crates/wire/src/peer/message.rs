@@ -1,70 +1,17 @@
-//! raft-rs's messages as prost structs of this crate, with every number checked.
+//! The head of a Raft message: all but the data of its entries, with every number checked. `tests/schema.rs`
+//! declares its fields, whose numbers are those of `eraftpb.Message`.
 //!
 //! Entries are encoded as columns. Their indexes are consecutive, so the first one is enough, and gaps cannot be
 //! encoded.
 
 use bytes::Bytes;
 use oarlock_logstore::convert;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::{MAX_ENTRIES, MAX_HEAD, WireError, limit, route};
+use super::fields::{Fields, Sink};
+use super::{MAX_ENTRIES, MAX_HEAD, RAFT, WireError, limit, route};
 use crate::proposal::header::varint;
-
-/// A `Message` without the data of its entries. Numbers of fields shared with `eraftpb.Message` are the same.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Head {
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    #[prost(uint64, tag = "2")]
-    to: u64,
-    #[prost(uint64, tag = "3")]
-    from: u64,
-    #[prost(uint64, tag = "4")]
-    term: u64,
-    #[prost(uint64, tag = "5")]
-    log_term: u64,
-    #[prost(uint64, tag = "6")]
-    index: u64,
-    #[prost(message, optional, tag = "7")]
-    entries: Option<Entries>,
-    #[prost(uint64, tag = "8")]
-    commit: u64,
-    #[prost(message, optional, tag = "9")]
-    snapshot: Option<Snapshot>,
-    #[prost(bool, tag = "10")]
-    reject: bool,
-    #[prost(uint64, tag = "11")]
-    reject_hint: u64,
-    #[prost(bytes = "bytes", tag = "12")]
-    context: Bytes,
-    #[prost(uint64, tag = "13")]
-    request_snapshot: u64,
-    #[prost(uint64, tag = "15")]
-    commit_term: u64,
-    #[prost(int64, tag = "16")]
-    priority: i64,
-    /// The sender's history id, from library level 5 on.
-    #[prost(fixed64, tag = "17")]
-    history: u64,
-}
-
-/// The entries, with one column for each field. All columns have the same length.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Entries {
-    /// The index of the first entry.
-    #[prost(uint64, tag = "1")]
-    first_index: u64,
-    /// The kinds, one byte for each entry.
-    #[prost(bytes = "bytes", tag = "2")]
-    kinds: Bytes,
-    /// This and the next are packed repeated fields: one varint after the other.
-    #[prost(bytes = "bytes", tag = "3")]
-    terms: Bytes,
-    /// The length of each entry's data. An entry without data has no payload.
-    #[prost(bytes = "bytes", tag = "4")]
-    lens: Bytes,
-}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Snapshot {
@@ -78,43 +25,92 @@ pub(super) struct Snapshot {
     term: u64,
 }
 
-pub(super) fn split(message: &Message) -> Result<(Head, Vec<Bytes>), WireError> {
+/// Returns the frame of a message, and the data of its entries.
+pub(super) fn split(message: &Message) -> Result<(Vec<u8>, Vec<Bytes>), WireError> {
     let kind = message.get_msg_type();
     if route(kind).is_none() {
         return Err(WireError::NotForTheWire(name(kind)));
     }
-    let (entries, payloads) = split_entries(message.get_entries())?;
+    let (columns, payloads) = split_entries(message.get_entries())?;
     let snapshot = message.has_snapshot().then(|| {
         let snapshot = message.get_snapshot();
         let metadata = snapshot.get_metadata();
-        Snapshot {
+        let snapshot = Snapshot {
             data: convert::from_raft(snapshot.data.clone()),
             conf_state: metadata
                 .has_conf_state()
                 .then(|| convert::conf_state_to_record(metadata.get_conf_state())),
             index: metadata.index,
             term: metadata.term,
-        }
+        };
+        snapshot.encode_to_vec()
     });
-    let head = Head {
-        kind: number(kind),
-        to: message.to,
-        from: message.from,
-        term: message.term,
-        log_term: message.log_term,
-        index: message.index,
-        entries,
-        commit: message.commit,
-        snapshot,
-        reject: message.reject,
-        reject_hint: message.reject_hint,
-        context: convert::from_raft(message.context.clone()),
-        request_snapshot: message.request_snapshot,
-        commit_term: message.commit_term,
-        priority: message.priority,
-        history: history_id(message),
-    };
-    Ok((head, payloads))
+    let (head, mut len) = (Head { message, kind: number(kind), columns, snapshot }, 0);
+    head.write(&mut len);
+    let mut framed_len = len;
+    framed_len.begin(RAFT, len);
+    let mut frame = Vec::with_capacity(framed_len); // exactly, or `Bytes` would allocate again
+    frame.begin(RAFT, len);
+    head.write(&mut frame);
+    Ok((frame, payloads))
+}
+
+struct Head<'a> {
+    message: &'a Message,
+    kind: u32,
+    columns: Option<Columns<'a>>,
+    snapshot: Option<Vec<u8>>,
+}
+
+impl Head<'_> {
+    fn write(&self, out: &mut impl Sink) {
+        let message = self.message;
+        out.number(1, self.kind.into());
+        out.number(2, message.to);
+        out.number(3, message.from);
+        out.number(4, message.term);
+        out.number(5, message.log_term);
+        out.number(6, message.index);
+        if let Some(columns) = &self.columns {
+            let mut len = 0;
+            columns.write(&mut len);
+            out.begin(7, len);
+            columns.write(out);
+        }
+        out.number(8, message.commit);
+        if let Some(snapshot) = &self.snapshot {
+            out.begin(9, snapshot.len());
+            out.raw(snapshot);
+        }
+        out.number(10, message.reject.into());
+        out.number(11, message.reject_hint);
+        out.bytes(12, &message.context);
+        out.number(13, message.request_snapshot);
+        out.number(15, message.commit_term);
+        out.number(16, message.priority.cast_unsigned());
+        out.fixed64(17, history_id(message));
+    }
+}
+
+/// At least one entry, with the bytes that their terms and their lengths take.
+struct Columns<'a> {
+    entries: &'a [Entry],
+    terms: usize,
+    lens: usize,
+}
+
+impl Columns<'_> {
+    fn write(&self, out: &mut impl Sink) {
+        let entries = self.entries;
+        out.number(1, entries[0].index);
+        out.column(2, entries.len(), entries.iter().map(kind_of));
+        out.column(3, self.terms, entries.iter().map(|it| it.term));
+        out.column(4, self.lens, entries.iter().map(|it| it.data.len() as u64));
+    }
+}
+
+fn kind_of(entry: &Entry) -> u64 {
+    convert::entry_kind_to_number(entry.get_entry_type()).into()
 }
 
 /// The history id in a message; 0 if it has none. A message without a stamp may repeat its priority in that field.
@@ -123,10 +119,11 @@ pub(crate) fn history_id(message: &Message) -> u64 {
     if u64::try_from(message.priority) == Ok(id) { 0 } else { id }
 }
 
-fn split_entries(entries: &[Entry]) -> Result<(Option<Entries>, Vec<Bytes>), WireError> {
+fn split_entries(entries: &[Entry]) -> Result<(Option<Columns<'_>>, Vec<Bytes>), WireError> {
     let Some(first) = entries.first() else { return Ok((None, Vec::new())) };
     limit("message in entries", entries.len(), MAX_ENTRIES)?;
     let mut payloads = Vec::with_capacity(entries.len());
+    let mut columns = Columns { entries, terms: 0, lens: 0 };
     for (expected, entry) in (first.index..).zip(entries) {
         if entry.index != expected {
             return Err(WireError::NotContiguous { found: entry.index, expected });
@@ -138,37 +135,10 @@ fn split_entries(entries: &[Entry]) -> Result<(Option<Entries>, Vec<Bytes>), Wir
         if !entry.data.is_empty() {
             payloads.push(convert::from_raft(entry.data.clone()));
         }
+        columns.terms.varint(entry.term);
+        columns.lens.varint(entry.data.len() as u64);
     }
-    let columns = Entries {
-        first_index: first.index,
-        kinds: column(entries, |it| convert::entry_kind_to_number(it.get_entry_type()).into()),
-        terms: column(entries, |it| it.term),
-        lens: column(entries, |it| it.data.len() as u64),
-    };
     Ok((Some(columns), payloads))
-}
-
-/// The varints of one field of the entries.
-fn column(entries: &[Entry], field: impl Fn(&Entry) -> u64) -> Bytes {
-    /// Every varint of one or two bytes, at twice its value. Most messages of a host have a single small entry.
-    static SHORT: [[u8; 2]; 1 << 14] = {
-        let (mut all, mut value) = ([[0; 2]; 1 << 14], 0);
-        while value < all.len() {
-            all[value] = [value as u8 | if value < 0x80 { 0 } else { 0x80 }, (value >> 7) as u8];
-            value += 1;
-        }
-        all
-    };
-    if let [entry] = entries
-        && let value = field(entry)
-        && let Some(short) = usize::try_from(value).ok().and_then(|at| SHORT.get(at))
-    {
-        return Bytes::from_static(&short[..encoded_len_varint(value)]);
-    }
-    let mut column =
-        Vec::with_capacity(entries.iter().map(|it| encoded_len_varint(field(it))).sum());
-    entries.iter().for_each(|entry| encode_varint(field(entry), &mut column));
-    column.into()
 }
 
 /// Takes the next number of a column.
@@ -179,39 +149,65 @@ fn next(column: &mut &[u8]) -> Result<u64, WireError> {
     Ok(value)
 }
 
-pub(super) fn join(head: Head, payloads: Vec<Bytes>) -> Result<Message, WireError> {
-    let mut message = Message::default();
-    message.set_msg_type(kind(head.kind)?);
-    message.to = head.to;
-    message.from = head.from;
-    message.term = head.term;
-    message.log_term = head.log_term;
-    message.index = head.index;
-    message.commit = head.commit;
-    message.reject = head.reject;
-    message.reject_hint = head.reject_hint;
-    message.set_context(convert::to_raft(head.context));
-    message.request_snapshot = head.request_snapshot;
-    message.commit_term = head.commit_term;
-    message.priority = head.priority;
-    message.deprecated_priority = head.history;
-    let entries = join_entries(head.entries.unwrap_or_default(), payloads)?;
-    message.set_entries(convert::list_to_raft(entries));
-    if let Some(snapshot) = head.snapshot {
-        let into = message.mut_snapshot();
-        into.set_data(convert::to_raft(snapshot.data));
-        let metadata = into.mut_metadata();
-        metadata.index = snapshot.index;
-        metadata.term = snapshot.term;
-        if let Some(conf_state) = snapshot.conf_state {
-            metadata.set_conf_state(convert::conf_state_from_record(conf_state));
+/// Decodes `head`, which is a part of `frame`.
+pub(super) fn join(
+    frame: &Bytes,
+    head: &[u8],
+    payloads: Vec<Bytes>,
+) -> Result<Box<Message>, WireError> {
+    let (mut message, mut fields) = (Box::<Message>::default(), Fields::new(head));
+    let (mut number, mut columns) = (0, &[][..]);
+    while let Some(tag) = fields.next_tag()? {
+        match tag {
+            1 => number = fields.number()? as u32, // as protobuf reads a `uint32`
+            2 => message.to = fields.number()?,
+            3 => message.from = fields.number()?,
+            4 => message.term = fields.number()?,
+            5 => message.log_term = fields.number()?,
+            6 => message.index = fields.number()?,
+            7 => columns = fields.bytes()?,
+            8 => message.commit = fields.number()?,
+            9 => join_snapshot(&mut message, Snapshot::decode(frame.slice_ref(fields.bytes()?))?),
+            10 => message.reject = fields.number()? != 0,
+            11 => message.reject_hint = fields.number()?,
+            12 => message.set_context(convert::to_raft(frame.slice_ref(fields.bytes()?))),
+            13 => message.request_snapshot = fields.number()?,
+            15 => message.commit_term = fields.number()?,
+            16 => message.priority = fields.number()?.cast_signed(),
+            17 => message.deprecated_priority = fields.fixed64()?,
+            _ => fields.skip()?,
         }
+    }
+    message.set_msg_type(kind(number)?);
+    if !(columns.is_empty() && payloads.is_empty()) {
+        message.set_entries(convert::list_to_raft(join_entries(columns, payloads)?));
     }
     Ok(message)
 }
 
-fn join_entries(columns: Entries, payloads: Vec<Bytes>) -> Result<Vec<Entry>, WireError> {
-    let Entries { first_index, kinds, terms, lens } = columns;
+fn join_snapshot(message: &mut Message, snapshot: Snapshot) {
+    let into = message.mut_snapshot();
+    into.set_data(convert::to_raft(snapshot.data));
+    let metadata = into.mut_metadata();
+    metadata.index = snapshot.index;
+    metadata.term = snapshot.term;
+    if let Some(conf_state) = snapshot.conf_state {
+        metadata.set_conf_state(convert::conf_state_from_record(conf_state));
+    }
+}
+
+fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, WireError> {
+    let (mut fields, mut first_index) = (Fields::new(columns), 0);
+    let [mut kinds, mut terms, mut lens] = [&[][..]; 3];
+    while let Some(tag) = fields.next_tag()? {
+        match tag {
+            1 => first_index = fields.number()?,
+            2 => kinds = fields.bytes()?,
+            3 => terms = fields.bytes()?,
+            4 => lens = fields.bytes()?,
+            _ => fields.skip()?,
+        }
+    }
     limit("message in entries", kinds.len(), MAX_ENTRIES)?;
     if first_index.checked_add(kinds.len() as u64).is_none() {
         return Err(WireError::Unknown { what: "index", number: first_index });
@@ -219,7 +215,7 @@ fn join_entries(columns: Entries, payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wi
     if terms.len().min(lens.len()) < kinds.len() {
         return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
     }
-    let (mut terms, mut lens, mut payloads) = (&terms[..], &lens[..], payloads.into_iter());
+    let mut payloads = payloads.into_iter();
     let mut entries = Vec::with_capacity(kinds.len());
     for (&kind, index) in kinds.iter().zip(first_index..) {
         let (term, len) = (next(&mut terms)?, next(&mut lens)?);

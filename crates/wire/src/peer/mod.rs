@@ -1,6 +1,6 @@
 //! The messages between nodes, and the validation in front of raft-rs.
 //!
-//! Bytes from peers are decoded by prost and by checked conversions, never by raft-rs's own codec. A Raft message is
+//! Bytes from peers are decoded with prost and by checked conversions, never by raft-rs's own codec. A Raft message is
 //! split into a small head and the data of its entries, which is sent and received without a copy. One table,
 //! [`route`], says which lane a message takes, and which messages a full queue drops first.
 //!
@@ -12,11 +12,15 @@ use oarlock_transport::{Envelope, Lane, Shed, SnapshotEnvelope};
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
+mod fields;
+use fields::Fields;
+
 mod message;
 pub(crate) use message::history_id;
 
 mod forward;
 pub use forward::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
+use forward::{ForwardHead, ReplyHead};
 
 mod hello;
 pub use hello::{Abilities, Hello};
@@ -29,6 +33,7 @@ pub use promise::{promise, set_promise};
 
 mod question;
 pub use question::{AnswerFrame, QuestionFrame, QuestionId, Unanswered};
+use question::{AnswerHead, QuestionHead};
 
 mod validate;
 pub use validate::{Refused, View, check_conf_state, validate};
@@ -177,29 +182,14 @@ pub enum Inbound {
     Answer(AnswerFrame),
 }
 
-/// The head of everything that is sent on a lane.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Frame {
-    // Number 15 is reserved for a group's number, for several groups on one connection.
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5")]
-    body: Option<Body>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-#[expect(clippy::large_enum_variant, reason = "lives for a moment, and most are of the large kind")]
-enum Body {
-    #[prost(message, tag = "1")]
-    Raft(message::Head),
-    #[prost(message, tag = "2")]
-    Forward(forward::ForwardHead),
-    #[prost(message, tag = "3")]
-    ForwardReply(forward::ReplyHead),
-    // Only to members that name the ability in their hello.
-    #[prost(message, tag = "4")]
-    Question(question::QuestionHead),
-    #[prost(message, tag = "5")]
-    Answer(question::AnswerHead),
-}
+// The head of everything that is sent on a lane is a protobuf message with one of these fields. Number 15 is reserved
+// for a group's number, for several groups on one connection.
+const RAFT: u32 = 1;
+const FORWARD: u32 = 2;
+const FORWARD_REPLY: u32 = 3;
+/// This and the next go only to members that name the ability in their hello.
+const QUESTION: u32 = 4;
+const ANSWER: u32 = 5;
 
 /// Splits a Raft message into head and payloads.
 ///
@@ -210,7 +200,7 @@ pub fn encode(message: &Message) -> Result<Envelope, WireError> {
     let Some(Route { way: Way::Lane(lane), label, shed }) = route(message.get_msg_type()) else {
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     };
-    let head = pack(Body::Raft(head))?;
+    let head = limited(head)?;
     Ok(Envelope { to: message.to, lane, label, shed, head, payloads })
 }
 
@@ -223,7 +213,7 @@ pub fn encode_snapshot(message: &Message, len: u64) -> Result<SnapshotEnvelope, 
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     }
     let (head, _) = message::split(message)?;
-    Ok(SnapshotEnvelope { to: message.to, head: pack(Body::Raft(head))?, len })
+    Ok(SnapshotEnvelope { to: message.to, head: limited(head)?, len })
 }
 
 /// Encodes a proposal that is forwarded to the leader.
@@ -232,7 +222,7 @@ pub fn encode_snapshot(message: &Message, len: u64) -> Result<SnapshotEnvelope, 
 /// The limits.
 pub fn encode_forward(to: u64, forward: &Forward) -> Result<Envelope, WireError> {
     let (head, data) = forward.split();
-    let head = pack(Body::Forward(head))?;
+    let head = pack(FORWARD, &head)?;
     let payloads = vec![data];
     Ok(Envelope { to, lane: Lane::Append, label: "forward", shed: Shed::Last, head, payloads })
 }
@@ -242,7 +232,7 @@ pub fn encode_forward(to: u64, forward: &Forward) -> Result<Envelope, WireError>
 /// # Errors
 /// The limits.
 pub fn encode_forward_reply(to: u64, reply: &ForwardReply) -> Result<Envelope, WireError> {
-    let head = pack(Body::ForwardReply(reply.head()))?;
+    let head = pack(FORWARD_REPLY, &reply.head())?;
     let (lane, label) = (Lane::Message, "forward_reply");
     Ok(Envelope { to, lane, label, shed: Shed::Last, head, payloads: Vec::new() })
 }
@@ -254,7 +244,7 @@ pub fn encode_forward_reply(to: u64, reply: &ForwardReply) -> Result<Envelope, W
 /// The limits.
 pub fn encode_question(to: u64, question: &QuestionFrame) -> Result<Envelope, WireError> {
     let (head, payloads) = question.split();
-    let (head, lane) = (pack(Body::Question(head))?, Lane::Append);
+    let (head, lane) = (pack(QUESTION, &head)?, Lane::Append);
     Ok(Envelope { to, lane, label: "question", shed: Shed::Normal, head, payloads })
 }
 
@@ -264,7 +254,7 @@ pub fn encode_question(to: u64, question: &QuestionFrame) -> Result<Envelope, Wi
 /// The limits.
 pub fn encode_answer(to: u64, answer: &AnswerFrame) -> Result<Envelope, WireError> {
     let (head, payloads) = answer.split();
-    let (head, lane) = (pack(Body::Answer(head))?, Lane::Append);
+    let (head, lane) = (pack(ANSWER, &head)?, Lane::Append);
     Ok(Envelope { to, lane, label: "answer", shed: Shed::Normal, head, payloads })
 }
 
@@ -274,21 +264,25 @@ pub fn encode_answer(to: u64, answer: &AnswerFrame) -> Result<Envelope, WireErro
 /// The bytes are not the result of [`encode`] or a similar function. They never cause a panic, or an allocation beyond
 /// a small multiple of their length.
 pub fn decode(head: Bytes, payloads: Vec<Bytes>) -> Result<Inbound, WireError> {
-    match unpack(head)? {
-        Body::Raft(head) => {
-            let message = message::join(head, payloads)?;
+    let (tag, body) = unpack(&head)?;
+    match tag {
+        RAFT => {
+            let message = message::join(&head, body, payloads)?;
             match route(message.get_msg_type()) {
-                Some(Route { way: Way::Lane(_), .. }) => Ok(Inbound::Raft(Box::new(message))),
+                Some(Route { way: Way::Lane(_), .. }) => Ok(Inbound::Raft(message)),
                 _ => Err(WireError::WrongLane(message::name(message.get_msg_type()))),
             }
         }
-        Body::Forward(head) => Forward::join(head, payloads).map(Inbound::Forward),
-        Body::ForwardReply(head) => {
+        FORWARD => Forward::join(ForwardHead::decode(body)?, payloads).map(Inbound::Forward),
+        FORWARD_REPLY => {
+            let head = ReplyHead::decode(body)?;
             message::expect_payloads(&payloads, 0)?;
             ForwardReply::from_head(head).map(Inbound::ForwardReply)
         }
-        Body::Question(head) => QuestionFrame::join(&head, payloads).map(Inbound::Question),
-        Body::Answer(head) => AnswerFrame::join(&head, payloads).map(Inbound::Answer),
+        QUESTION => {
+            QuestionFrame::join(&QuestionHead::decode(body)?, payloads).map(Inbound::Question)
+        }
+        _ => AnswerFrame::join(&AnswerHead::decode(body)?, payloads).map(Inbound::Answer),
     }
 }
 
@@ -297,27 +291,38 @@ pub fn decode(head: Bytes, payloads: Vec<Bytes>) -> Result<Inbound, WireError> {
 /// # Errors
 /// As for [`decode`].
 pub fn decode_snapshot(head: Bytes) -> Result<Message, WireError> {
-    match unpack(head)? {
-        Body::Raft(head) => {
-            let message = message::join(head, Vec::new())?;
-            if message.get_msg_type() != MessageType::MsgSnapshot {
-                return Err(WireError::WrongLane(message::name(message.get_msg_type())));
-            }
-            Ok(message)
-        }
-        _ => Err(WireError::WrongLane("what belongs on a lane")),
+    let (RAFT, body) = unpack(&head)? else {
+        return Err(WireError::WrongLane("what belongs on a lane"));
+    };
+    let message = message::join(&head, body, Vec::new())?;
+    if message.get_msg_type() != MessageType::MsgSnapshot {
+        return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     }
+    Ok(*message)
 }
 
-fn pack(body: Body) -> Result<Bytes, WireError> {
-    let head = Frame { body: Some(body) }.encode_to_vec();
+fn pack(tag: u32, body: &impl prost::Message) -> Result<Bytes, WireError> {
+    let mut head = Vec::with_capacity(prost::encoding::message::encoded_len(tag, body));
+    prost::encoding::message::encode(tag, body, &mut head);
+    limited(head)
+}
+
+fn limited(head: Vec<u8>) -> Result<Bytes, WireError> {
     limit("head", head.len(), MAX_HEAD)?;
     Ok(head.into())
 }
 
-fn unpack(head: Bytes) -> Result<Body, WireError> {
+/// Returns the number and the content of the last known field.
+fn unpack(head: &[u8]) -> Result<(u32, &[u8]), WireError> {
     limit("head", head.len(), MAX_HEAD)?;
-    Frame::decode(head)?.body.ok_or(WireError::Unknown { what: "kind of frame", number: 0 })
+    let (mut fields, mut body) = (Fields::new(head), None);
+    while let Some(tag) = fields.next_tag()? {
+        match tag {
+            RAFT..=ANSWER => body = Some((tag, fields.bytes()?)),
+            _ => fields.skip()?,
+        }
+    }
+    body.ok_or(WireError::Unknown { what: "kind of frame", number: 0 })
 }
 
 pub(crate) fn limit(what: &'static str, size: usize, limit: usize) -> Result<(), WireError> {

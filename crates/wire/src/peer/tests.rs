@@ -6,6 +6,8 @@ use raft::eraftpb::{ConfState, EntryType, Snapshot};
 
 use super::*;
 
+mod schema;
+
 const SENT_TYPES: [MessageType; 11] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -87,6 +89,26 @@ proptest! {
         let Envelope { to, head, payloads, .. } = encode(&message).expect("within the limits");
         prop_assert_eq!(to, message.to);
         prop_assert_eq!(decode(head, payloads).expect("just encoded"), Inbound::Raft(message.into()));
+    }
+
+    #[test]
+    fn a_head_is_what_prost_derives_and_later_fields_are_skipped(
+        mut message in message(),
+        history: u64,
+        zeros: [bool; 4],
+        later: (u64, String),
+    ) {
+        message.deprecated_priority = history;
+        let Message { term, index, commit, deprecated_priority, .. } = &mut message;
+        for (field, is_zero) in [term, index, commit, deprecated_priority].into_iter().zip(zeros) {
+            *field *= u64::from(!is_zero);
+        }
+        let Envelope { head, payloads, .. } = encode(&message).expect("within the limits");
+        let mut derived = schema::Head::of(&message);
+        let frame = |head, later| schema::Frame { head: Some(head), later }.encode_to_vec();
+        prop_assert_eq!(head, frame(derived.clone(), 0));
+        derived.later = later.1;
+        prop_assert_eq!(decode(frame(derived, later.0).into(), payloads), Ok(Inbound::Raft(message.into())));
     }
 
     #[test]
