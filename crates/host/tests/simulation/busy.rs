@@ -2,7 +2,7 @@
 
 use oarlock_host::{Error, NodeHandle, host_of};
 
-use crate::fleet::{Fleet, STEP};
+use crate::fleet::{Fleet, PATIENCE, STEP};
 use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -65,6 +65,58 @@ fn a_write_among_busy_groups_takes_four_messages_and_no_read_of_the_log() {
     assert!(messages <= 4.2, "{messages} messages for a write (H25)");
     assert!(passes <= 7.0, "{passes} passes for a write");
     assert!(reads == 0.0, "{reads} reads of the log for a write");
+}
+
+/// Each group has one caller. The slowest workers take several election timeouts for a write.
+#[test]
+fn slow_workers_do_not_make_a_write_take_more_messages() {
+    const GROUPS: u64 = 192;
+    let (mut fleet, leaders) = asleep(GROUPS);
+    let terms = || leaders.iter().map(|it| it.vitals().term).collect::<Vec<_>>();
+    let (first_terms, far) = (terms(), *fleet.clock.lock() + STEP * 100 * PATIENCE);
+    let propose = |leader: &NodeHandle<u64>| leader.propose_by(encode(ORIGINAL, 7), far);
+    let mut calls: Vec<_> = leaders.iter().map(propose).collect();
+    // Returns the messages for each of so many writes of each group.
+    let mut run = |fleet: &mut Fleet, rounds: u64| {
+        let sent = |fleet: &Fleet| HOSTS.map(|it| fleet.host(it).status().rows_sent).iter().sum();
+        let (before, mut writes): (u64, u64) = (sent(fleet), 0);
+        for _ in 0..PATIENCE {
+            fleet.step();
+            for (call, leader) in calls.iter_mut().zip(&leaders).filter(|it| it.0.is_ready()) {
+                std::mem::replace(call, propose(leader)).wait().expect("no host fails");
+                writes += 1;
+            }
+            if writes >= rounds * GROUPS {
+                return (sent(fleet) - before) as f64 / writes as f64;
+            }
+        }
+        panic!("only {writes} writes (H25)");
+    };
+    for pause in [2, 8] {
+        fleet.worker_pause = Some(pause);
+        run(&mut fleet, 3);
+        let messages = run(&mut fleet, 4);
+        assert!(messages <= 5.0, "{messages} messages for a write, with pauses of {pause} (H25)");
+    }
+    assert_eq!(terms(), first_terms);
+    fleet.worker_pause = None;
+    until_all_sleep(&mut fleet);
+}
+
+/// The leader's patience grows only with round trips that keep being slow.
+#[test]
+fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout() {
+    let (mut fleet, leaders) = asleep(1);
+    let followers = followers(&fleet, &leaders[0]);
+    write(&mut fleet, &leaders, 2);
+    let written = leaders[0].propose(encode(ORIGINAL, 7));
+    fleet.processes[&host_of(leaders[0].id())].pass();
+    fleet.worker_pause = Some(u32::MAX);
+    fleet.steps(TIMEOUT - TICK);
+    fleet.worker_pause = None;
+    fleet.steps(TIMEOUT);
+    let index = written.wait().expect("all have it").index;
+    assert!(followers.iter().all(|it| it.vitals().applied == index), "(H25)");
 }
 
 #[test]

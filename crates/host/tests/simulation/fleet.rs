@@ -1,4 +1,4 @@
-//! Hosts whose directories can be exchanged. Their disks do not fail and their threads do not lag, so runs are short.
+//! Hosts whose directories can be exchanged. Their disks do not fail, so runs are short.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +32,8 @@ pub(crate) struct Fleet {
     pub(crate) processes: BTreeMap<u32, ManualHost<Tallies>>,
     /// The hosts whose state machines get no turns.
     pub(crate) held: BTreeSet<u32>,
+    /// If set, each host's worker gets one turn in so many steps.
+    pub(crate) worker_pause: Option<u32>,
 }
 
 impl Fleet {
@@ -41,7 +43,8 @@ impl Fleet {
         let (now, ledger, directories, processes, held) = Default::default();
         let (clock, network) = (Arc::new(Mutex::new(Instant::now())), Network::new(Rng::new()));
         network.0.lock().max_delay_ms = 0;
-        let mut fleet = Self { now, clock, network, ledger, directories, processes, held };
+        let mut fleet =
+            Self { now, clock, network, ledger, directories, processes, held, worker_pause: None };
         fleet.directories = (1..=hosts).map(|host| (host, fleet.empty(ORIGINAL))).collect();
         fleet
     }
@@ -143,12 +146,16 @@ impl Fleet {
         self.now += STEP;
         *self.clock.lock() += STEP;
         self.processes.values().for_each(ManualHost::tick);
+        let is_turn = |pause| self.now.as_nanos().is_multiple_of((STEP * pause).as_nanos());
+        if self.worker_pause.is_some_and(is_turn) {
+            self.processes.values().for_each(|it| _ = it.pass());
+        }
         // Several exchanges in a step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |_| true);
             let mut has_worked = false;
             for (host, it) in &mut self.processes {
-                while it.pass()
+                while (self.worker_pause.is_none() && it.pass())
                     | (it.write() && it.sync())
                     | it.apply(|_| !self.held.contains(host))
                     | it.job()

@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 use oarlock_core::Role;
 
 use super::Node;
+use crate::driver::runtime::Work;
 
 /// The most heartbeat intervals between two ticks. Half an election timeout is a limit too.
 const MAX_INTERVALS: u32 = 5;
+/// The limit in election timeouts instead, for a leader whose round trips keep taking longer than that allows.
+const MAX_OVERLOADED_TIMEOUTS: u32 = 10;
 /// A leader waits for progress this many times as long as its followers have lately taken to answer.
 const PATIENCE_FACTOR: u32 = 3;
 
@@ -32,7 +35,7 @@ impl Node {
         match self.flow.expected.filter(|until| self.now < *until) {
             Some(until) => {
                 self.core.handle_busy_tick();
-                self.ticker.keep_postponing(until, self.max_intervals());
+                self.ticker.keep_postponing(until, self.allowed_intervals());
             }
             None => self.core.handle_tick(),
         }
@@ -40,6 +43,18 @@ impl Node {
 
     fn max_intervals(&self) -> u32 {
         MAX_INTERVALS.min(self.shared.config.election_ticks / 2)
+    }
+
+    /// The most intervals between two ticks now. With a fixed limit, overloaded hosts would find a tick due in every
+    /// pass, and the answers to its heartbeats would cause the next pass.
+    fn allowed_intervals(&self) -> u32 {
+        let (config, usual) = (&self.shared.config, self.max_intervals());
+        let patience = self.disks.sustained_round_trip() * PATIENCE_FACTOR;
+        if patience <= config.heartbeat_interval * usual {
+            return usual;
+        }
+        let needed = patience.div_duration_f32(config.heartbeat_interval).ceil() as u32;
+        needed.min(config.election_ticks.saturating_mul(MAX_OVERLOADED_TIMEOUTS))
     }
 
     /// Ends a pass of a node that is awake.
@@ -64,8 +79,12 @@ impl Node {
             return;
         }
         let interval = config.heartbeat_interval;
-        let intervals = self.max_intervals();
         if has_progress {
+            let intervals = self.allowed_intervals();
+            if intervals > self.max_intervals() && !self.writes.is_empty() {
+                // A commit index that waited for so late a tick would count as a stalled write.
+                self.shared.runtime.wake(Work::Write);
+            }
             let patience = match vitals.role {
                 Role::Leader => self.disks.round_trip(now) * PATIENCE_FACTOR,
                 // The leader will tell the commit.

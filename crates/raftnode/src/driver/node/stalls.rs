@@ -32,6 +32,11 @@ impl DiskWatch {
     pub(super) fn round_trip(&self, now: Instant) -> Duration {
         self.fastest_voter.latest(now)
     }
+
+    /// As long as the last two round trips have both taken; zero on a follower.
+    pub(super) fn sustained_round_trip(&self) -> Duration {
+        self.fastest_voter.sustained()
+    }
 }
 
 impl Node {
