@@ -240,7 +240,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
                 self.commands = 0;
             }
-            Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(*restore),
+            Ok(ApplyJob::Restore(restore)) => self.work = Work::Restore(restore),
             Ok(ApplyJob::Snapshot(notice)) => {
                 self.schedule.handle(notice);
                 self.publish_urgency();

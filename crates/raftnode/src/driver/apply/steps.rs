@@ -30,8 +30,8 @@ const STOP_POLL: Duration = Duration::from_millis(50);
 pub(super) enum Work {
     Nothing,
     Entries { rest: std::vec::IntoIter<Entry>, bytes: u64, count: u64 },
-    Restore(Restore),
-    Restored { mark: SnapshotMark, head: Box<SnapshotHead>, announcement: Bytes },
+    Restore(Box<Restore>),
+    Restored { mark: Box<SnapshotMark>, head: Box<SnapshotHead>, announcement: Bytes },
 }
 
 /// Why no more steps can be pulled.
@@ -73,7 +73,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 Work::Restore(_) => {
                     if let Work::Restore(restore) = std::mem::replace(&mut self.work, Work::Nothing)
                     {
-                        self.restore(restore)?;
+                        self.restore(*restore)?;
                     }
                 }
             }
@@ -121,7 +121,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         self.machine_level = head.cluster.levels().machine;
         self.upcoming.push_back(Step::Snapshot { id, content });
         self.upcoming.push_back(Step::Members(Arc::new(head.cluster.clone())));
-        self.work = Work::Restored { mark, head: Box::new(head), announcement };
+        self.work = Work::Restored { mark: Box::new(mark), head: Box::new(head), announcement };
         Ok(())
     }
 
@@ -178,7 +178,7 @@ fn ask_node(
 ) -> Result<MembersApplied, End> {
     fail_point!("beforeApplyOneConfChange", shared.id);
     let (reply, answer) = sync_channel(1);
-    shared.ask_node(Control::Members { entry, reply });
+    shared.ask_node(Control::Members { entry: Box::new(entry), reply });
     let members = loop {
         match answer.recv_timeout(STOP_POLL) {
             Ok(members) => break members,

@@ -11,7 +11,8 @@ use crate::driver::state::NodeState;
 pub(crate) struct Ack {
     /// The last entry that it acknowledges.
     pub(crate) index: u64,
-    pub(crate) envelope: Envelope,
+    /// One, in the list that the transport takes.
+    pub(crate) envelopes: Vec<Envelope>,
 }
 
 impl Ack {
@@ -24,7 +25,7 @@ impl Ack {
     pub(crate) fn send(self, shared: &NodeState) {
         fail_point!("raftBeforeWriterSend", shared.id);
         if let Some(transport) = shared.transport.get() {
-            transport.send(vec![self.envelope]);
+            transport.send(self.envelopes);
         }
         fail_point!("raftAfterWriterSend", shared.id);
     }
@@ -105,7 +106,8 @@ mod tests {
         shared.transport.get_or_init(|| Arc::clone(&spy) as _);
 
         let (mut writer, mut jobs) = HostedWriter::new(Box::new(log), shared);
-        let ack = Some(Ack { index: 70, envelope: Envelope::new(2, Lane::Message, Bytes::new()) });
+        let envelopes = vec![Envelope::new(2, Lane::Message, Bytes::new())];
+        let ack = Some(Ack { index: 70, envelopes });
         let persist = Default::default();
         jobs.submit(WriteJob::Write { persist, awaited: true, urgency: Urgency::OwnWrite, ack })
             .expect("queued");

@@ -18,7 +18,7 @@ pub(crate) struct HostedWriter {
     /// `None` after a failure.
     writer: Option<Writer>,
     shared: Arc<NodeState>,
-    /// The node holds the only weak reference, until it stops.
+    /// The node holds the only other reference, until it stops.
     queue: Arc<Mutex<VecDeque<WriteJob>>>,
     /// What was appended and not reported, with the urgency of its reports.
     written: Option<(Unsynced, Urgency)>,
@@ -29,7 +29,7 @@ pub(crate) struct HostedWriter {
 impl HostedWriter {
     pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> (Self, WriterHandle) {
         let queue = Arc::default();
-        let jobs = Arc::downgrade(&queue);
+        let jobs = Arc::clone(&queue);
         let writer = Some(Writer::new(store, Arc::clone(&shared)));
         (
             Self { writer, shared, queue, written: None, is_drained: false },
@@ -46,17 +46,22 @@ impl HostedWriter {
         let Self { writer, shared, queue, is_drained, .. } = self;
         let (mut bytes, mut urgency) = (0, Urgency::Routine);
         // One by one, because the node must not wait for the lock while the log appends.
-        let next = || {
-            if bytes >= TURN_BYTES as u64 {
-                return None;
-            }
+        let mut pop = || {
             let mut jobs = queue.lock();
             let job = jobs.pop_front();
-            *is_drained = jobs.is_empty() && Arc::weak_count(queue) == 0;
-            job.inspect(|job| (bytes, urgency) = (bytes + job.bytes(), urgency.max(job.urgency())))
+            *is_drained = jobs.is_empty() && Arc::strong_count(queue) == 1;
+            (job, !jobs.is_empty())
         };
-        let mut jobs = std::iter::from_fn(next).peekable();
-        if jobs.peek().is_some() {
+        let (mut next, mut has_more) = pop();
+        if next.is_some() {
+            let jobs = std::iter::from_fn(|| {
+                if next.is_none() && has_more && bytes < TURN_BYTES as u64 {
+                    (next, has_more) = pop();
+                }
+                let job = next.take()?;
+                (bytes, urgency) = (bytes + job.bytes(), urgency.max(job.urgency()));
+                Some(job)
+            });
             self.written = guarded(writer, shared, |writer| writer.write(jobs)).zip(Some(urgency));
         }
         if bytes >= TURN_BYTES as u64 {

@@ -4,9 +4,9 @@
 //! own, `oarlock-writer`, for good, unless the log never blocks (O52). Either way no lock is held during a disk write.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,14 +29,34 @@ use crate::driver::state::NodeState;
 /// The largest number of bytes that are written before a sync, so that earlier writes do not wait too long for it.
 const MAX_GROUP: u64 = 64 << 20;
 
+/// A [`Persist`] in a third of its size, since a job is moved many times.
+#[derive(Debug, Default)]
+pub(crate) struct Stage {
+    number: u64,
+    install: Option<Box<SnapshotMark>>,
+    entries: Arc<Vec<Entry>>,
+    hard_state: Option<HardState>,
+    must_sync: bool,
+    /// The approximate size of the entries.
+    pub(crate) bytes: u64,
+}
+
+impl From<Persist> for Stage {
+    fn from(persist: Persist) -> Self {
+        let bytes = persist.bytes();
+        let Persist { number, install, entries, hard_state, must_sync } = persist;
+        Self { number, install: install.map(Box::new), entries, hard_state, must_sync, bytes }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum WriteJob {
     /// A persist stage of the core; `awaited` if other members wait for it, and not only this member's own callers.
     /// `urgency` is that of its report, and `ack` is sent once it is durable.
-    Write { persist: Persist, awaited: bool, urgency: Urgency, ack: Option<Ack> },
+    Write { persist: Stage, awaited: bool, urgency: Urgency, ack: Option<Ack> },
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
-    Mark { mark: SnapshotMark, announcement: Bytes },
+    Mark { mark: Box<SnapshotMark>, announcement: Bytes },
     /// Records the longest promise that can still be in force. The record may be lost in a crash, so it is written with
     /// the next sync.
     Promised(Duration),
@@ -50,8 +70,8 @@ pub(crate) enum WriteJob {
 
 impl WriteJob {
     /// The approximate size of its entries.
-    pub(super) fn bytes(&self) -> u64 {
-        if let Self::Write { persist, .. } = self { persist.bytes() } else { 0 }
+    pub(super) const fn bytes(&self) -> u64 {
+        if let Self::Write { persist, .. } = self { persist.bytes } else { 0 }
     }
 
     /// That of its report.
@@ -160,8 +180,8 @@ impl Writer {
                 WriteJob::Mark { mark, announcement } => {
                     self.append(std::mem::take(&mut merged))?;
                     fail_point!("raftBeforeMarkSnap", self.shared.id, Err(injected()));
-                    self.store
-                        .append(&LogBatch { compact: Some(mark.clone()), ..LogBatch::default() })?;
+                    let compact = Some(SnapshotMark::clone(&mark));
+                    self.store.append(&LogBatch { compact, ..LogBatch::default() })?;
                     must_sync = true;
                     reports.push(Control::Marked { mark, announcement });
                 }
@@ -216,6 +236,7 @@ impl Writer {
     fn append(&mut self, merged: MergedWrites) -> Result<(), LogError> {
         let MergedWrites { install, entries, hard_state } = merged;
         let entries = entries.as_deref().map_or(&[][..], Vec::as_slice);
+        let install = install.map(|mark| *mark);
         let batch = LogBatch { install, entries, hard_state, ..LogBatch::default() };
         for part in batch.parts(self.store.max_batch()) {
             self.shared.counters.writes.add(1);
@@ -237,7 +258,7 @@ fn injected() -> LogError {
 /// Several persist stages as one.
 #[derive(Debug, Default)]
 struct MergedWrites {
-    install: Option<SnapshotMark>,
+    install: Option<Box<SnapshotMark>>,
     entries: Option<Arc<Vec<Entry>>>,
     hard_state: Option<HardState>,
 }
@@ -268,7 +289,7 @@ pub(crate) enum WriterHandle {
     Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
     /// The owner of a node without threads runs the writer. It never waits for a job, and a channel would keep
     /// room for 31.
-    Hosted(Weak<Mutex<VecDeque<WriteJob>>>),
+    Hosted(Arc<Mutex<VecDeque<WriteJob>>>),
     /// The writer was closed, or its thread could not be started.
     Gone,
 }
@@ -290,9 +311,7 @@ impl WriterHandle {
                 Ok(Reports::default())
             }
             Self::Hosted(jobs) => {
-                if let Some(jobs) = jobs.upgrade() {
-                    jobs.lock().push_back(job);
-                }
+                jobs.lock().push_back(job);
                 Ok(Reports::default())
             }
             Self::Gone => Ok(Reports::default()),
@@ -300,9 +319,7 @@ impl WriterHandle {
     }
 
     pub(crate) fn trim(&self) {
-        if let Self::Hosted(jobs) = self
-            && let Some(jobs) = jobs.upgrade()
-        {
+        if let Self::Hosted(jobs) = self {
             jobs.lock().shrink_to_fit();
         }
     }
@@ -526,7 +543,7 @@ mod tests {
     fn write(count: u64, awaited: bool) -> WriteJob {
         let entries = (1..=count).map(|index| (1, index)).collect::<Vec<_>>();
         let persist =
-            Persist { entries: self::entries(&entries), must_sync: true, ..Persist::default() };
+            Stage { entries: self::entries(&entries), must_sync: true, ..Stage::default() };
         WriteJob::Write { persist, awaited, urgency: Urgency::Prompt, ack: None }
     }
 
@@ -563,7 +580,7 @@ mod tests {
         assert!(group(vec![write(0, false)]).goes_now(), "a vote");
         assert!(group(vec![write(1, false), WriteJob::Release(1)]).goes_now());
         assert!(group(vec![write(1, false), WriteJob::Barrier(channel().0)]).goes_now(), "a stop");
-        let (mark, announcement) = (SnapshotMark::default(), Bytes::new());
+        let (mark, announcement) = (Box::default(), Bytes::new());
         assert!(group(vec![write(1, false), WriteJob::Mark { mark, announcement }]).goes_now());
         assert_eq!(
             group(vec![write(1, true)]).own,
@@ -577,7 +594,7 @@ mod tests {
     fn a_commit_index_waits_with_entries_and_not_alone() {
         let commit = || {
             let hard_state = Some(HardState::default());
-            let persist = Persist { hard_state, ..Persist::default() };
+            let persist = Stage { hard_state, ..Stage::default() };
             WriteJob::Write { persist, awaited: false, urgency: Urgency::Prompt, ack: None }
         };
         assert!(group(vec![commit()]).goes_now());

@@ -21,7 +21,8 @@ use crate::driver::requests::conditions::{Condition, ConditionWaiter};
 use crate::driver::requests::framer::Proposal;
 use crate::waiter::Resolver;
 
-/// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them.
+/// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them. Large parts of
+/// rare reports are boxed, since every report is moved several times.
 #[derive(Debug)]
 pub(crate) enum Control {
     /// Everything up to the Ready with this number is on disk.
@@ -31,17 +32,17 @@ pub(crate) enum Control {
     /// Entries were read for a follower or for the apply loop.
     Fetched { fetch: Fetch, entries: Result<Vec<Entry>, LogError> },
     /// The mark of a snapshot of this node's own state is durable (O6).
-    Marked { mark: SnapshotMark, announcement: Bytes },
+    Marked { mark: Box<SnapshotMark>, announcement: Bytes },
     /// Entries up to `index` are applied; `bytes` of them.
     Applied { index: u64, bytes: u64 },
     /// A snapshot was restored.
-    Restored { mark: SnapshotMark, head: Box<SnapshotHead>, announcement: Bytes },
+    Restored { mark: Box<SnapshotMark>, head: Box<SnapshotHead>, announcement: Bytes },
     /// The apply loop has reached an entry that the core has to apply.
-    Members { entry: MembersEntry, reply: SyncSender<MembersApplied> },
+    Members { entry: Box<MembersEntry>, reply: SyncSender<MembersApplied> },
     /// The apply thread or the snapshot thread failed, or a thread panicked. Ends the node.
     Failed(Arc<NodeError>),
     /// A snapshot of this node's own state is durable.
-    SnapshotTaken { mark: SnapshotMark, announcement: Bytes },
+    SnapshotTaken { mark: Box<SnapshotMark>, announcement: Bytes },
     /// A snapshot of this node's own state could not be written.
     SnapshotFailed,
     /// A snapshot of this node's own state was given up, because a newer one arrives from the leader.

@@ -103,7 +103,7 @@ impl Node {
         while let Some(task) = self.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {
-                    self.submit(WriteJob::Mark { mark, announcement })?;
+                    self.submit(WriteJob::Mark { mark: Box::new(mark), announcement })?;
                 }
                 CompactionTask::Release(first) => self.submit(WriteJob::Release(first))?,
                 CompactionTask::Purge(keep_from) => snapshots::purge(&self.shared, keep_from),

@@ -33,10 +33,10 @@ impl Node {
                 self.answer_reads();
             }
             Control::Restored { mark, head, announcement } => {
-                self.restored(mark, *head, announcement)?;
+                self.restored(*mark, *head, announcement)?;
             }
             Control::Members { entry, reply } => {
-                ready_loop::apply_members(self, entry, |node, members| {
+                ready_loop::apply_members(self, *entry, |node, members| {
                     node.follow_levels();
                     // The channel holds the only answer; an error means that the apply loop has ended.
                     let _ = reply.try_send(members);
@@ -44,7 +44,7 @@ impl Node {
             }
             Control::SnapshotTaken { mark, announcement } => {
                 let sent = self.out.snapshots.oldest();
-                self.compactor.snapshot_written(&mut self.core, mark, announcement, sent)?;
+                self.compactor.snapshot_written(&mut self.core, *mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
@@ -53,7 +53,7 @@ impl Node {
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();
-                self.compactor.snapshot_marked(&mut self.core, mark, announcement, sent)?;
+                self.compactor.snapshot_marked(&mut self.core, *mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
             Control::Reconfigured => {

@@ -14,7 +14,7 @@ use raft::eraftpb::{Entry, Message};
 use super::{Node, wakeups};
 use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::disk::ack::Ack;
-use crate::driver::disk::writer::WriteJob;
+use crate::driver::disk::writer::{Stage, WriteJob};
 use crate::driver::inbox::Urgency;
 
 /// The approximate memory of a persist stage beside its entries, and of each message that waits for it, in bytes.
@@ -153,7 +153,8 @@ impl Driver for Node {
     fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
         let WriteHint { awaited, urgency, overhead, ack } = hint;
         self.compactor.appended(&persist);
-        let (number, bytes) = (persist.number, persist.bytes() + overhead);
+        let (number, persist) = (persist.number, Stage::from(persist));
+        let bytes = persist.bytes + overhead;
         self.unsynced += bytes;
         self.writes.push_back((number, self.now, bytes));
         self.measure_disks(self.now);
@@ -166,7 +167,7 @@ impl Driver for Node {
         hint: WriteHint,
         ack: Message,
     ) -> Result<(), NodeError> {
-        let ack = self.out.encode(&ack).map(|envelope| Ack { index: ack.index, envelope });
+        let ack = self.out.encode(&ack).map(|it| Ack { index: ack.index, envelopes: vec![it] });
         self.write(persist, WriteHint { urgency: Urgency::OwnWrite, ack, ..hint })
     }
 

@@ -128,7 +128,9 @@ impl PeerHandler {
     fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
         self.check_handshake();
         let dropped = self.shared.inbox.with_caller_runs(|inbox| inbox.messages(messages));
-        self.shared.counters.messages_shed.add(dropped); // as if the network had lost them
+        if dropped > 0 {
+            self.shared.counters.messages_shed.add(dropped); // as if the network had lost them
+        }
     }
 
     /// Reports a transport that delivers messages before any handshake (M1). The messages are still taken, because

@@ -162,21 +162,13 @@ impl Transfers {
 
     /// This node knows a new leader, or none (0). Resolves the transfers to that leader.
     pub(crate) fn leader(&mut self, leader: u64) {
-        let (done, waiting) =
-            std::mem::take(&mut self.waiting).into_iter().partition(|(to, ..)| *to == leader);
-        self.waiting = waiting;
-        let done: Vec<(u64, Resolver<(), TransferError>, Instant)> = done;
-        for (_, resolver, _) in done {
+        for (_, resolver, _) in self.waiting.extract_if(.., |(to, ..)| *to == leader) {
             resolver.resolve(Ok(()));
         }
     }
 
     pub(crate) fn expire(&mut self, now: Instant) {
-        let (late, waiting) =
-            std::mem::take(&mut self.waiting).into_iter().partition(|(.., at)| *at <= now);
-        self.waiting = waiting;
-        let late: Vec<(u64, Resolver<(), TransferError>, Instant)> = late;
-        for (_, resolver, _) in late {
+        for (_, resolver, _) in self.waiting.extract_if(.., |(.., at)| *at <= now) {
             resolver.resolve(Err(TransferError::TimedOut));
         }
     }

@@ -50,7 +50,8 @@ pub(crate) fn write(
             Ok(Ok(announcement)) => {
                 worker.counters.bare_heads.add(is_bare.into());
                 worker.counters.snapshots_taken.add(1);
-                worker.inbox.control(Control::SnapshotTaken { mark: head.mark, announcement });
+                let mark = Box::new(head.mark);
+                worker.inbox.control(Control::SnapshotTaken { mark, announcement });
             }
             Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
             Ok(Err(_)) if own.is_abandoned.load(Ordering::Relaxed) => {
