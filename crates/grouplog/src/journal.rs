@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use oarlock_wal::{Batch, Entry, Error, SnapshotMark, Wal};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::format::{Kind, TERM};
 
@@ -141,9 +141,11 @@ impl Journal {
     /// Sets space aside for `bytes` of records. On a full disk, it refuses them unless `floor` bytes stay free.
     pub(crate) fn admit(&self, bytes: u64, floor: u64) -> Result<Admitted<'_>, Error> {
         self.check()?;
-        self.write_from(self.round_bytes)?;
-        let take = |is_certain: bool| {
-            let mut staged = self.staged.lock();
+        let mut staged = self.staged.lock();
+        if staged.bytes >= self.round_bytes {
+            MutexGuard::unlocked(&mut staged, || self.write())?;
+        }
+        let take = |mut staged: MutexGuard<'_, Staged>, is_certain: bool| {
             // The end of a segment stays empty if the next round does not fit there.
             let waiting = staged.bytes + staged.admitted + bytes;
             let fits =
@@ -151,12 +153,13 @@ impl Journal {
             staged.admitted += if fits { bytes } else { 0 };
             fits.then(|| Admitted { journal: self, bytes })
         };
-        if let Some(admitted) = take(false) {
+        if let Some(admitted) = take(staged, false) {
             return Ok(admitted);
         }
         let prepared = self.prepare();
         self.check()?;
-        take(prepared.is_ok()).ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
+        take(self.staged.lock(), prepared.is_ok())
+            .ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
     }
 
     /// Prepares segments, unless they are ready. Only this shows whether the disk is full.

@@ -37,11 +37,9 @@ impl<T> Queue<T> {
     }
 
     /// Wakes one thread, which [wakes another](Self::wait) if it finds much to do.
-    pub(crate) fn push_all(&self, all: &[T])
-    where
-        T: Clone,
-    {
-        self.items.lock().iter_mut().for_each(|items| items.extend(all.iter().cloned()));
+    pub(crate) fn push_all(&self, mut all: impl Iterator<Item = T>) {
+        self.items.lock().iter_mut().for_each(|items| items.extend(&mut all));
+        all.for_each(drop); // if the queue is closed
         self.arrived.notify_one();
     }
 

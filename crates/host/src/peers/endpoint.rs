@@ -52,6 +52,8 @@ pub(crate) struct Endpoint {
     pub(crate) jobs: MemberJobs,
     /// `None` before the node has started, and once it has stopped. Never called with a lock held.
     handler: RwLock<Option<Arc<dyn Handler>>>,
+    /// Whether there is a handler. The router asks that for every row.
+    is_running: AtomicBool,
     /// Boxed, because a B-tree has room for eleven.
     pub(super) sessions: Mutex<BTreeMap<u64, Box<Session>>>,
     /// Whether the sessions or the links have changed since [`maintain`](Self::maintain) has run, and since the node
@@ -104,6 +106,7 @@ impl Endpoint {
             clock: Arc::clone(clock),
             jobs: MemberJobs::new(&links.jobs),
             handler: RwLock::default(),
+            is_running: AtomicBool::new(false),
             sessions: Mutex::default(),
             upkeep: Seen::default(),
             liveness: Seen::default(),
@@ -118,6 +121,7 @@ impl Endpoint {
 
     pub(crate) fn start(&self, handler: Arc<dyn Handler>) {
         *self.handler.write() = Some(handler);
+        self.is_running.store(true, SeqCst);
     }
 
     pub(super) const fn member(&self) -> u64 {
@@ -133,7 +137,7 @@ impl Endpoint {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.handler.read().is_some()
+        self.is_running.load(SeqCst)
     }
 
     /// The member that has last said that this one was removed.
@@ -312,10 +316,11 @@ impl Endpoint {
         refused.into()
     }
 
-    fn greeting(&self, handler: &dyn Handler, to: u64) -> Greeting {
+    fn greeting(&self, handler: &dyn Handler, to: u64) -> Box<Greeting> {
         let Identity { cluster, incarnation, .. } = self.identity;
         let (hello, max_frame) = (handler.hello(to), self.max_frame() as u64);
-        Greeting { run: self.run, cluster, incarnation, hello, max_frame, ..Greeting::default() }
+        let run = self.run;
+        Box::new(Greeting { run, cluster, incarnation, hello, max_frame, ..Greeting::default() })
     }
 
     /// Lets the node decide about a member, and tells the member if it is refused. Returns the session.
@@ -352,12 +357,12 @@ impl Endpoint {
         let (Some(handler), Some(body)) = (self.handler(), row.body) else { return Ok(()) };
         match body {
             Body::Hello(greeting) => {
-                if let Some(session) = self.admit(&*handler, from, greeting) {
+                if let Some(session) = self.admit(&*handler, from, *greeting) {
                     self.send_row(from, session, Body::Welcome(self.greeting(&*handler, from)));
                 }
             }
             Body::Welcome(greeting) if row.session == self.run ^ greeting.run => {
-                self.admit(&*handler, from, greeting);
+                self.admit(&*handler, from, *greeting);
             }
             Body::Refused(refused) if row.session == self.run => {
                 let refusal = self.read_refusal(refused);
@@ -475,6 +480,7 @@ impl Transport for Endpoint {
     }
 
     fn stop(&self) {
+        self.is_running.store(false, SeqCst);
         let handler = self.handler.write().take();
         let sessions = std::mem::take(&mut *self.sessions.lock());
         sessions.iter().for_each(|(member, session)| self.withdraw(*member, session));

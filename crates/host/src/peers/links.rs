@@ -64,6 +64,8 @@ struct Bundles {
     closed: Vec<Envelope>,
     head: Vec<u8>,
     payloads: Vec<Bytes>,
+    /// The lengths of these two in the last bundle, which the next is likely to reach too.
+    last_lens: (usize, usize),
     bytes: usize,
     /// The highest of the open bundle's rows; `None` if it has none.
     shed: Option<Shed>,
@@ -73,6 +75,7 @@ struct Bundles {
 impl Bundles {
     fn close(&mut self, host: u32, lane: Lane) {
         if let Some(shed) = self.shed.take() {
+            self.last_lens = (self.head.len(), self.payloads.len());
             let envelope = Envelope::new(host.into(), lane, std::mem::take(&mut self.head));
             self.closed
                 .push(envelope.with_shed(shed).with_payloads(std::mem::take(&mut self.payloads)));
@@ -250,14 +253,20 @@ impl Links {
     ) {
         let hosts = self.hosts.read();
         let Some(link) = hosts.get(&host) else { return };
-        let bytes = row.encoded_len() + payloads.iter().map(|it| it.len() + 4).sum::<usize>();
+        let len = row.encoded_len();
+        let bytes = len + payloads.iter().map(|it| it.len() + 4).sum::<usize>();
         let mut bundles = link.lanes[lane as usize].lock();
         if bundles.bytes + bytes > BUNDLE_BYTES.min(self.transport.max_frame() / 2)
             || bundles.payloads.len() + payloads.len() > BUNDLE_PAYLOADS
         {
             bundles.close(host, lane);
         }
-        let _ = row.encode_length_delimited(&mut bundles.head); // a vector grows as needed
+        if bundles.head.is_empty() {
+            let (head, payloads) = bundles.last_lens;
+            bundles.head.reserve(head);
+            bundles.payloads.reserve(payloads);
+        }
+        row.append_to(&mut bundles.head, len);
         bundles.payloads.extend(payloads);
         bundles.shed = bundles.shed.max(Some(shed));
         bundles.bytes += bytes;

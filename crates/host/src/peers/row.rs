@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::transport::{FrameFault, Refusal};
+use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, Oneof};
 
 use super::notes::NoteBody;
@@ -31,16 +32,33 @@ pub(super) struct Row {
     pub(super) body: Option<Body>,
 }
 
+impl Row {
+    /// Appends the row behind its length, which is `len`.
+    pub(super) fn append_to(&self, bundle: &mut Vec<u8>, len: usize) {
+        encode_varint(len as u64, bundle);
+        Self { body: None, ..*self }.encode_raw(bundle);
+        match &self.body {
+            // prost would clone the head, which allocates a count of references.
+            Some(Body::Message(head)) => {
+                encode_key(6, WireType::LengthDelimited, bundle);
+                encode_varint(head.len() as u64, bundle);
+                bundle.extend_from_slice(head);
+            }
+            body => body.iter().for_each(|body| body.encode(bundle)),
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum Body {
     /// The head of a node's message.
     #[prost(bytes = "bytes", tag = "6")]
     Message(Bytes),
-    #[prost(message, tag = "7")]
-    Hello(Greeting),
+    #[prost(message, boxed, tag = "7")]
+    Hello(Box<Greeting>),
     /// The answer to a hello that was admitted.
-    #[prost(message, tag = "8")]
-    Welcome(Greeting),
+    #[prost(message, boxed, tag = "8")]
+    Welcome(Box<Greeting>),
     /// The answer to a hello or a welcome that was not. The row's session is the run of the refused member.
     #[prost(message, tag = "9")]
     Refused(Refused),
@@ -275,8 +293,9 @@ mod tests {
         assert_eq!((beat.link, beat.number, beat.first_notice), (1, 2, 6));
         assert_eq!(beat.received, Received { link: 3, beat: 4, notices: 5 });
         assert_eq!(beat.notices, [Notice { group: 7, from: 1, to: 2, session, term: 9 }]);
-        let written = read.iter().flat_map(|(row, _)| row.encode_length_delimited_to_vec());
-        assert_eq!(written.collect::<Vec<_>>(), BUNDLE);
+        let mut written = Vec::new();
+        read.iter().for_each(|(row, _)| row.append_to(&mut written, row.encoded_len()));
+        assert_eq!(written, BUNDLE);
     }
 
     #[test]

@@ -56,10 +56,10 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
                 WORKS.into_iter().zip(BATCH.replace(self.0.take()).unwrap_or_default())
             {
                 // A caller's waker may have woken the groups of another host.
-                for same in
-                    woken.chunk_by(|one, other| Arc::ptr_eq(&one.scheduler, &other.scheduler))
-                {
-                    same[0].scheduler.queue(work).push_all(same);
+                let mut woken = woken.into_iter().peekable();
+                while let Some(scheduler) = woken.peek().map(|it| Arc::clone(&it.scheduler)) {
+                    let is_same = |it: &Arc<Replica>| Arc::ptr_eq(&it.scheduler, &scheduler);
+                    scheduler.queue(work).push_all(std::iter::from_fn(|| woken.next_if(is_same)));
                 }
             }
         }
