@@ -104,19 +104,21 @@ fn beside_loop(work: &'static str, args: &Args) -> [Case; 2] {
 
 pub(crate) const OVERLOAD: Work = Work {
     name: "host-overload",
-    title: "four times the callers that saturate the hosts",
-    notes: "A thousand callers, one for each group, keep all cores busy. Four times as many call the same groups, or \
-            four times as many groups. The elections are those of all turns.",
+    title: "more callers than saturate the hosts",
+    notes: "A thousand callers, one for each group, keep all cores busy. More of them call the same groups, or more \
+            groups. The messages are those of one write, and the elections those of all turns.",
     run: |setting, report| {
         let groups = setting.args.scaled(1000) as u64;
         let usual =
             Case { work: OVERLOAD.name, groups, idle: 0, load: Load { callers: 1, len: LEN } };
         let more_callers = Case { load: Load { callers: 4, len: LEN }, ..usual };
-        for case in [more_callers, Case { groups: 4 * groups, ..usual }] {
-            let turns = case.compare(setting, ("a quarter of the callers", usual), |dir| {
-                hosts::start(dir, groups, 0)
-            })?;
-            let mut row = case.row(&turns, "speed vs a quarter");
+        let more_groups = [3, 4].map(|factor| Case { groups: factor * groups, ..usual });
+        for case in [more_callers].into_iter().chain(more_groups) {
+            let turns = case
+                .compare(setting, ("1,000 callers", usual), |dir| hosts::start(dir, groups, 0))?;
+            let mut row = case.row(&turns, "speed vs 1,000");
+            let messages: Vec<_> = turns[1].measured.iter().map(|it| it.costs.messages).collect();
+            row.figure("messages", summary(&messages).p50);
             row.figure("elections", turns[1].sum(|turn| turn.elections) as f64);
             report.rows.push(row);
         }

@@ -34,7 +34,7 @@ usage: cargo xtask bench {bench} [options]
   --only A,B     workloads whose names begin with one of these (--list names them)
   --quick        a tenth of the time and of the data: a look, not a result
   --seconds N    time for every set of turns (6)
-  --mebibytes N  the state of the workload `size` in `bench server` (2048)
+  --mebibytes N  the state of the workloads `size` (2048) and `growth` (8192) in `bench server`
   --dir DIR      where the data goes, on a real disk (target/bench)
   --out DIR      where the page and its chart go; by default docs/bench, and only after a full run.
                  A page that is there keeps the tables that this run does not measure

@@ -10,8 +10,9 @@ use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::Noise;
 use oarlock_server::pb::etcdserverpb::{
     CompactionRequest, Compare, MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest,
-    RequestOp, ResponseHeader, StatusRequest, TxnRequest, cluster_client::ClusterClient, compare,
-    kv_client::KvClient, maintenance_client::MaintenanceClient, request_op,
+    RequestOp, ResponseHeader, SnapshotRequest, StatusRequest, TxnRequest,
+    cluster_client::ClusterClient, compare, kv_client::KvClient,
+    maintenance_client::MaintenanceClient, request_op,
 };
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -173,6 +174,14 @@ impl Client {
                 request.revision = page.header.ok_or("no header")?.revision;
             }
         }
+    }
+
+    /// Receives a backup, and discards it.
+    pub(crate) async fn back_up(&self) -> Result<()> {
+        let mut maintenance = MaintenanceClient::new(self.channel());
+        let mut pieces = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+        while pieces.message().await?.is_some() {}
+        Ok(())
     }
 
     /// Compacts the history before the latest revision. Returns when the memory or the space is free again.

@@ -216,6 +216,12 @@ impl Member {
         Ok((Self { name, program, flags, log, process }, added))
     }
 
+    /// Whether the member has a snapshot file that is not complete.
+    pub(crate) fn is_writing_snapshot(&self) -> bool {
+        let files = fs::read_dir(self.flags.data_dir.join("member/snap")).into_iter().flatten();
+        files.flatten().any(|file| file.file_name().to_string_lossy().ends_with(".snap.tmp"))
+    }
+
     /// Begins to sample the present process and the data directory.
     pub(crate) fn peaks(&self) -> Peaks {
         Peaks::watch(self.process.id(), self.flags.data_dir.clone())

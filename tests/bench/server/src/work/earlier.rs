@@ -17,9 +17,10 @@ pub(super) const EARLIER: Work = Work {
     name: "earlier",
     title: "beside an earlier `oarlock`",
     notes: "tonic's clients call one member with 100,000 keys of 256 B. Beside lists, another client keeps reading all \
-            keys.",
+            keys. Clusters of three begin empty, and their leader is called.",
     run: |setting, report| {
-        let members = members(&Contender::releases(setting.args)?, setting.dir)?;
+        let contenders = Contender::releases(setting.args)?;
+        let members = members(&contenders, setting.dir)?;
         for member in &members {
             block_on(fill(&member.url(), SMALL, SMALL.keys))?;
         }
@@ -34,6 +35,19 @@ pub(super) const EARLIER: Work = Work {
             Case { has_lists: true, ..case("puts beside lists, 16 clients", Call::Put, 16) },
         ] {
             report.rows.push(measure(&case, &members, setting)?);
+        }
+        members.into_iter().try_for_each(Member::destroy)?;
+        let (mut leaders, mut followers) = (Vec::new(), Vec::new());
+        for contender in &contenders {
+            let mut cluster = Member::cluster(contender, setting.dir, 3)?.into_iter();
+            leaders.extend(cluster.next());
+            followers.extend(cluster);
+        }
+        for case in [
+            case("three members, puts, 1 client", Call::Put, 1),
+            case("three members, puts, 64 clients", Call::Put, 64),
+        ] {
+            report.rows.push(measure(&case, &leaders, setting)?);
         }
         Ok(())
     },

@@ -2,6 +2,7 @@
 
 mod calls;
 mod earlier;
+mod growth;
 mod large;
 mod leases;
 mod lists;
@@ -38,6 +39,7 @@ pub(crate) const BENCH: Bench = Bench {
         lists::LISTS,
         large::LARGE,
         size::SIZE,
+        growth::GROWTH,
         leases::LEASES,
         secure::SECURE,
         users::USERS,

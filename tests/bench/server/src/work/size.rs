@@ -138,20 +138,20 @@ fn measure(contender: &Contender, dir: &Path, load: Load) -> Result<Measured> {
 
 /// The keys of a state, and the transactions that write them.
 #[derive(Clone, Copy)]
-struct Load {
+pub(super) struct Load {
     /// How many transactions write each key once.
-    transactions: u64,
+    pub(super) transactions: u64,
 }
 
 #[derive(Clone, Copy)]
-enum Keys {
+pub(super) enum Keys {
     InOrder,
     Random,
 }
 
 impl Load {
     /// The load whose state takes about `bytes` with its history.
-    fn of(bytes: u64) -> Self {
+    pub(super) fn of(bytes: u64) -> Self {
         Self { transactions: bytes * COMPACTIONS / (COMPACTIONS + 1) / Self::transaction_bytes() }
     }
 
@@ -160,7 +160,7 @@ impl Load {
     }
 
     /// The bytes of keys and values, with the history just before a compaction.
-    fn state(self) -> f64 {
+    pub(super) fn state(self) -> f64 {
         ((self.transactions + self.transactions / COMPACTIONS) * Self::transaction_bytes()) as f64
     }
 
@@ -177,7 +177,7 @@ impl Load {
         Ok(begun.elapsed())
     }
 
-    async fn write(self, url: &str, transactions: u64, keys: Keys) -> Result<()> {
+    pub(super) async fn write(self, url: &str, transactions: u64, keys: Keys) -> Result<()> {
         let (next, mut clients) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
         for _ in 0..CLIENTS {
             let (mut client, next) = (Client::connect(url).await?, Arc::clone(&next));
