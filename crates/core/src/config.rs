@@ -17,8 +17,8 @@ pub use error::ConfigError;
 mod settings;
 pub use settings::Settings;
 
-/// How many ticks a member's election timeout may be shorter than the same number of heartbeat intervals: the tick in
-/// progress, a late one, one that is made up for, and two that are made up for after a snapshot (O17).
+/// The ticks by which a member's election timeout may fall short of its nominal length: the tick in progress, a late
+/// tick, one catch-up tick, and two catch-up ticks after a snapshot (O17).
 pub(crate) const LEASE_SLACK: u32 = 5;
 
 /// Which thread writes the log.
@@ -165,9 +165,9 @@ impl Config {
         self
     }
 
-    /// Bytes that a leader may have appended beyond its commit index before it answers `Busy`. The same limit holds, on
-    /// every node, for its own callers' proposals that have no result yet. Defaults to 64 MiB: all of them are held in
-    /// memory, which a cluster that lost its majority would otherwise fill. At least `max_size_per_msg`.
+    /// Bytes that a leader may have appended beyond its commit index before it answers `Busy`. Every node applies the
+    /// same limit to its local proposals that have no result yet. Defaults to 64 MiB: these entries are held in memory,
+    /// which a cluster that lost its majority would otherwise fill. At least `max_size_per_msg`.
     pub const fn max_uncommitted_bytes(mut self, bytes: u64) -> Self {
         self.0.max_uncommitted_bytes = bytes;
         self
@@ -181,11 +181,11 @@ impl Config {
     }
 
     /// Bytes that may wait for the apply thread. Beyond that, a leader answers proposals with `Busy`, and committed
-    /// entries stay in the log until there is room. So memory holds this and one batch of
-    /// [`max_apply_bytes`](Self::max_apply_bytes), however long the log is that a member starts with. A follower goes
-    /// on writing its leader's entries, until its log holds 16 times this that is not applied; then it drops them.
-    /// Defaults to 64 MiB, so that a short pause of the state machine goes unnoticed. etcd counts 5000 entries instead,
-    /// whatever their size.
+    /// entries stay in the log until there is room. So memory holds at most this limit and one batch of
+    /// [`max_apply_bytes`](Self::max_apply_bytes), even if a member starts with a long log. A follower keeps writing
+    /// its leader's entries until its unapplied entries reach 16 times this limit; then it drops new appends. Defaults
+    /// to 64 MiB, so that a short pause of the state machine goes unnoticed. etcd counts 5000 entries instead, whatever
+    /// their size.
     pub const fn max_apply_backlog(mut self, bytes: u64) -> Self {
         self.0.max_apply_backlog = bytes;
         self
@@ -199,27 +199,27 @@ impl Config {
         self
     }
 
-    /// Requests that may wait for the node thread, proposals that may wait for a leader, and reads and transfers that
-    /// may wait for their answers; beyond that many of each, more get `Busy`. Defaults to 16,384: many times what fills
-    /// every sync of a fast disk, at a few hundred bytes each. Their data is bounded by
+    /// The limit for each of these queues: requests that wait for the node thread, proposals that wait for a leader,
+    /// and reads and transfers that wait for their answers. A full queue answers `Busy`. Defaults to 16,384: many times
+    /// the proposals that fill one sync of a fast disk, at a few hundred bytes each. Their data is bounded by
     /// [`max_uncommitted_bytes`](Self::max_uncommitted_bytes).
     pub const fn max_waiting_proposals(mut self, proposals: usize) -> Self {
         self.0.max_waiting_proposals = proposals;
         self
     }
 
-    /// The largest proposal; a larger one is refused as `TooLarge`. Defaults to 8 MiB, half of what a frame over TCP
-    /// holds ([`TcpOptions::max_frame`](oarlock_transport::TcpOptions::max_frame)); etcd's 1.5 MiB is a better limit
-    /// for what comes often, because everything else waits behind a large entry. It must fit every member's frame and
-    /// log: starting a node checks its own.
+    /// The largest proposal; a larger one is refused as `TooLarge`. Defaults to 8 MiB, half of a TCP frame
+    /// ([`TcpOptions::max_frame`](oarlock_transport::TcpOptions::max_frame)). etcd's 1.5 MiB is a better limit for
+    /// frequent proposals, because all other entries wait behind a large one. The limit must fit every member's frame
+    /// and log; a starting node checks only its own.
     pub const fn max_request_bytes(mut self, bytes: usize) -> Self {
         self.0.max_request_bytes = bytes;
         self
     }
 
-    /// Memory for the newest entries (their data, and some 200 bytes for each), from which followers that keep up are
-    /// served without reading the log. Defaults to 64 MiB, which at 50 MB/s lets them be a second behind. A leader
-    /// frees what it has applied and every member has.
+    /// Memory for the newest entries: their data, and about 200 bytes for each. Followers that keep up are served from
+    /// this cache, without reading the log. Defaults to 64 MiB, which at 50 MB/s lets them lag by a second. A leader
+    /// frees the entries that it has applied and that every member holds.
     pub const fn tail_cache_bytes(mut self, bytes: u64) -> Self {
         self.0.tail_cache_bytes = bytes;
         self
@@ -230,26 +230,26 @@ impl Config {
     /// log larger and a restart replay longer.
     ///
     /// A state of more than [`small_state_bytes`](Self::small_state_bytes) also waits until the log has grown by about
-    /// the size of the last snapshot, so that snapshots at most double what is written, or triple it while the state
-    /// grows. A state of more than eight times [`snapshot_bytes`](Self::snapshot_bytes) waits for that much log, or for
-    /// half of its size if that is more: it is written up to twice as often, and takes about three times its size on
-    /// the disk. After a start, the snapshot waits until the committed entries of the log are applied.
+    /// the size of the last snapshot. So snapshots at most double the bytes written, or triple them while the state
+    /// grows. For a state of more than eight times [`snapshot_bytes`](Self::snapshot_bytes), the log has to grow by
+    /// eight times `snapshot_bytes` or by half the state, whichever is more. Such a state is written up to twice as
+    /// often, and takes about three times its size on the disk. After a start, the snapshot waits until the committed
+    /// entries of the log are applied.
     pub const fn snapshot_count(mut self, entries: u64) -> Self {
         self.0.snapshot_count = entries;
         self
     }
 
-    /// The size up to which a state is written to a snapshot however little the log has grown beside it; see
-    /// [`snapshot_count`](Self::snapshot_count). Defaults to 64 MiB. Lower it if `snapshot_count` entries take less
-    /// than some seconds: the state would be written all the time.
+    /// The size up to which a state counts as small. The snapshot of a small state does not wait for the log to grow by
+    /// the state's size; see [`snapshot_count`](Self::snapshot_count). Defaults to 64 MiB. Lower it if `snapshot_count`
+    /// entries arrive within a few seconds, or snapshots are written all the time.
     pub const fn small_state_bytes(mut self, bytes: u64) -> Self {
         self.0.small_state_bytes = bytes;
         self
     }
 
-    /// Caller-runs: whether a thread that brings a little work to an idle node runs the node's event loop itself, in
-    /// place of waking the node thread. A lone read or proposal in a cluster then wakes fewer threads. Defaults to
-    /// `false`.
+    /// Caller-runs: a thread that hands a little work to an idle node runs the node's event loop itself, instead of
+    /// waking the node thread. A single read or proposal in a cluster then wakes fewer threads. Defaults to `false`.
     ///
     /// Such threads are the transport's readers, the log's writer, and the callers of
     /// `propose_many`, `read_index`, `read_lease` and `confirm_leadership`. They
@@ -263,9 +263,9 @@ impl Config {
         self
     }
 
-    /// Whether a leader tells of the commit of its own callers' proposals only with its next append or heartbeat.
-    /// Followers then apply them up to a tick later, and a lone write takes a third fewer messages. Forwarded
-    /// proposals, followers' reads and changes of the members never wait for it. Defaults to `false`.
+    /// Delays the new commit index until the next append or heartbeat, for proposals that were made on the leader.
+    /// Followers then apply them up to a tick later, and a single write takes a third fewer messages. The commit index
+    /// is still sent at once for forwarded proposals, followers' reads and membership changes. Defaults to `false`.
     #[doc(alias = "skip_bcast_commit")]
     pub const fn defer_commit_notices(mut self, on: bool) -> Self {
         self.0.defer_commit_notices = on;
@@ -279,17 +279,17 @@ impl Config {
         self
     }
 
-    /// Whether a learner applies only entries that a leader has applied, up to a tick later. So whatever a command does
-    /// beyond the state, a voter has done first. Set it on all members or on none. Defaults to `false`.
+    /// Lets a learner apply an entry only after a leader has applied it, up to a tick later. So a command's side
+    /// effects happen on a voter first. Set it on all members or on none. Defaults to `false`.
     pub const fn learners_trail_leader(mut self, on: bool) -> Self {
         self.0.learners_trail_leader = on;
         self
     }
 
-    /// Chooses commands whose commit index is synced before they are applied, answered or announced, as that of a
-    /// change of the members is. A member that has applied such a command applies it again at every restart, even after
-    /// a power loss and without a leader. That suits changes of access rights, and costs a second sync for each.
-    /// `is_chosen` sees every command on the node's thread, so keep it short. Defaults to no commands.
+    /// Selects commands whose commit index is synced before they are applied, answered or announced, as for a
+    /// membership change. A member that has applied such a command applies it again at every restart, even after a
+    /// power loss and without a leader. That suits changes of access rights, and costs a second sync for each.
+    /// `is_chosen` is called for every command on the node thread, so keep it short. Defaults to no commands.
     pub const fn sync_commits_of(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
         self.0.sync_commits_of = Some(is_chosen);
         self
@@ -302,10 +302,10 @@ impl Config {
         self
     }
 
-    /// Whether level upgrades wait for founders that have never run. With `false`, a majority of the founders rises to
-    /// the machine level that it reads, and up to library level 4; a late founder that reads less is refused until it
-    /// is upgraded. Higher library levels always wait for every member. Defaults to `false` with `NodeSetup` and on a
-    /// host, and otherwise to `true`.
+    /// Whether level upgrades wait for founders that have never run. With `false`, a majority of the founders raises
+    /// the cluster to the machine level that they read, and up to library level 4. A late founder that reads less is
+    /// refused until it is upgraded. Higher library levels always wait for every member. Defaults to `false` with
+    /// `NodeSetup` and on a host, and otherwise to `true`.
     pub const fn wait_for_founders(mut self, on: bool) -> Self {
         self.0.wait_for_founders = Some(on);
         self
@@ -321,16 +321,16 @@ impl Config {
 
     /// Entries that are kept although a snapshot covers them, so that followers that are a little behind need no
     /// snapshot, up to [`snapshot_catchup_bytes`](Self::snapshot_catchup_bytes). Defaults to 5,000, as in etcd: half of
-    /// what comes between two snapshots.
+    /// the entries between two snapshots.
     pub const fn snapshot_catchup_entries(mut self, entries: u64) -> Self {
         self.0.snapshot_catchup_entries = entries;
         self
     }
 
-    /// Bytes of the entries that are kept for followers to catch up with, although a snapshot covers them. Defaults to
-    /// 16 MiB, half of what comes between two snapshots. If the snapshot is larger, as much is kept as the log may
-    /// grow beside it (see [`snapshot_count`](Self::snapshot_count)): a follower that lacks more than that is served
-    /// about as soon by the snapshot. Beside a large state, the entries after the snapshot count too.
+    /// Bytes of the entries that are kept for lagging followers, although a snapshot covers them. Defaults to 16 MiB,
+    /// half of the bytes between two snapshots. For a larger snapshot, the limit rises to the log growth that triggers
+    /// the next snapshot (see [`snapshot_count`](Self::snapshot_count)): a follower that lacks more catches up about as
+    /// fast from the snapshot. For a large state, the entries after the snapshot count too.
     pub const fn snapshot_catchup_bytes(mut self, bytes: u64) -> Self {
         self.0.snapshot_catchup_bytes = bytes;
         self
@@ -341,8 +341,8 @@ impl Config {
     /// needs another snapshot. Defaults to 1 GiB: 100 seconds of writes at 10 MB/s. A snapshot of more than eight times
     /// [`snapshot_bytes`](Self::snapshot_bytes) raises the limit to its own size.
     ///
-    /// The member itself first fills its log with 16 times [`max_apply_backlog`](Self::max_apply_backlog). If the state
-    /// machine keeps its own data, this budget also serves every follower that answers and lags.
+    /// The restoring member first writes up to 16 times [`max_apply_backlog`](Self::max_apply_backlog) to its own log.
+    /// If the state machine keeps its own data, the leader also keeps this much for every active follower that lags.
     pub const fn restore_log_bytes(mut self, bytes: u64) -> Self {
         self.0.restore_log_bytes = bytes;
         self
@@ -362,9 +362,9 @@ impl Config {
         self
     }
 
-    /// How long `shutdown` waits for a thread that hangs, in a system call for example, before it leaves it behind.
-    /// Defaults to 10 s: longer than a healthy disk ever takes, and well within what service managers grant before they
-    /// kill.
+    /// How long `shutdown` waits for a thread that hangs, in a system call for example, before it abandons the thread.
+    /// Defaults to 10 s: longer than a healthy disk ever takes, and well within the time that service managers allow
+    /// before they kill a process.
     pub const fn stop_timeout(mut self, timeout: Duration) -> Self {
         self.0.stop_timeout = timeout;
         self
@@ -376,30 +376,34 @@ impl Config {
         self
     }
 
-    /// The seed of everything random in the core, which is election timeouts. By default it is made of the id of the
-    /// data directory and the number of its starts, so that members differ.
+    /// The seed for the core's random election timeouts. By default it is derived from the id of the data directory and
+    /// the number of starts, so that members differ.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.0.seed = Some(seed);
         self
     }
 
-    /// The [levels](oarlock_wire::levels) that this member says it can read, at most.
+    /// Caps the [levels](oarlock_wire::levels) that this member reports as readable.
     ///
-    /// A cluster's levels rise once every member says that it reads the next ones, and then the version before can no
-    /// longer start on its data. Cap one member at the levels in force, and the whole cluster can still be rolled back.
-    /// In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one that has never
-    /// run. A cap below what the member's log holds already has no effect.
+    /// A cluster's levels rise once every member reports that it reads the next ones. After that, the previous version
+    /// can no longer start on the data. Capping one member at the levels in force keeps a rollback possible for the
+    /// whole cluster. In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one
+    /// that has never run. A cap below the levels in the member's log has no effect.
     ///
-    /// Defaults to everything that the program reads, if its state machine has levels or [its own
-    /// data](crate::StateMachine::keeps_own_data), or with a profile, [`max_learners`](Self::max_learners) or a
-    /// [`comparison_interval`](Self::comparison_interval). Otherwise defaults to 0 and 0, so that a new version of the
-    /// library does not prevent a rollback unasked. Set [`Levels::ALL`] on every member for `add_voter`, `demote` and
-    /// changes with a condition, and if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a higher
-    /// level.
+    /// With `NodeSetup`, the default is [`Levels::ALL`] for every state machine, so set a cap to keep a rollback
+    /// possible. The default configuration of a host also allows all levels.
     ///
-    /// Without a cap, a joiner starts at the levels of the cluster in [`Boot::Join`](crate::bootstrap::Boot::Join). If
-    /// it is restarted before its log has reached them, it needs [`Levels::ALL`]. A member that reads less than the
-    /// cluster's levels is refused: both sides log a warning, and [`Status::links`](crate::Status::links) has it.
+    /// With `NodeBuilder`, the default is all levels if the state machine has levels or [its own
+    /// data](crate::StateMachine::keeps_own_data), or if a profile, [`max_learners`](Self::max_learners) or a
+    /// [`comparison_interval`](Self::comparison_interval) is set. Otherwise both levels default to 0, so that upgrading
+    /// the library keeps a rollback possible. In that case, set [`Levels::ALL`] on every member to use `add_voter`,
+    /// `demote` or conditional changes, or if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a
+    /// higher level.
+    ///
+    /// Where the default is 0, a joining member starts at the levels of the cluster in
+    /// [`Boot::Join`](crate::bootstrap::Boot::Join). If it is restarted before its log has reached them, it needs
+    /// [`Levels::ALL`]. A member that reads less than the cluster's levels is refused: both sides log a warning, and
+    /// [`Status::links`](crate::Status::links) shows the refusal.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
         self
@@ -438,9 +442,9 @@ impl Config {
     /// machine is paused, migrated or restored, or a laptop sleeps, its clock may have stood still while the others
     /// elected another leader; then a lease read can be stale. If that can happen, leave this off.
     ///
-    /// **What followers do for it.** For an election timeout after they heard from their leader, or started, they vote
-    /// for no other member. Nor do they start an election early: [`initial_tick_advance`](Self::initial_tick_advance)
-    /// and `NodeHandle::advance_ticks` do nothing during that time.
+    /// **Followers.** For an election timeout after a follower has heard from its leader, or has started, it votes for
+    /// no other member. Nor does it start an election early: [`initial_tick_advance`](Self::initial_tick_advance) and
+    /// `NodeHandle::advance_ticks` do nothing during that time.
     ///
     /// **Mixed clusters are safe.** Every member should have this option and the same election timeout, but correctness
     /// does not rest on it. With each answer a member says for how long it withholds its vote
@@ -458,10 +462,10 @@ impl Config {
         self
     }
 
-    /// For how long, by its own clock, this member votes for no other member after it heard from its leader. It
-    /// promises this time to its leader, and as a leader with leases it demands as much of others. Zero without
-    /// [`lease_reads`](Self::lease_reads); otherwise an election timeout less five ticks, by which a member that counts
-    /// ticks may be off: half of it by default.
+    /// How long, by its own clock, this member votes for no other member after it heard from its leader. A follower
+    /// promises this time to its leader, and a leader needs the same promise from others for a lease. Zero without
+    /// [`lease_reads`](Self::lease_reads). Otherwise it is an election timeout minus five ticks, the possible error in
+    /// counting ticks; by default that is half an election timeout.
     #[must_use]
     pub fn promise(&self) -> Duration {
         if self.0.lease_drift.is_none() {
@@ -497,7 +501,7 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn largest_message(&self) -> u64 {
-        /// More than an append of one entry takes beside the entry's data.
+        /// An upper bound for the overhead of an append with one entry, in bytes.
         const HEAD: u64 = 1 << 10;
         let request = (self.0.max_request_bytes + Payload::MAX_OVERHEAD) as u64;
         self.0.max_size_per_msg.max(request) + HEAD

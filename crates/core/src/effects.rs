@@ -28,7 +28,7 @@ pub struct Effects {
     pub persist: Persist,
     /// The work to do when `persist` is durable and the core knows that: put it into [`Held`].
     pub after_persist: AfterPersist,
-    /// The entries to give to the state machine, in order: the next piece, if it is in memory.
+    /// The entries to give to the state machine, in order: the next batch, if it is in memory.
     /// [`Core::poll_apply`](crate::Core::poll_apply) returns the others.
     pub apply: ApplyStage,
 }
@@ -87,7 +87,7 @@ pub struct Persist {
     /// Term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
     /// Whether the stage must be durable before it is reported. If not, only the commit index changed, and it covers no
-    /// further conf change.
+    /// further conf change and no command that [`Config::sync_commits_of`](crate::Config::sync_commits_of) selects.
     pub must_sync: bool,
 }
 
@@ -300,7 +300,7 @@ pub enum Event {
     MembersChanged,
     /// A follower needs a snapshot, and the present ones do not help it. Take a new one.
     SnapshotWanted(SnapshotWish),
-    /// This node's log has lost entries that it had acknowledged. It no longer takes part in the cluster.
+    /// This node's log has lost acknowledged entries, or has diverged. The node no longer takes part in the cluster.
     Quarantined(Quarantine),
     /// An applied change removed this node. Stop driving it, send its last messages, and stop.
     Removed,

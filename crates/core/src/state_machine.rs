@@ -166,10 +166,10 @@ pub trait StateMachine: Send + 'static {
     /// [`snapshot`](Self::snapshot), [`restore`](Self::restore) and [`fingerprint`](Self::fingerprint) are called only
     /// between batches.
     ///
-    /// A batch holds the committed entries that wait when it begins, and is never empty. So batches grow with the time
-    /// that this takes, and a lone entry waits for no other. Members end their batches at different entries: state and
-    /// outputs must not depend on where. A state machine may also commit earlier, at the beginning of an `apply`, with
-    /// the index before that entry.
+    /// A batch holds the committed entries that are waiting when it begins, and is never empty. So batches grow when
+    /// this method is slow, and a single entry waits for no other. Members end their batches at different entries, so
+    /// state and outputs must not depend on the batch boundaries. A state machine may also commit earlier, at the
+    /// beginning of an `apply`, with the index before that entry.
     ///
     /// # Errors
     /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome
@@ -195,11 +195,11 @@ pub trait StateMachine: Send + 'static {
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError>;
 
-    /// Shows the data of up to 16 commands that are about to be applied, so that the machine can load what they need
-    /// together. It is only a hint, and must not change the state: a command may come without it, and a command that
-    /// was shown may never come. It may be of a level that the machine has not been told yet, so ignore what does not
-    /// decode. The default does nothing, and costs nothing. It is not called for a machine behind
-    /// `sessions`.
+    /// Passes the data of up to 16 upcoming commands, so that the state machine can load what they need in one step.
+    /// This is only a hint, and must not change the state: a command may be applied without a prefetch, and a
+    /// prefetched command may never be applied. A command may be of a level that `level_changed` has not announced yet,
+    /// so ignore data that does not decode. The default does nothing, and costs nothing. It is not called for a state
+    /// machine behind `sessions`.
     fn prefetch(&mut self, _upcoming: &mut dyn Iterator<Item = Bytes>) {}
 
     /// For state machines with their own storage: the index up to which the state durably contains all entries. These
@@ -280,8 +280,8 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// The machine level below which the node refuses calls of sessions. Called once, at the start.
-    /// `Sessions` implements it; only a state machine around that has to pass it on.
+    /// The machine level below which the node refuses session calls. Called once, at the start. `Sessions` implements
+    /// it; only a state machine that wraps `Sessions` has to forward it.
     fn session_level(&self) -> u32 {
         0
     }
@@ -321,9 +321,9 @@ pub trait SnapshotView: Send {
     /// The errors of `to`. The snapshot is then discarded, and another one is taken later.
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()>;
 
-    /// What [`write_to`](Self::write_to) has found wrong with the state itself, whether it has failed or not, such as a
-    /// value that does not come back unchanged. The node reports it as an error in its log, by
-    /// [`NodeEvent::SnapshotFault`](crate::NodeEvent::SnapshotFault), and in its status. Defaults to `None`.
+    /// A fault that [`write_to`](Self::write_to) found in the state itself, such as a value that does not survive a
+    /// round trip, whether or not `write_to` failed. The node logs it as an error, and reports it by
+    /// [`NodeEvent::SnapshotFault`](crate::NodeEvent::SnapshotFault) and in its status. Defaults to `None`.
     fn fault(&self) -> Option<String> {
         None
     }

@@ -1,5 +1,5 @@
-//! Founds a cluster whose state machines begin with a content: that of a backup, or a local state. The log has no
-//! founding entries: with them, a member that lost its snapshot would replay them and begin empty.
+//! Bootstraps a cluster whose state machines start from a backup or a local state. The log has no founding entries,
+//! because a member that lost its snapshot would replay them and start empty.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -18,8 +18,8 @@ use crate::log_view::{ConfChangeIndex, LoggedIds};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 
-/// The last entry that the content stands for. It is the same for every founding, so a repeated call replaces the
-/// snapshot that an interrupted one has left.
+/// The index of the initial snapshot. It is a constant, so a repeated call replaces the snapshot that an interrupted
+/// call has left.
 const INDEX: u64 = 1;
 const TERM: u64 = 1;
 
@@ -90,7 +90,8 @@ pub fn found_from_backup(
     Ok(recovered.sealed())
 }
 
-/// The cluster that `founders` make of a backup, and the hash of its content. It draws a history id of its own.
+/// Returns the cluster that `founders` restore from a backup, and the hash of the backup's content. The cluster has no
+/// history id yet, and generates its own.
 pub(super) fn cluster_of_backup(
     founders: &Cluster,
     content: &mut dyn SnapshotView,
@@ -108,7 +109,8 @@ pub(super) fn cluster_of_backup(
 /// data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that needs library
 /// level 3.
 ///
-/// A [history](Cluster::history) with the index 1 stays too. Without one, the cluster draws its own at library level 5.
+/// A [history](Cluster::history) with the index 1 is kept too. Without one, the cluster generates its own at library
+/// level 5.
 ///
 /// # Errors
 /// As for [`found_from_backup`].
@@ -194,7 +196,7 @@ fn found_at_snapshot(
     })
 }
 
-/// Passes on what is written, and computes its hash.
+/// A writer that hashes the bytes that pass through it.
 struct Hashed<W> {
     to: W,
     hash: Sha256,

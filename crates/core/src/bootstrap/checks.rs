@@ -1,7 +1,7 @@
 //! Checks of a log before raft-rs sees it.
 //!
-//! etcd makes few of them, and raft-rs panics on a log that would fail them. They go back to etcd #10219, #13509 and
-//! #14370, qdrant #4683 and curvine #1551.
+//! etcd makes few of these checks, and raft-rs panics on a log that would fail them. Their sources are etcd #10219,
+//! #13509 and #14370, qdrant #4683 and curvine #1551.
 
 use oarlock_logstore::{LogReader, LogState, SnapshotId, SnapshotMark, SnapshotStore, convert};
 use oarlock_wire::{Payload, SnapshotHead, levels};

@@ -61,8 +61,8 @@ pub enum BootError {
     /// The state machine could not write out the content of the backup, with which the cluster was to begin.
     #[error("the content of the backup cannot be written out")]
     Backup(#[source] io::Error),
-    /// The content of the backup was another one when it was written out again. Other founders would begin with yet
-    /// another. Make sure that nothing changes the state machine meanwhile, and that equal states give equal bytes.
+    /// The backup's content differed between two writes, so the founders would start with different states. Make sure
+    /// that nothing changes the state machine meanwhile, and that equal states give equal bytes.
     #[error("the content of the backup changes each time that it is written out")]
     BackupChanges,
     /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
@@ -232,13 +232,13 @@ pub enum BootError {
     Verdict {
         /// The id of the member.
         id: u64,
-        /// What that run has found.
+        /// The fault that the earlier run found.
         verdict: Verdict,
     },
 }
 
 impl BootError {
-    /// What the operator does about the data. `None` if the fault is in the call or in the machine.
+    /// The operator's remedy for a fault in the data. `None` if the fault is in the call or in the machine.
     #[must_use]
     pub const fn remedy(&self) -> Option<Remedy> {
         Some(match self {

@@ -1,4 +1,4 @@
-//! Keeps the cluster's limit of learners with the log (L12).
+//! Stores the cluster's learner limit in the log's metadata (L12).
 //!
 //! The limit decides which additions take effect. A member that replayed its log with another one would have other
 //! voters than the rest, and could count a majority that they do not.
@@ -10,7 +10,7 @@ use super::{Recovered, metadata, stored_metadata};
 use crate::StartError;
 
 impl Recovered {
-    /// Refuses another limit in `cluster` than the log is kept with.
+    /// Checks that the learner limit in `cluster` equals the limit that the log has stored.
     #[doc(hidden)]
     pub fn check_max_learners(&self) -> Result<(), StartError> {
         let given = self.cluster.max_learners();
@@ -29,7 +29,8 @@ impl Recovered {
     pub fn record_max_learners(&self, store: &mut dyn LogStore) -> Result<(), StartError> {
         self.check_max_learners()?;
         let limit = self.cluster.max_learners();
-        // The log of an earlier release, whose owner may only have forgotten the call: a later start may still make it.
+        // An earlier release wrote this log, and its owner may have forgotten to set the limit. The default is not
+        // stored, so that a later start can still set it.
         let may_be_forgotten = self.incarnation > 1 && limit == DEFAULT_MAX_LEARNERS;
         if !may_be_forgotten
             && let Some((_, record)) = stored_metadata(store)?

@@ -23,9 +23,8 @@ pub struct Metadata {
     pub rescue_epoch: u64,
     /// The members to connect to until entries or a snapshot list others.
     pub contacts: Vec<Member>,
-    /// The longest time for which an incarnation of this member may have promised its vote to a leader, unless that is
-    /// over. In nanoseconds on disk; see [`Recovered::promise`](super::Recovered::promise). Zero if there is no
-    /// promise.
+    /// The longest vote promise that an incarnation of this member may have given to a leader, and that may still be in
+    /// force; zero if there is none. Stored in nanoseconds. See [`Recovered::promise`](super::Recovered::promise).
     pub promised: Duration,
 }
 
@@ -45,7 +44,8 @@ pub enum MetadataError {
 }
 
 const VERSION: u32 = 1;
-/// The version of a record with a verdict, which earlier releases must not pass over (M19).
+/// The version of a record with a verdict. Earlier releases refuse this version, so they cannot ignore the verdict
+/// (M19).
 const VERSION_WITH_VERDICT: u32 = 2;
 
 #[derive(Clone, PartialEq, Message)]
@@ -85,7 +85,7 @@ pub(super) fn with_own_data(record: &[u8]) -> Bytes {
     [record, &Extension { has_own_data: true }.encode_to_vec()].concat().into()
 }
 
-/// Another such field: the cluster's limit of learners (L12). Versions that read less than library level 4 drop it at
+/// An extension field with the cluster's learner limit (L12). Versions that read less than library level 4 drop it at
 /// their start.
 #[derive(Clone, PartialEq, Message)]
 struct LearnerLimit {
@@ -103,7 +103,7 @@ pub(super) fn with_max_learners(record: &[u8], max_learners: Option<u64>) -> Byt
     [record, &LearnerLimit { max_learners }.encode_to_vec()].concat().into()
 }
 
-/// Another such field: the proof of this member's rescues (M14). Earlier releases drop it at their start.
+/// An extension field with the proof of this member's rescues (M14). Earlier releases drop it at their start.
 #[derive(Clone, PartialEq, Message)]
 struct Rescues {
     #[prost(message, optional, tag = "18")]
@@ -114,7 +114,7 @@ pub(super) fn rescue_proof(record: &[u8]) -> Option<RescueProof> {
     Rescues::decode(record).ok()?.proof
 }
 
-/// The fields of a verdict. Of a number that occurs twice the last counts, so these replace the record's version.
+/// The fields of a verdict. Protobuf keeps the last value of a repeated tag, so `version` overrides the record's.
 #[derive(Clone, PartialEq, Message)]
 struct VerdictFields {
     #[prost(uint32, tag = "1")]
@@ -135,7 +135,7 @@ pub(super) fn verdict(record: &[u8]) -> Option<Verdict> {
     }
 }
 
-/// An encoded record that has no verdict yet, with this one.
+/// Adds `verdict` to an encoded record that has none yet.
 pub(super) fn with_verdict(record: &[u8], verdict: Verdict) -> Bytes {
     let (kind, numbers) = match verdict {
         Verdict::LostEntries { acknowledged, last_index } => (1, vec![acknowledged, last_index]),

@@ -69,7 +69,7 @@ pub enum Boot {
     ///
     /// The state machines begin empty. [`found_from_backup`] lets them begin with a content.
     New {
-        /// This member's id, one of `members`.
+        /// This member's id, which `cluster` must list.
         id: u64,
         /// The founding members and the cluster's id. [`Cluster::founded_at`] adds the levels at which they start.
         cluster: Cluster,
@@ -134,7 +134,7 @@ pub struct Recovered {
     pub snapshot: Option<SnapshotMark>,
     /// The head of that snapshot.
     pub head: Option<SnapshotHead>,
-    /// The size of that snapshot's content in bytes; 0 without a snapshot.
+    /// The size of that snapshot in bytes, including its head; 0 without a snapshot.
     pub snapshot_len: u64,
     /// Term, vote and commit index. The commit index is at least the snapshot's index.
     pub hard_state: HardState,
@@ -174,7 +174,7 @@ pub struct Recovered {
     pub(crate) joined_levels: Levels,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
-    /// The limit of learners that the log is kept with; `None` if its metadata has none yet.
+    /// The learner limit that is stored in the log's metadata; `None` if there is none yet.
     kept_max_learners: Option<u64>,
     rescue_proof: Option<RescueProof>,
     /// The public fields as the boot returned them; `None` until it returns.

@@ -1,7 +1,7 @@
-//! Decides who gives way when a member that has data and its peers disagree (M14).
+//! Decides whether a member that has data must stop when its peers disagree with it (M14).
 //!
-//! The handshake keeps the two sides apart in any case. Ending one of them tells the operator which directory is the
-//! odd one, and must never cost a sound cluster a member.
+//! The handshake keeps the two sides apart in any case. Stopping one side tells the operator which data directory is
+//! wrong, but must never take a member from a healthy cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 /// The highest levels that [`is_founded_alone`] tries. Each pair of levels costs one hash.
 const MAX_FOUNDING_LEVELS: Levels = Levels::new(LIBRARY, 255);
 
-/// What a member with data knows of itself, to judge the member lists that its peers report.
+/// A member's own identity and history, against which it checks the member lists that its peers report.
 #[derive(Clone, Debug)]
 pub struct RunningMember {
     /// Its member id.
@@ -30,7 +30,7 @@ pub struct RunningMember {
     cluster: Cluster,
     /// Its peer URLs.
     urls: Vec<String>,
-    /// The voters: those of `cluster`, or for a joiner those that it was told.
+    /// The voters of `cluster`, or for a joining member the voters that its contacts reported.
     voters: BTreeSet<u64>,
     /// Its history.
     history: HistoryState,
@@ -70,7 +70,7 @@ impl RunningMember {
         Self { cluster, urls, voters, history, has_leader, ..*self }
     }
 
-    /// Whether the log has the id of this data directory, which takes a leader.
+    /// Whether the log contains the id of this data directory. Publishing the id needs a leader.
     #[must_use]
     pub fn has_published(&self) -> bool {
         self.cluster.birth(self.id) == Some(self.birth)
@@ -123,8 +123,8 @@ impl RunningMember {
             .is_some_and(|(proof, own)| proof.continued.contains(&own.id))
     }
 
-    /// Whether an objection says something about this member. Strangers that know nothing of it may only have taken
-    /// over outdated addresses, and a cluster that has run at its address before it may be about to be replaced.
+    /// Whether a peer's objection concerns this member. A cluster that does not list the member may only have taken
+    /// over outdated addresses. A cluster that ran at the member's address before may be about to be replaced.
     fn is_concerned_by(&self, known: &Cluster) -> bool {
         if known.id() == self.cluster.id() {
             return known.member(self.id).is_some() || known.is_removed(self.id);
@@ -151,8 +151,8 @@ impl RunningMember {
         }
     }
 
-    /// Judges the answers of the peers, by the id of the member that was asked. Returns the peers that object, if this
-    /// member goes on all the same.
+    /// Checks the peers' answers, which are keyed by the id of the member that was asked. If this member may continue,
+    /// returns the peers that object to it.
     ///
     /// # Errors
     /// The member has to end.
@@ -188,7 +188,8 @@ impl RunningMember {
                 return Err(Unwelcome::Removed { id: *id });
             }
         }
-        // A founder at higher levels (L11), or one that has begun again alone (M9), ends when it asks this member.
+        // A founder at higher levels (L11), or a founder that bootstrapped again alone (M9), stops itself when it
+        // queries this member.
         let gives_way = |known: &Cluster| {
             let is_alone = known.members().len() == 1 && known.removed().is_empty();
             is_variant(known.id(), cluster.id()) || known.id() == cluster.id() && is_alone
@@ -203,7 +204,7 @@ impl RunningMember {
         }
     }
 
-    /// Judges the answers of the members of a cluster that has dialled this one.
+    /// Checks the answers from the members of a cluster that has dialled this member.
     ///
     /// # Errors
     /// This is a sole founder, and most of that cluster's other voters run and know it by another directory. If it
@@ -227,7 +228,7 @@ impl RunningMember {
         Ok(())
     }
 
-    /// Judges the answers of the members that this one, at `urls`, was told to join.
+    /// Checks the answers from the cluster that this member was told to join. `urls` are this member's peer URLs.
     pub(super) fn check_rejoin(
         &self,
         urls: &[String],
@@ -254,7 +255,8 @@ impl RunningMember {
     }
 }
 
-/// Members that read only library level 0 may have published client URLs without a data directory id.
+/// Whether `known` shows that member `id` has run. Members that read only library level 0 may have published client
+/// URLs without a data directory id.
 #[must_use]
 pub fn has_run(known: &Cluster, id: u64) -> bool {
     known.birth(id).is_some()

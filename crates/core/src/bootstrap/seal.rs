@@ -70,7 +70,7 @@ impl Recovered {
         unchanged("window", self.window == window)
     }
 
-    /// Checks only the fields from which raft-rs starts. A loop of the user's own may have taken the others out.
+    /// Checks only the fields from which raft-rs starts. A custom driver may have moved the other fields out.
     pub(super) fn check_view_fields(&self) -> Result<(), FieldChanged> {
         let Some(seal) = &self.seal else { return Ok(()) };
         unchanged("snapshot", self.snapshot.as_ref() == seal.head.as_ref().map(|head| &head.mark))?;

@@ -24,8 +24,8 @@ pub struct Standalone {
     pub tail: UncommittedTail,
     /// Keep the cluster's id, although former members that come back can then connect to the rescued one.
     pub keep_cluster_id: bool,
-    /// Do it even if this log was rescued before. Otherwise a flag that was left in a unit file has no effect at the
-    /// next start.
+    /// Rescue even a log that was rescued before. Without this option, a rescue flag that was left in a unit file has
+    /// no effect at the next start.
     pub again: bool,
 }
 
@@ -37,8 +37,8 @@ impl Standalone {
     }
 }
 
-/// What [`Boot::Standalone`](super::Boot::Standalone) would do, without doing it. `None` if it would do nothing,
-/// because the log was rescued before.
+/// Returns the plan of [`Boot::Standalone`](super::Boot::Standalone) without carrying it out. `None` if there would be
+/// no rescue, because the log was rescued before.
 ///
 /// # Errors
 /// As for [`boot`](super::boot); nothing is written.
@@ -179,7 +179,7 @@ pub(super) fn rescue(
         plan.removed.len()
     );
     recovered.changes.append(&entries);
-    recovered.rises.append(&entries); // those of the entries that are kept stay (L7)
+    recovered.rises.append(&entries); // keeps the level upgrades in the entries that remain (L7)
     recovered.ids.append(&entries);
     recovered.last_index = hard_state.commit;
     recovered.hard_state = hard_state;

@@ -76,7 +76,8 @@ pub(super) fn join(
     }
     check_self(id, cluster)?;
     let metadata = first_metadata(id, cluster);
-    // The default says nothing, because the caller may have made the list itself, and set the limit after the boot.
+    // The default limit is not stored: the caller may have built the member list itself, and may set the limit after
+    // the boot.
     let kept_max_learners = Some(cluster.max_learners()).filter(|max| *max != DEFAULT_MAX_LEARNERS);
     let record = with_max_learners(&metadata.encode(), kept_max_learners);
     write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
@@ -99,7 +100,8 @@ pub(super) fn restart(
     let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
     // A rescue brings a removed survivor back with entries after the snapshot.
     let rescued_since = metadata.rescue_epoch > recovered.cluster.epoch();
-    // A member removed by a joint change votes until the joint configuration is left, and that may take its vote.
+    // A member that a joint change removes still votes in the joint configuration, and leaving that configuration may
+    // need its vote.
     let needed = recovered.snapshot.as_ref().is_some_and(|mark| {
         let conf = &mark.conf_state;
         conf.get_voters().contains(&metadata.id)
@@ -177,7 +179,7 @@ pub(super) fn recover(
         .map_or_else(|| Cluster::new(metadata.cluster_id), |head| head.cluster.clone());
     // A snapshot from before a rescue still has the old cluster id.
     cluster.set_id(metadata.cluster_id);
-    // Earlier releases let the owner raise the limit above that of the snapshot. So only the metadata binds it.
+    // Earlier releases let the owner raise the limit above the snapshot's, so only a limit in the metadata is binding.
     let in_head = head.as_ref().and_then(SnapshotHead::max_learners);
     let kept_max_learners =
         max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));

@@ -1,4 +1,4 @@
-//! Single checks of the other members' answers, for a member that has data.
+//! Individual checks that a member with data makes on the other members' answers.
 
 use oarlock_membership::Cluster;
 
@@ -56,8 +56,8 @@ impl<'a> Place<'a> {
 /// copy of one.
 ///
 /// The transport refuses these peers anyway ([`Status::links`](crate::Status::links) shows it). This check ends the
-/// member with a clear error, instead of letting it wait for ever. It believes every answer. A node from
-/// `NodeBuilder` needs no such call: it asks by itself, and does not give way to outsiders while it has a majority.
+/// member with a clear error, instead of letting it wait for ever. It trusts every answer. A node from `NodeBuilder`
+/// needs no such call: it queries its peers itself, and ignores outsiders while it has a majority.
 ///
 /// # Errors
 /// An objection that is certain from these answers.

@@ -1,13 +1,13 @@
 //! Hands committed entries to the apply loop: in order, each once (O23), and without making a tick wait for a disk
 //! (O12).
 //!
-//! For each Ready raft-rs would read the committed entries on the calling thread, and it cannot be told to wait. So
-//! raft-rs is only told where they end (see [`LogView`](crate::LogView)), and the core hands the entries over
-//! itself, a piece at a time: from the tail cache, or by a [`Fetch`] if they are not in it. At most one of these is in
-//! flight, and later entries wait for it.
+//! raft-rs would read the committed entries of each Ready on the calling thread, and cannot defer that read. So raft-rs
+//! learns only their last index (see [`LogView`](crate::LogView)), and the core hands the entries over itself, one
+//! batch at a time: from the tail cache, or else by a [`Fetch`]. At most one fetch is in flight, and later entries wait
+//! for it.
 //!
-//! A piece cannot change while it is read: its entries are committed, so nothing overwrites them; a snapshot is
-//! installed only when everything committed is applied (O17); and only what is applied is compacted (O18).
+//! A batch cannot change while it is read. Its entries are committed, so nothing overwrites them. A snapshot is
+//! installed only when all committed entries are applied (O17), and only applied entries are compacted (O18).
 
 use std::ops::Range;
 
@@ -28,19 +28,19 @@ pub(super) struct ApplyCursor {
     committed: u64,
     /// While the commit of a conf change is not durable: the last index that may be applied or announced (O44).
     pub(super) limit: Option<u64>,
-    /// Hand over nothing for now.
+    /// Whether committed entries are held back; see [`Core::hold_apply`].
     hold: bool,
     next: Next,
 }
 
-/// The next piece after the last one handed over.
+/// The state of the next batch to hand over.
 #[derive(Debug)]
 enum Next {
-    /// It was not requested; it may be in the tail cache.
+    /// The batch was not requested; it may be in the tail cache.
     Unread,
-    /// It is being read, beginning with this index.
+    /// The batch is being read, beginning with this index.
     Asked(u64),
-    /// It was read, and is not handed over yet.
+    /// The batch was read, and is not handed over yet.
     Here(Vec<Entry>),
 }
 
@@ -74,7 +74,7 @@ impl ApplyCursor {
         (!self.hold && !range.is_empty()).then_some(range)
     }
 
-    /// A piece was read. It is ignored unless it is the one that was last asked for.
+    /// Stores the result of a fetch, unless a newer request has superseded it.
     fn read(
         &mut self,
         fetch: &Fetch,
@@ -86,7 +86,7 @@ impl ApplyCursor {
         Ok(())
     }
 
-    /// Returns the next piece, as it was read or from memory; empty if there is none for now.
+    /// Returns the next batch, from a finished fetch or from memory; empty if there is none for now.
     fn take(&mut self, in_memory: impl FnOnce(Range<u64>) -> Vec<Entry>) -> Vec<Entry> {
         let Some(due) = self.due() else { return Vec::new() };
         let entries = match std::mem::replace(&mut self.next, Next::Unread) {
@@ -133,7 +133,7 @@ impl Core {
         entries
     }
 
-    /// The read for the next piece, if it needs one that is not in flight already.
+    /// The fetch for the next batch, if the batch needs one and none is in flight.
     pub(super) fn fetch_to_apply(&mut self) -> Option<Fetch> {
         let apply_cursor = &mut self.pipeline.apply_cursor;
         let due = apply_cursor.due().filter(|_| matches!(apply_cursor.next, Next::Unread))?;
@@ -176,10 +176,9 @@ impl Core {
         self.answer_changes();
     }
 
-    /// A leader keeps the newest entries in memory for followers that lack them. Frees those that are applied here, and
-    /// that every member has if this one leads, except the last: raft-rs asks for its term to send the next one, and
-    /// must not wait for a disk (O12). Members that join later, or lag behind a new leader, get the others from the
-    /// log.
+    /// Frees the cached entries that are applied here and, on a leader, replicated to every member. The last such entry
+    /// stays, because raft-rs needs its term to send the next one, and must not wait for a disk (O12). Members that
+    /// join later, or lag behind a new leader, get the freed entries from the log.
     fn free_delivered(&mut self) {
         let raft = &self.raw.raft;
         let followers = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);

@@ -13,8 +13,8 @@ use super::Core;
 
 #[derive(Debug, Default)]
 pub(super) struct ApplyStall {
-    /// While the state machine is stalled: the last index that it had been handed when the stall was noticed. It hangs
-    /// at one of the entries up to there, but reports only whole batches.
+    /// During a stall: the last index that had been handed to the state machine when the stall was noticed. The state
+    /// machine hangs at or before this index; it reports only whole batches, so the exact entry is unknown.
     handed: Option<u64>,
     /// The applied indexes that this leader's followers have reported last.
     followers: BTreeMap<u64, u64>,
@@ -30,8 +30,8 @@ impl Core {
     /// Call this when the state machine has had work and made no progress for an election timeout (`stalled`), and
     /// when that has ended. Repeated calls do no harm.
     ///
-    /// With the next tick, a leader transfers leadership to a voter that has applied what it has not. Without such a
-    /// voter it stays the leader.
+    /// At the next tick, a stalled leader transfers leadership to a voter that has applied the entries on which the
+    /// leader hangs. Without such a voter it stays the leader.
     pub fn handle_apply_stall(&mut self, stalled: bool) {
         let handed = self.apply_stall.handed.unwrap_or(self.pipeline.apply_cursor.handed());
         self.apply_stall.handed = stalled.then_some(handed);
@@ -60,7 +60,7 @@ impl Core {
         self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
         let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
-        // it leads on for as long as it takes proposals.
+        // it stays the leader for as long as it accepts proposals.
         if self.backpressure.is_none() && self.has_unapplied_change() {
             return;
         }

@@ -1,9 +1,9 @@
-//! When other members hear of a commit index (O35), and when it has to be durable first (O44).
+//! Decides when a commit index is sent to other members (O35), and when it has to be durable first (O44).
 //!
 //! A configuration takes effect when it is applied, and a restart applies only up to the commit index on disk. A member
 //! that lost the commit of a removal would need the vote of the removed member, which has stopped by then. So a commit
-//! index that covers a conf change is synced, and until then the node neither applies the change nor tells of it.
-//! The same holds for the commands that [`Config::sync_commits_of`] chooses.
+//! index that covers a conf change is synced, and until then the node neither applies the change nor announces its
+//! commit. The same holds for the commands that [`Config::sync_commits_of`] selects.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,12 +15,12 @@ use raft::{Progress, ProgressState, ReadState, StateRole};
 use super::Core;
 use crate::Config;
 
-/// The uncommitted entries that may hold a command which [`Config::sync_commits_of`] chooses. One too many, such as an
-/// overwritten entry, only costs a sync.
+/// The uncommitted entries that may hold a command selected by [`Config::sync_commits_of`]. A false positive, such as
+/// an overwritten entry, only costs a sync.
 pub(super) struct ChosenCommands {
     is_chosen: Option<fn(&[u8]) -> bool>,
     indexes: BTreeSet<u64>,
-    /// The entries up to here were in the log at the start, and were not looked at.
+    /// The entries up to this index were in the log at the start, and were not inspected.
     unseen_through: u64,
 }
 
@@ -34,7 +34,7 @@ impl ChosenCommands {
         }
     }
 
-    /// Looks at appended entries, and forgets those up to `commit`.
+    /// Records the selected commands among appended entries, and forgets those up to `commit`.
     pub(super) fn append(&mut self, entries: &[Entry], commit: u64) {
         let Some(is_chosen) = self.is_chosen else { return };
         while self.indexes.first().is_some_and(|index| *index <= commit) {
@@ -80,7 +80,7 @@ impl Core {
         }));
     }
 
-    /// Lowers the commit index in a leader's messages to learners to its applied index, if they are to trail it.
+    /// With `learners_trail_leader`, caps the commit index in a leader's messages to learners at its applied index.
     pub(super) fn limit_learners(&self, messages: &mut [Message]) {
         let is_limited = |it: &&mut Message| {
             matches!(it.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat)
@@ -94,8 +94,8 @@ impl Core {
         }
     }
 
-    /// Takes the answer to a read of a member without a vote, if it is to trail its leader: raft-rs would also commit
-    /// up to its index. Returns whether the message needs no further handling.
+    /// With `learners_trail_leader`, handles a read index response on a non-voter, because raft-rs would also commit up
+    /// to the read index. Returns whether the message needs no further handling.
     pub(super) fn take_learners_read(&mut self, answer: &Message) -> bool {
         let raft = &mut self.raw.raft;
         let is_taken = self.learners_trail_leader
@@ -117,7 +117,7 @@ impl Core {
         let committed = self.commit_limit().unwrap_or(self.raw.raft.raft_log.committed);
         let untold = self.told_commit + 1..committed + 1;
         if self.awaited_commit < untold.start && self.raw.store().last_change(untold).is_none() {
-            return; // the next append or heartbeat has it
+            return; // the next append or heartbeat carries the commit index
         }
         let is_new = committed > std::mem::replace(&mut self.told_commit, committed);
         if !is_new || self.raw.raft.state != StateRole::Leader {
@@ -139,8 +139,9 @@ impl Core {
 }
 
 impl Core {
-    /// Whether anything but this member's [`durable_index`](Self::durable_index) waits for the report of its writes. A
-    /// leader's write that no follower has overtaken commits nothing, so its report can wait for their answers.
+    /// Whether progress depends on the report of this member's writes, apart from
+    /// [`durable_index`](Self::durable_index). A leader's write commits nothing until a follower has acknowledged the
+    /// entries, so the report can wait for the followers' answers.
     #[must_use]
     pub fn awaits_own_write(&self) -> bool {
         let (raft, durable) = (&self.raw.raft, self.pipeline.durable_index());

@@ -37,8 +37,8 @@ impl Core {
         index == self.snapshot_index() && index + 1 >= self.log_bounds().0
     }
 
-    /// Whether the log still takes the mark of a snapshot of this node's own state at `index`: a leader's newer
-    /// snapshot may have replaced the log while this one was written.
+    /// Whether the log still accepts the mark of a local snapshot at `index`. A leader's newer snapshot may have
+    /// replaced the log while the local one was written.
     #[must_use]
     pub fn takes_mark(&self, index: u64) -> bool {
         index >= self.log_bounds().0

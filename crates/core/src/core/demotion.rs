@@ -1,4 +1,4 @@
-//! A leader that is to lose its vote, by a demotion or a removal, hands leadership over first (M6).
+//! A leader transfers leadership before it is demoted or removed (M6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ impl Core {
         Some((cluster, configuration))
     }
 
-    /// The voters that could lead on, if a change takes this leader's vote. `None` if it does not, or replaces all
-    /// voters: the new ones cannot lead before it.
+    /// The voters that could succeed this leader, if a change demotes or removes it. `None` if the leader stays a
+    /// voter, or if the change replaces all voters: the new voters cannot lead before the change is applied.
     pub(super) fn successors_for(&self, change: &Forward) -> Option<BTreeSet<u64>> {
         let (_, after) = self.members_after(change)?;
         let staying = after.voters() & self.configuration.voters();
@@ -48,8 +48,8 @@ impl Core {
         }
     }
 
-    /// Asks the successor again when it answers a heartbeat. raft-rs asks once, and a member ignores that while it has
-    /// a conf change to apply, such as its own promotion just before.
+    /// Repeats `MsgTimeoutNow` when the successor answers a heartbeat. raft-rs sends it once, and a member ignores it
+    /// while it has a conf change to apply, such as its own recent promotion.
     pub(in crate::core) fn repeat_transfer(&mut self, message: &Message) {
         let (raft, from) = (&mut self.raw.raft, message.from);
         if raft.lead_transferee == Some(from)
@@ -74,8 +74,8 @@ impl Core {
         }
     }
 
-    /// Another member reports that this one was removed. No entry arrives any more, so the caller that asked for the
-    /// removal is answered now. Returns whether there is one.
+    /// Answers the caller that proposed this member's removal, when another member reports that removal. The entry
+    /// itself will no longer arrive. Returns whether there was such a caller.
     #[doc(hidden)]
     pub fn answer_own_removal(&mut self) -> bool {
         let is_joint_answered = self.answer_joint_change();

@@ -15,7 +15,7 @@ pub(super) struct DiskStall {
     ticks: usize,
     /// Whether this member has lately handed over because its disk was slow (O51).
     pub(super) is_slow: bool,
-    /// Members that were active just before raft-rs's last check-quorum, which resets what it knows of that.
+    /// The members that were active just before raft-rs's last check-quorum, which resets their `recent_active` flags.
     active: BTreeSet<u64>,
 }
 
@@ -24,7 +24,7 @@ impl DiskStall {
         self.stalled
     }
 
-    /// The member is known to be silent.
+    /// Stops counting a silent member as active.
     pub(super) fn forget(&mut self, id: u64) {
         self.active.remove(&id);
     }
@@ -54,9 +54,9 @@ impl Core {
         }
     }
 
-    /// Call this when the leader's writes keep taking much longer than those of the voter `faster`. It transfers
-    /// leadership to that voter, if that could lead, and this member's priority no longer counts. Call it with `None`
-    /// when that was long enough ago for this member to be tried again.
+    /// Call this when the leader's writes keep taking much longer than those of the voter `faster`. The leader
+    /// transfers leadership to that voter if the voter could lead, and its own priority no longer counts. Call it with
+    /// `None` once enough time has passed to try this member as a leader again.
     pub fn handle_slow_disk(&mut self, faster: Option<u64>) {
         self.stall.is_slow = faster.is_some();
         let priorities = &self.priorities;
@@ -72,8 +72,8 @@ impl Core {
             return;
         }
         if self.stall.alone != self.is_sole_voter() {
-            // Another voter was added or removed meanwhile, by an entry from before the stall: it begins anew for this
-            // leader.
+            // An entry from before the stall has added or removed another voter, so the stall is handled again from the
+            // start.
             self.stall.stalled = false;
             return self.handle_disk_stall(true);
         }

@@ -1,11 +1,10 @@
 //! Reads of entries that are not in memory, which another thread makes, because ticks must not wait for a disk (O12).
 //!
-//! For entries to be applied the core itself asks (module `apply`). For entries to be sent to a follower raft-rs asks
-//! its storage. If only the log has them, raft-rs is told that they are temporarily unavailable, and goes on with
-//! everything else; once they have been read, it is told to ask again, and finds them
-//! ([`GetEntriesContext`](raft::GetEntriesContext); TiKV's `EntryStorage` does the same). It then sends them, unless it
-//! has no use for them any more: it lost its leadership, the term is over, or the follower was removed or has answered
-//! meanwhile.
+//! The core requests the entries to apply itself (module `apply`). raft-rs requests the entries for a follower from its
+//! storage. If they are only on disk, the storage reports them as temporarily unavailable, and raft-rs continues with
+//! other work. After the read, the core makes raft-rs repeat its request
+//! ([`GetEntriesContext`](raft::GetEntriesContext); TiKV's `EntryStorage` does the same). raft-rs then sends the
+//! entries, unless it has lost leadership, the term is over, or the follower was removed or has answered meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +39,7 @@ impl Core {
     /// another leader, compacted, or replaced by a snapshot.
     ///
     /// # Errors
-    /// That of the read, or [`LogError::Corrupt`] if the entries are not those asked for: end the node.
+    /// The error of the read, or [`LogError::Corrupt`] if the entries are not the requested ones. End the node.
     pub fn handle_fetched(
         &mut self,
         fetch: Fetch,

@@ -14,7 +14,8 @@ use super::proposals::{Queued, entry_of};
 use crate::effects::Event;
 use crate::{Busy, ProposeError, Unknown};
 
-/// The most runs that are kept. A member begins a new one in each term, and after an id that was not appended here.
+/// The limit of id ranges in `SeenForwards::runs`. A member begins a new range in each term, and after an id that was
+/// not appended here.
 const MAX_RUNS: usize = 32;
 
 /// The outcome of proposals that other members forwarded to this leader, so that a repeated one gets the same answer
@@ -27,7 +28,7 @@ pub(super) struct SeenForwards {
     order: VecDeque<ProposalId>,
     /// Runs of consecutive ids that were [condensed](Self::condense), the oldest first, with their term.
     runs: VecDeque<(u64, RangeInclusive<ProposalId>)>,
-    /// Whether nothing was remembered since then.
+    /// Whether no proposal was remembered since the last `condense`.
     is_condensed: bool,
 }
 
@@ -52,8 +53,9 @@ impl SeenForwards {
         (*term == forward.term).then_some(reply)
     }
 
-    /// Keeps only the ids of the proposals that were appended. A copy of one gets no answer any more, and the log shows
-    /// its outcome. Were it forgotten, the copy could be refused, and the caller be told that it had no effect (O29).
+    /// Shrinks the records of appended proposals to ranges of ids. A duplicate then gets no answer, and the log shows
+    /// its outcome. If the id were forgotten, the duplicate could be refused, and the caller would wrongly be told that
+    /// the proposal had no effect (O29).
     pub(super) fn condense(&mut self) {
         if std::mem::replace(&mut self.is_condensed, true) {
             return;
@@ -140,7 +142,7 @@ impl Core {
         if proposed == Some(forward.id) { Ok(()) } else { Err(invalid()) }
     }
 
-    /// A proposal that is bound to a term is appended in the term that it names, or never.
+    /// Checks the term of a proposal that is bound to one. Such a proposal is appended in that term or never.
     pub(super) fn is_for_this_term(&self, queued: &Queued) -> Result<(), ProposeError> {
         let raft = &self.raw.raft;
         if !queued.bound || queued.forward.term == raft.term {

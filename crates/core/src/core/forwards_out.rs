@@ -1,9 +1,9 @@
 //! Proposals that this node has forwarded, and that the leader has not answered yet.
 //!
-//! A lane may lose a forward without a report: the leader's messages arrive before this node's own connection to it is
-//! up, or the leader's inbox is full. So a forward without an answer is sent again, to the same leader in the same
-//! term. The leader recognises it by its id. It repeats its earlier answer, and answers later if there is none yet
-//! (O29).
+//! The transport may lose a forward without a report: the leader's messages arrive before this node's own connection to
+//! it is up, or the leader's inbox is full. So a forward without an answer is sent again, to the same leader in the
+//! same term. The leader recognises the duplicate by its id, and repeats its answer, or answers later if it has none
+//! yet (O29).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +20,7 @@ pub(super) struct Forwarded {
     sent: BTreeMap<ProposalId, PendingForward>,
     /// The present leader to which proposals are forwarded, and its term.
     asked: (u64, u64),
-    /// When each was sent to that leader, in order. Some may have been answered since.
+    /// The tick at which each forward was sent to that leader, in order. Some may have been answered since.
     awaited: VecDeque<(u64, ProposalId)>,
     /// How many of `sent` are awaited.
     unanswered: usize,

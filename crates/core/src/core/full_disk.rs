@@ -1,7 +1,7 @@
 //! What a member does while its disk is nearly full (O50).
 //!
-//! It refuses commands before a write can fail, and keeps the rest of the space for what needs little: votes, the first
-//! entry of a term, on which reads rest, changes of the members, and compaction.
+//! The member refuses commands before a write can fail. It keeps the remaining space for small writes: votes, the first
+//! entry of a term (which reads need), membership changes, and compaction.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(super) struct FullDisk {
     space: Space,
     /// See [`Config::frees_space`].
     frees_space: Option<fn(&[u8]) -> bool>,
-    /// For so many more ticks a leader that has refused a command looks for a successor.
+    /// The remaining ticks for which a leader looks for a successor after it has refused a command.
     search_ticks: usize,
     /// The followers that have answered a heartbeat during that search. Older answers say nothing about their disks.
     answered: BTreeSet<u64>,
@@ -70,7 +70,8 @@ impl Core {
         Some(self.full_disk.is_full()).filter(|is_full| *is_full != was_full)
     }
 
-    /// Refuses the waiting commands if the disk is nearly full. A follower could not apply its own.
+    /// Refuses the waiting commands if the disk is nearly full. A follower does so too, because it could not store and
+    /// apply the commands that it forwards.
     pub(super) fn refuse_without_space(&mut self) {
         if !self.full_disk.is_full() {
             return;

@@ -1,7 +1,7 @@
 //! Keeps members of different histories from exchanging entries and votes (M11).
 //!
-//! Raft takes two entries with the same index and term for the same entry. That is false between two clusters that were
-//! bootstrapped from one configuration. So each message names the last history id in its sender's log.
+//! Raft treats two entries with the same index and term as equal. That does not hold between two clusters that were
+//! bootstrapped from one configuration. So each message carries the last history id in its sender's log.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Core {
         self.births.clone().into_iter().chain(self.ids.births.iter().copied()).collect()
     }
 
-    /// Those of the [known](Self::known_births) ids that are not applied.
+    /// The [known](Self::known_births) data directory ids whose entries are not applied yet.
     #[doc(hidden)]
     #[must_use]
     pub fn unapplied_births(&self) -> &[(u64, u64)] {
@@ -44,19 +44,19 @@ impl Core {
             && self.ids.births.iter().all(|(member, _)| *member != id)
     }
 
-    /// Whether the log has a history id that may still be overwritten. Proposals wait meanwhile, so a member that holds
-    /// one of them knows that the id is committed, even if a power cut took its commit index.
+    /// Whether the log has a history id that may still be overwritten. Proposals wait meanwhile. So a proposal after
+    /// the id proves that the id is committed, even if a power cut has lost the commit index.
     pub(super) fn is_history_tentative(&self) -> bool {
         self.ids.history().is_some() && !self.ids.is_committed(self.raw.raft.raft_log.committed)
     }
 
-    /// Names this log's history in a message that leaves.
+    /// Adds this log's history id to an outgoing message.
     pub(super) fn stamp(&self, message: &mut Message) {
         history::stamp(message, self.ids.history());
     }
 
-    /// Takes the history out of a message, and checks it. Returns whether it is another one than this log's, so that
-    /// the message may change that.
+    /// Removes the history id from a message, and checks it. Returns `true` if an accepted request has another history
+    /// id than this log, so that stepping it may change the log's history.
     pub(super) fn check_history(&self, message: &mut Message) -> Result<bool, Refused> {
         let (own, theirs) = (self.ids.history(), history::take(message));
         if own.map(|own| own.id) == theirs.map(|theirs| theirs.id) {
@@ -70,7 +70,7 @@ impl Core {
             return Err(OUTDATED);
         }
         if !history::is_request(message) {
-            // A member that lags answers without the id. It then has nothing from the id's entry on.
+            // A lagging member answers without the id, because its log ends before the entry with the id.
             let is_acknowledgement =
                 message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
             let reached = message.commit.max(if is_acknowledgement { message.index } else { 0 });

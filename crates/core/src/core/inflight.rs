@@ -14,16 +14,16 @@
 //! So at most [`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) and one message are in flight to a
 //! follower; etcd's window may overshoot by one message too. One message is always allowed, however large.
 //!
-//! A follower that answers heartbeats but no appends may have lost all of them. raft-rs would then send another
-//! message, or the same probe again, for each heartbeat that is answered. Here, as in etcd since 3.6, the follower is
-//! sent an append without entries that asks for the last entry in flight: it either has it, or its rejection says that
-//! everything sent is lost. The question may wait behind all that was sent before, so it is repeated only after an
-//! election timeout.
+//! A follower that answers heartbeats but no appends may have lost all appends. raft-rs would then send another
+//! message, or the same probe again, for each answered heartbeat. Here, as in etcd since 3.6, the follower gets a
+//! *question*: an empty append that follows the last entry in flight. If the follower accepts it, all entries have
+//! arrived; a rejection means that they are lost. The question may queue behind the earlier appends, so it is repeated
+//! only after an election timeout.
 //!
-//! raft-rs repeats a probe whenever a heartbeat is answered, and a read may be a round of heartbeats. While the entries
-//! of the probe are under way, its repetitions have none. If the follower is known to have the entry before them, the
-//! repetition is the question above, and a rejection has them sent again at once. Otherwise it asks for that entry, as
-//! the probe does, and raft-rs goes on from the answer.
+//! raft-rs repeats a probe whenever a heartbeat is answered, and each read may cause a round of heartbeats. While the
+//! probe's entries are in flight, the repetitions carry no entries. If the follower is known to have the entry before
+//! the probe, the repetition is a question, and a rejection resends the entries at once. Otherwise the repetition
+//! checks for that entry, as the probe does, and raft-rs continues from the answer.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ use crate::effects::entry_bytes;
 pub(super) struct Inflight {
     max_messages: usize,
     max_bytes: u64,
-    /// Answered heartbeats after which a question counts as lost, and is asked again: an election timeout's worth.
+    /// The number of answered heartbeats after which a question counts as lost and is repeated: one election timeout.
     retry_heartbeats: u32,
     /// The term in which the messages counted here were sent; 0 while this node does not lead.
     term: u64,
@@ -77,9 +77,8 @@ struct InflightWindow {
     bytes: u64,
     /// raft-rs's own window is open.
     open: bool,
-    /// The next index, if raft-rs could not send it when asked to: the log begins later and there is no snapshot yet,
-    /// or the entries are still being read. raft-rs tries again with each answered heartbeat, so it is not asked
-    /// before.
+    /// The next index, if raft-rs could not send that entry: it is compacted and there is no snapshot yet, or it is
+    /// still being read. raft-rs retries with each answered heartbeat, so the core does not retry earlier.
     stuck: Option<u64>,
     /// Heartbeats that the follower has answered since the window was closed, or since the last question.
     heard: u32,
@@ -89,8 +88,8 @@ struct InflightWindow {
     is_probe_empty: bool,
     /// The index before the entries of the last probe, while these are in flight as far as is known.
     probed: Option<u64>,
-    /// A message was lost since the last rejection. If it was a question, the next rejection answers a later one than
-    /// it seems to, and may mean that the probe is lost.
+    /// Whether a message was lost since the last rejection. If the lost message was a question, the next rejection is
+    /// matched to the wrong question, and may mean that the probe is lost.
     has_lost_message: bool,
 }
 
@@ -175,7 +174,7 @@ impl InflightWindow {
         }
     }
 
-    /// Whether it is time to ask whether what was sent has arrived.
+    /// Whether the next question is due.
     fn may_ask(&self, retry_heartbeats: u32) -> bool {
         let last = self.sent.back().map(|sent| sent.last);
         self.heard >= if last.is_some() && self.asked == last { retry_heartbeats } else { 1 }
@@ -305,7 +304,7 @@ impl Core {
         }
     }
 
-    /// A message to this follower was lost, perhaps its probe: the next one takes its entries along.
+    /// Notes that a message to this follower was lost. It may have been the probe, so the next probe carries entries.
     pub(super) fn forget_probe(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to) {
             (window.probed, window.is_probe_empty, window.has_lost_message) = (None, false, true);
@@ -401,7 +400,7 @@ impl Core {
                         return;
                     }
                     self.open(to);
-                    // Even without entries it carries the commit index, as raft-rs's own message after a pause does.
+                    // Even an empty append carries the commit index, like raft-rs's own message after a pause.
                     self.raw.raft.send_append(to);
                     self.count_sent();
                     let sent = self.raw.raft.prs().get(to);
@@ -441,7 +440,7 @@ impl Core {
         }
     }
 
-    /// The window is full. If the follower answers heartbeats and nothing else, what was sent may be lost: ask.
+    /// Sends a question while the window is full. If the follower answers only heartbeats, the appends may be lost.
     fn ask(&mut self, to: u64) {
         let Some(window) = self.inflight.windows.get_mut(&to) else { return };
         if !window.may_ask(self.inflight.retry_heartbeats) {
@@ -452,7 +451,7 @@ impl Core {
         if let Some(question) = self.question(to) {
             self.raw.raft.msgs.push(question);
         } else {
-            // The log begins later by now. raft-rs then sends a snapshot.
+            // The last entry in flight has been compacted, so raft-rs sends a snapshot.
             self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
             self.raw.raft.send_append(to);
             self.raw.raft.adjust_max_inflight_msgs(to, 0);

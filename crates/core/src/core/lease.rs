@@ -25,7 +25,7 @@
 //!   ticks that were skipped ahead, and not by an election timeout shorter than an old promise.
 //! * There is no lease in a term in which a transfer of leadership was started: its target campaigns at once, all vote
 //!   for it, and the message that makes it do so may arrive at any time.
-//! * There is no lease across a change of the configuration, by which the answers may not be a majority.
+//! * There is no lease across a configuration change, after which the answers may no longer be a majority.
 //! * Only answers to the newest try of the round in this term count. An earlier try was heard before `t`, and in a
 //!   later term another leader has been elected in between.
 
@@ -128,8 +128,8 @@ impl Lease {
         }
     }
 
-    /// Called for each tick. When all promises of earlier incarnations have ended, returns once the longest promise
-    /// that can be in force from then on.
+    /// Called for each tick. On the tick at which the promises of earlier incarnations end, returns this incarnation's
+    /// promise if the log records a longer one.
     pub(super) fn tick(&mut self) -> Option<Duration> {
         self.bound = self.bound.saturating_sub(1);
         let last = self.inherited == 1;
@@ -179,10 +179,10 @@ fn ticks(promise: Duration, config: &Config) -> u32 {
 impl Core {
     /// Sets the time, by a monotonic clock with any origin. Only leases use it.
     ///
-    /// Call it before handling what has arrived, with a time at which all of it had arrived. A lease read is answered
-    /// if the lease is in force at this time, so with an earlier time it might miss writes that were answered before
-    /// the read was asked. A time a little in the past does no harm otherwise: a lease starts at this time too, before
-    /// its heartbeats leave.
+    /// Call it before handling a batch of inputs, with a time at which all of them had arrived. A lease read is
+    /// answered if the lease is in force at this time, so with an earlier time the read might miss writes that were
+    /// answered before it was requested. Otherwise a time slightly in the past does no harm: a lease also starts at
+    /// this time, before its heartbeats are sent.
     pub const fn set_time(&mut self, now: Duration) {
         self.lease.now = now;
     }
@@ -200,7 +200,7 @@ impl Core {
     }
 
     /// The index for a linearizable read, if this node holds a lease. `None` if the read needs a round
-    /// ([`handle_read`](Self::handle_read)), which may start the next lease: so always without
+    /// ([`handle_read`](Self::handle_read)), which may start the next lease. It is always `None` without
     /// [`Config::lease_reads`](crate::Config::lease_reads), on followers, and while no majority promises enough.
     pub fn lease_read(&mut self) -> Option<u64> {
         let conditions = self.lease.held?;
@@ -209,7 +209,7 @@ impl Core {
             return None;
         }
         if self.lease.now.saturating_sub(conditions.from) >= self.lease.length / 2 {
-            self.reads.renew(); // half of it is over: renew in time, so that a steady stream of reads never waits
+            self.reads.renew(); // renew after half of the lease, so that a steady stream of reads never waits
         }
         Some(self.raw.raft.raft_log.committed)
     }
@@ -233,7 +233,7 @@ impl Core {
             && !self.configuration.is_joint()
     }
 
-    /// A try of a round of reads is sent.
+    /// Starts to collect the promises for an attempt of a read round.
     pub(super) fn lease_asked(&mut self, context: &[u8]) {
         let conditions = LeaseConditions {
             term: self.raw.raft.term,

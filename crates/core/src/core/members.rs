@@ -245,8 +245,8 @@ impl Core {
         }
     }
 
-    /// Answers the change that waits for the end of a joint configuration, which this removed member will not see.
-    /// Returns whether there is one.
+    /// Answers the change that waits for the end of a joint configuration, because this member was removed and will not
+    /// see that end. Returns whether there was such a change.
     pub(super) fn answer_joint_change(&mut self) -> bool {
         let Some(PendingAnswer { id, result, .. }) = self.changes.answers.pop_front() else {
             return false;
@@ -273,8 +273,9 @@ impl Core {
 
 /// The removed members that no half of the configuration needs.
 ///
-/// None, while this node itself is not in the configuration: it has yet to apply its own addition, and a rescue may
-/// since have brought back a member that this log says was removed. That one may be the leader to catch up from.
+/// The set is empty while this node is not in the configuration. The node has yet to apply its own addition, and a
+/// later rescue may have brought back a member that this log shows as removed. That member may be the leader from which
+/// this node has to catch up.
 pub(super) fn removed_members(
     own: u64,
     cluster: &Cluster,

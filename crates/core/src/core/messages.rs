@@ -17,7 +17,8 @@ pub enum StepError {
     /// The validator refused it.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Too much data is unsynced or unapplied, or the disk is full. The leader will repeat the message.
+    /// Too much data is unsynced or unapplied, the disk is full, or a leader has too many open read rounds. The sender
+    /// will repeat the message.
     #[doc(alias = "backpressure")]
     #[error("too much is waiting; the leader will repeat it")]
     Shed,
@@ -98,7 +99,7 @@ impl Core {
     /// A `MsgSnapshot` whose content has been received completely, verified and made durable.
     ///
     /// # Errors
-    /// Why it was not accepted; [`StepError::Stale`] if the log already has what it holds.
+    /// Why the snapshot was not accepted; [`StepError::Stale`] if the log already contains its last entry.
     pub fn handle_snapshot(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
         let may_change_history = self.check_history(&mut message)?;
         self.check(from, &message, !may_change_history)?;
@@ -120,7 +121,7 @@ impl Core {
             let head = SnapshotHead::parse_announcement(snapshot.data.clone());
             let head = head.ok().map(|(head, _)| head);
             self.ids.install(head.as_ref().and_then(|head| head.cluster.history()));
-            self.ids.births.extend(head.into_iter().flat_map(|head| head.births)); // peers greet during the restore
+            self.ids.births.extend(head.into_iter().flat_map(|head| head.births)); // for handshakes meanwhile
             Ok(())
         } else if self.raw.raft.raft_log.committed >= index {
             Err(StepError::Stale) // the log holds its last entry already

@@ -87,7 +87,8 @@ mod status;
 ///    what has become due.
 ///
 /// Any number of persist stages may be in flight at once. Report them in order, one by one or several at a time. No
-/// call blocks. A call panics only if raft-rs does; catch that around the whole loop, and end the node.
+/// call blocks. A call panics if raft-rs does, or if an assertion on the order of the stages fails; catch that around
+/// the whole loop, and end the node.
 ///
 /// A member alone, driven synchronously:
 ///
@@ -236,7 +237,8 @@ impl Core {
         let logger = crate::raft_logger(slog::o!());
         let mut raw = RawNode::new(&raft_config, view, &logger).map_err(|error| refused(&error))?;
         if config.join_by_snapshot && recovered.last_index == 0 {
-            // As `RawNode::request_snapshot`, which refuses an empty log. Until one comes, all appends are rejected.
+            // Like `RawNode::request_snapshot`, which refuses an empty log. Appends are rejected until a snapshot
+            // arrives.
             raw.raft.pending_request_snapshot = 1;
         }
         // Random for each data directory, and different at each start.
@@ -298,8 +300,8 @@ impl Core {
 
     /// The term in which this node leads, as far as it knows. `None` if it does not lead or takes no part.
     ///
-    /// A node that leads in a term now, and led in it earlier, has led in it all the time in between, because a new
-    /// election begins a new term. So if this returns the same term when a read is asked for and when it is
+    /// A node that leads in the same term at two times has led all the time in between, because a new election begins a
+    /// new term. So if this returns the same term when a read is requested and when it is
     /// [confirmed](crate::Now::reads), the round has confirmed this node's leadership of that term.
     #[must_use]
     pub fn leads_in(&self) -> Option<u64> {

@@ -7,7 +7,7 @@ use raft::eraftpb::HardState;
 use super::apply::ApplyCursor;
 use crate::effects::Persist;
 
-/// The persist stages that were given out and are not reported as durable yet, and what the reports so far add up to.
+/// The persist stages that are in flight, and the index and term that the completed stages have made durable.
 #[derive(Debug)]
 pub(super) struct Pipeline {
     in_flight: VecDeque<InFlight>,
@@ -37,7 +37,7 @@ struct InFlight {
     overwritten_by: Option<u64>,
 }
 
-/// What raft-rs may be told after a report.
+/// The progress to pass to raft-rs after a report.
 #[derive(Debug, Default)]
 pub(super) struct Completed {
     /// The highest stage that counts as durable; 0 if the report changed nothing.
@@ -86,7 +86,7 @@ impl Pipeline {
         }
     }
 
-    /// A stage is given out.
+    /// Registers a stage that is handed to the driver.
     pub(super) fn start(&mut self, persist: &Persist) {
         let number = persist.number;
         self.commit = persist.hard_state.as_ref().map_or(self.commit, |state| state.commit);

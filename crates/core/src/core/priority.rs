@@ -11,13 +11,13 @@ use raft::{CAMPAIGN_TRANSFER, ProgressState};
 
 use super::Core;
 
-/// After so many election timeouts without a leader, priorities no longer count. A preferred member campaigns within
-/// two. For as long, a member that did not take over is not preferred as a successor.
+/// The number of election timeouts without a leader after which priorities no longer count. A preferred member
+/// campaigns within two. A member that failed to take over is passed over as a successor for the same time.
 const PREFERRED_TIMEOUTS: usize = 3;
 
-/// In the field `priority` of an answer to a heartbeat or an append: the sender could not lead now. It says so if it
-/// has a priority, a stalled state machine, or a disk that is nearly full. Only an answer to a heartbeat takes that
-/// back, because earlier versions never say it in the others.
+/// The value of `priority` in a heartbeat or append response whose sender could not lead now. A member sends it if its
+/// state machine is stalled, if its disk is nearly full, or if it has a priority and could not lead for another reason.
+/// Only a heartbeat response clears the mark, because earlier versions never set it in append responses.
 const CANNOT_LEAD: i64 = -1;
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(super) struct Priorities {
     commits: [u64; 2],
     /// The tick at which this leader last offered leadership to each member.
     offered: BTreeMap<u64, usize>,
-    /// The followers whose last answer to a heartbeat said [`CANNOT_LEAD`].
+    /// The followers that have reported [`CANNOT_LEAD`], and have not cleared it with a heartbeat response since.
     cannot_lead: BTreeSet<u64>,
 }
 
@@ -88,7 +88,7 @@ impl Core {
     /// Sets raft-rs's priority before a tick, a campaign, or the step of `message`.
     pub(super) fn update_priority(&mut self, message: Option<&Message>) {
         if message.is_some_and(|it| is_answer(it) || it.get_msg_type() == MessageType::MsgAppend) {
-            return; // it leads to no vote
+            return; // these messages cause no vote
         }
         let published = self.cluster.profile(self.raw.raft.id).priority();
         // The leader has chosen the target of a transfer, and has given up leading for it.

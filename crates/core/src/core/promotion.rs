@@ -18,8 +18,8 @@ pub fn has_caught_up(matched: u64, last: u64) -> bool {
 }
 
 impl Core {
-    /// The index up to which a member holds this leader's log, if that covers `index` and is enough for a promotion.
-    /// The verdict stands while the member answers: one entry in flight may be more than a tenth of a short log.
+    /// The member's matched index, if it covers `index` and is enough for a promotion. The member then counts as caught
+    /// up for as long as it answers, because one entry in flight may be more than a tenth of a short log.
     #[doc(hidden)]
     pub fn confirm_caught_up(&mut self, id: u64, index: u64) -> Option<u64> {
         let raft = &self.raw.raft;
@@ -31,7 +31,7 @@ impl Core {
         Some(held)
     }
 
-    /// Withdraws the verdict on members that no longer answer, fall behind, need a snapshot, or are no learners.
+    /// Stops counting members as caught up if they no longer answer, fall behind, need a snapshot, or are no learners.
     pub(in crate::core) fn tick_promotions(&mut self) {
         let mut caught_up = std::mem::take(&mut self.proposals.caught_up);
         caught_up.retain(|id| {

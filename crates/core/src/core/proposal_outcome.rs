@@ -1,4 +1,4 @@
-//! What the log shows of proposals that were appended or forwarded.
+//! Determines from the log the outcome of proposals that were appended or forwarded.
 
 use oarlock_logstore::{SnapshotMark, convert};
 use oarlock_membership::{ChangeEntry, ProposalId};
@@ -26,11 +26,11 @@ impl Core {
             if !p.forwarded.is_empty()
                 && let Some(id) = proposal_id(entry)
             {
-                p.forwarded.remove(id); // its acceptance was lost; its result is on its way
+                p.forwarded.remove(id); // the leader's reply was lost; applying the entry gives the result
             }
             while let Some(position) = p.positions.remove(entry.index) {
                 if entry.term != position.term {
-                    lost.push(position.into()); // another leader's entry stands where it stood
+                    lost.push(position.into()); // another leader has overwritten the entry
                 } else if position.forward.kind != ForwardKind::Normal
                     && entry.get_entry_type() == EntryType::EntryNormal
                 {
@@ -40,13 +40,14 @@ impl Core {
                 }
             }
         }
-        // What an earlier leader appended may be in a snapshot that is being installed. Then `positions_lost` decides.
+        // An earlier leader's entries may be in the snapshot that is being installed. `positions_lost` handles that
+        // case.
         if self.pipeline.installing.is_none() {
             if later {
                 // No entry of an earlier term can follow one of this term.
                 lost.extend(p.positions.remove_before_term(last.term).map(Queued::from));
             }
-            // Their leaders' terms are over, and the log does not hold them.
+            // These proposals were forwarded in terms that are over, and the log does not contain them.
             let over = p.forwarded.extract(|forward| forward.term < last.term);
             lost.extend(over.into_iter().map(Queued::free));
         }

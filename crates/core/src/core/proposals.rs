@@ -28,8 +28,8 @@ const MAX_CHANGES: usize = 64;
 /// How many forwarded proposals a leader remembers. If a forgotten one arrives again, it is appended a second time, and
 /// the window of applied ids gives it only one effect (O22).
 const MAX_SEEN: usize = 16_384;
-/// Forwarded conf changes that a leader remembers. They are appended one after the other, each when the one before has
-/// been applied, so none is forgotten while its proposer may still repeat it.
+/// How many forwarded conf changes a leader remembers. Each is appended only after the previous one is applied, so none
+/// is forgotten while its proposer may still repeat it.
 const MAX_SEEN_CHANGES: usize = 1024;
 
 #[derive(Debug)]
@@ -52,13 +52,14 @@ pub(super) struct Proposals {
     pub(super) committed_term: u64,
     /// Proposals that were forwarded to this node.
     pub(super) seen: SeenForwards,
-    /// The same for conf changes, because the window does not detect their duplicates.
+    /// Conf changes that were forwarded to this node. They are kept apart, because the window does not detect their
+    /// duplicates.
     pub(super) seen_changes: SeenForwards,
     /// The demotion or removal of this leader for which it transfers leadership, and the term in which it does.
     pub(super) transfer_for: Option<(ProposalId, u64)>,
     /// This node's last proposal to remove its own member.
     pub(super) own_removal: Option<Forward>,
-    /// The learners of which this leader has told a caller that they have caught up.
+    /// The learners that this leader has reported to a caller as caught up.
     pub(super) caught_up: BTreeSet<u64>,
 }
 
@@ -104,7 +105,7 @@ impl Proposals {
         }
     }
 
-    /// Whether no proposal waits, or waits for its outcome.
+    /// Whether no proposal is queued or waits for its outcome.
     pub(super) fn is_idle(&self) -> bool {
         self.needs_no_ticks() && self.waiting.is_empty() && self.positions.is_empty()
     }
@@ -191,8 +192,8 @@ impl Core {
     /// Withdraws proposals whose callers no longer wait. Returns, in order, those that were not appended or forwarded
     /// yet, and so certainly have no effect.
     ///
-    /// The time that it takes grows with `ids` and the proposals still waiting, not with what was appended: after a
-    /// partition, hundreds of thousands of deadlines may pass at once.
+    /// The cost grows with `ids` and the queued proposals, not with the appended ones: after a partition, hundreds of
+    /// thousands of deadlines may pass at once.
     #[must_use = "these are certain to have no effect, the others are not"]
     pub fn cancel(&mut self, ids: &[ProposalId]) -> Vec<ProposalId> {
         let p = &mut self.proposals;
@@ -270,7 +271,8 @@ impl Core {
         }
         let (id, leader, term) = (raft.id, raft.leader_id, raft.term);
         if std::mem::take(&mut self.proposals.has_bound) {
-            // Those that others forwarded while this node led are refused at once, so that they can try elsewhere.
+            // Proposals that were forwarded while this node led are refused at once, so that their senders can try the
+            // new leader.
             self.refuse_bound(&ProposeError::NotLeader { asked: id, leader });
         }
         let p = &mut self.proposals;
@@ -292,8 +294,8 @@ impl Core {
         }
     }
 
-    /// Proposals do not wait for earlier ones to be replicated. That saves processor time only from delays of several
-    /// milliseconds on, which every write between distant members would pay.
+    /// Appends the waiting proposals without waiting for earlier ones to be replicated. Waiting saves processor time
+    /// only with delays of several milliseconds, which every write between distant members would pay.
     fn append_waiting(&mut self) {
         while !self.proposals.waiting.is_empty() {
             match self.may_append() {
@@ -324,10 +326,10 @@ impl Core {
 
     /// Appends conf changes one at a time, each when the one before is applied.
     ///
-    /// If the one before is committed and only has to be applied, the next one waits, because a caller that was told of
-    /// a success must be able to request another change at once (etcd #15528). It also waits until a new leader has
-    /// committed an entry of its term, because raft-rs assumes a pending change until then. Behind an uncommitted
-    /// change, which may stay so for ever, it is refused.
+    /// If the previous change is committed but not applied, the next one waits, because a caller that was told of a
+    /// success must be able to request another change at once (etcd #15528). The next change also waits until a new
+    /// leader has committed an entry of its term, because raft-rs assumes a pending change until then. If the previous
+    /// change is uncommitted, which may last for ever, the next one is refused.
     fn append_changes(&mut self) {
         while !self.proposals.changes.is_empty() {
             match self.may_append() {
@@ -409,7 +411,7 @@ impl Core {
     /// Refuses the waiting proposals that are bound to a term. The others can wait for the next leader.
     fn refuse_bound(&mut self, error: &ProposeError) {
         let p = &mut self.proposals;
-        // The change that a transfer was begun for waits for the end of the transfer.
+        // The change that caused the transfer waits for the transfer to end.
         let waits =
             p.transfer_for.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
         let mut refused = Vec::new();

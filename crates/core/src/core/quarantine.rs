@@ -8,7 +8,7 @@ use crate::Quarantine;
 use crate::effects::Event;
 use crate::error::Verdict;
 
-/// What a leader remembers of another member's log.
+/// A leader's record of how far another member has acknowledged its log.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
     /// The leader's term.
@@ -20,8 +20,8 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// The entry that the log must still reach while its member is in `term` (M1). In a later term than the leader's,
-    /// another leader may have replaced what was acknowledged, unless it is committed.
+    /// The index that the member's log must still reach while the member is in `term` (M1). If that term is later than
+    /// the leader's, another leader may have replaced acknowledged entries that were not committed.
     pub(crate) fn must_reach(self, term: u64) -> u64 {
         if self.term < term { self.index.min(self.commit) } else { self.index }
     }
@@ -38,7 +38,8 @@ impl Core {
         self.check_acknowledged(Acknowledged { term, index, commit }, false);
     }
 
-    /// The same for a hello from `term`, which also shows whether its sender shares this member's history.
+    /// As [`handle_acknowledged`](Self::handle_acknowledged), for a hello from `term`. The hello also shows whether its
+    /// sender shares this member's history.
     #[doc(hidden)]
     pub fn handle_hello(&mut self, term: u64, hello: &HelloExtension) {
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
@@ -59,7 +60,8 @@ impl Core {
         }
     }
 
-    /// No stranger may make a quarantine permanent, so a verdict needs a common settled history (M19).
+    /// Puts the node into quarantine. A member of another cluster must not make that permanent, so a verdict needs a
+    /// shared, settled history (M19).
     pub(super) fn note_lost_entries(
         &mut self,
         acknowledged: u64,
@@ -119,7 +121,7 @@ impl Core {
         Err(Refused::NotNow("it contradicts a committed entry"))
     }
 
-    /// Whether no log with this member's committed entries has an entry of `term` at `index`. Terms never decrease, so
+    /// Whether an entry of `term` at `index` conflicts with this member's committed entries. Terms never decrease, so
     /// the last committed entry decides, and no older one has to be read.
     fn contradicts(&self, index: u64, term: u64) -> bool {
         let log = &self.raw.raft.raft_log;

@@ -100,14 +100,14 @@ impl Core {
         }
     }
 
-    /// Tries of rounds beyond the first, so far.
+    /// The number of read index requests that were retries.
     #[must_use]
     pub const fn read_retries(&self) -> u64 {
         self.reads.retries
     }
 
-    /// Starts or repeats a round, when there is reason to. Not without a leader, nor on a leader that has not committed
-    /// an entry of its term: then raft-rs would drop the request silently.
+    /// Starts or repeats a round if one is due. The round waits while there is no leader, or while this leader has not
+    /// committed an entry of its term, because raft-rs would drop the request silently.
     ///
     /// A leader's own read asks all followers. Asking the quickest one first was measured to be no faster.
     pub(super) fn flush_reads(&mut self) {

@@ -64,7 +64,7 @@ impl Core {
         let mut now = Now { role: self.role_change(), ..Now::default() }; // O1
         now.reads = self.reads_confirmed(&ready.take_read_states()); // O2, O24
 
-        let committed = ready.take_committed_entries(); // only where they end
+        let committed = ready.take_committed_entries(); // only a stand-in for the last committed entry
         assert!(!must_persist_before_apply(&committed, self.pipeline.durable_index())); // O3
         assert!(!should_wait_wal_sync(ready.entries(), &committed), "raft 0.7 never asks for this");
 
@@ -113,7 +113,8 @@ impl Core {
         now.messages.iter_mut().chain(&mut persisted_messages).for_each(|it| self.stamp(it)); // M11
         let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
         // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
-        // killed member would come back without entries that it had applied, until it has a leader again.
+        // killed member would then restart without entries that it had applied, and lack them until it has a leader
+        // again.
         let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // O5
         self.pipeline.start(&persist);
@@ -125,8 +126,8 @@ impl Core {
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
         let apply = ApplyStage { entries: self.next_to_apply() }; // O23
-        // Never `advance`: the synchronous call hides when an entry becomes committed, and so the difference of O4 and
-        // O7.
+        // Never call `advance`: the synchronous call hides when an entry becomes committed, which O4 and O7 have to
+        // distinguish.
         self.raw.advance_append_async(ready);
 
         let messages = persisted_messages;
@@ -163,7 +164,8 @@ impl Core {
         Some(RoleChange { vitals, new_leader })
     }
 
-    /// Everything up to this number is durable. Release from [`Held`](crate::Held) what has become due afterwards.
+    /// Reports that all stages up to `number` are durable. Afterwards, release the due stages from
+    /// [`Held`](crate::Held).
     pub fn handle_persisted(&mut self, number: u64) {
         let completed = self.pipeline.complete(number);
         if completed.number == 0 || self.removed {

@@ -1,8 +1,8 @@
-//! What a leader keeps for members that need a snapshot, or have got one (O37, O39).
+//! Keeps the leader's log and snapshot for members that need a snapshot or are restoring one (O37, O39).
 //!
-//! A member that restores for longer than the log lasts would need the next snapshot as soon as it is done. A leader
-//! cannot see when a restore ends. So the member stays on the list until it is lost or too far behind, which costs
-//! nothing while the member keeps up.
+//! If the log is compacted during a long restore, the member needs another snapshot as soon as it is done. A leader
+//! cannot see when a restore ends. So it tracks the member until the member is unreachable or too far behind, which
+//! costs nothing while the member keeps up.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use raft::eraftpb::{Message, MessageType};
 use super::Core;
 use crate::{Config, SnapshotWish};
 
-/// For so many election timeouts a copy of own data waits for a member that is lost, because another copy is costly.
+/// The number of election timeouts for which a snapshot of a state machine's own data is kept for an unreachable
+/// member, because another copy is costly.
 const COPY_WAITS_TIMEOUTS: usize = 60;
 
 #[derive(Debug, Default)]
@@ -54,8 +55,9 @@ impl Core {
         *delivered = if accepted { progress.pending_snapshot } else { 0 };
     }
 
-    /// A member that joins by a snapshot asks for one in each answer until it has one. raft-rs forgets the request only
-    /// when a transfer ends. If a last request comes after that, or the acknowledgement before, it would send another.
+    /// Clears a joining member's snapshot request when the member accepts an append. The member repeats the request in
+    /// each answer until it has a snapshot, and raft-rs clears it only when a transfer ends. If a request arrives after
+    /// that, or the acknowledgement before it, raft-rs would send a second snapshot.
     pub(super) fn end_snapshot_request(&mut self, answer: &Message) {
         if self.restoring.join_by_snapshot
             && answer.get_msg_type() == MessageType::MsgAppendResponse
@@ -67,8 +69,8 @@ impl Core {
         }
     }
 
-    /// A message to a member was lost. Silence alone does not count: the answers of a member that restores wait for
-    /// any change of the members that is committed meanwhile (O7).
+    /// Stops tracking an inactive member when a message to it was lost. Silence alone is not enough: a restoring member
+    /// holds back its answers if a membership change is committed meanwhile (O7).
     pub(super) fn forget_if_lost(&mut self, id: u64) {
         let silent = self.restoring.silent_ticks.get(&id).copied().unwrap_or(0);
         let copy_waits = self.has_own_data()

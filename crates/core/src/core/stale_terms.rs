@@ -14,7 +14,8 @@ impl Core {
     pub(super) fn answer_earlier_term(&mut self, message: &Message) -> bool {
         let kind = match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => MessageType::MsgAppendResponse,
-            // Not a refusal of the vote. That would count if the candidate has reached this term by itself meanwhile.
+            // A rejected vote would count against the candidate if it has reached this term meanwhile, so reject a
+            // pre-vote instead.
             MessageType::MsgRequestVote => MessageType::MsgRequestPreVoteResponse,
             _ => return false,
         };

@@ -1,6 +1,6 @@
 //! Support: the liveness of a peer's host stands in for heartbeats, so that an idle node needs no ticks (H7).
 //!
-//! All of this only decides when an election is held. No vote, commit or read rests on it.
+//! Support only affects when an election is held. No vote, commit or read depends on it.
 
 use oarlock_wire::levels::HISTORY;
 use raft::eraftpb::{Message, MessageType};
@@ -8,21 +8,21 @@ use raft::{ProgressState, StateRole};
 
 use super::Core;
 
-/// The peers that supported this node when it was told last, and the term in which they did.
+/// The peers that supported this node at the last `handle_support`, and the term at that time.
 #[derive(Debug, Default)]
 pub(super) struct Support {
     term: u64,
     supporters: Vec<u64>,
     silent: Vec<u64>,
-    /// Whether the supporters of a leader are a majority with it.
+    /// Whether a leader and its supporters form a majority.
     is_majority: bool,
-    /// Whether a voter has a priority, so that its leader has to know at all times whether it keeps up (M7).
+    /// Whether a voter has a priority. The leader then always has to know whether that voter keeps up (M7).
     has_preferred: bool,
 }
 
 impl Core {
-    /// For an owner that watches the hosts of the peers, and begins all [campaigns](Self::handle_campaign) itself. Call
-    /// it before each tick, and whenever the lists change.
+    /// Reports which peers are alive, for a driver that watches the peers' hosts and starts all
+    /// [campaigns](Self::handle_campaign) itself. Call it before each tick, and whenever the lists change.
     ///
     /// `supporters` are alive, and lead this node or follow it in its term. They count as heard. The hosts of the
     /// `silent` peers have not been heard for an election timeout. A follower forgets a leader that has ended its
@@ -49,7 +49,8 @@ impl Core {
                 }
             }
             if has_lost && !is_majority {
-                // The silence counts. Check-quorum comes after one more round of heartbeats.
+                // The peers have been silent for a timeout already, so check-quorum runs after one more round of
+                // heartbeats.
                 raft.election_elapsed = raft.election_elapsed.max(timeout - 2);
             }
         } else {
@@ -125,8 +126,8 @@ impl Core {
         }
     }
 
-    /// Whether ticks would do nothing but what [support](Self::handle_support) stands in for. A follower on a `silent`
-    /// host is no work for its leader.
+    /// Whether the node needs no ticks, because [support](Self::handle_support) replaces all that they would do. A
+    /// leader ignores followers on `silent` hosts.
     #[must_use]
     pub fn is_idle(&self, silent: &[u64]) -> bool {
         let (raft, supporters) = (&self.raw.raft, &self.support.supporters);
@@ -150,7 +151,8 @@ impl Core {
             return self.cluster.profile(raft.id).priority() == 0;
         }
         if raft.state != StateRole::Leader {
-            // The commit of its last entries is on its way. Asleep, it would drop them from memory, and read them back.
+            // A follower stays awake until its last entries are committed. Sleeping would drop them from memory, and
+            // they would have to be read back.
             return committed == last
                 && supporters.contains(&raft.leader_id)
                 && !self.cluster.awaits_promotion(raft.id);

@@ -123,7 +123,8 @@ impl Core {
     }
 
     /// Starts an election now. Does nothing if this node must not campaign: it is no voter, a snapshot or a conf change
-    /// is still to be applied, or, with leases, its promise to a leader is in force.
+    /// is still to be applied, it is the only voter and its log is not durable yet, or, with leases, its promise to a
+    /// leader is in force.
     pub fn handle_campaign(&mut self) {
         if self.is_driven()
             && !self.installing()

@@ -44,7 +44,7 @@ pub fn level_gate(
     Ok(Gate::new(reads.lower(cap).higher(needed), rises.clone()))
 }
 
-/// What a node knows of itself when it says hello to a peer.
+/// The state of this node that goes into its hello to a peer.
 #[derive(Debug)]
 pub struct LocalNode<'a> {
     /// The member id of this node.
@@ -61,7 +61,7 @@ pub struct LocalNode<'a> {
     pub durable: u64,
     /// The members as applied, for its peer URLs and the limit of learners.
     pub cluster: &'a Cluster,
-    /// What its peers have acknowledged, in the term `matched_term`.
+    /// The last index that each peer has acknowledged, in the term `matched_term`.
     pub matched: &'a BTreeMap<u64, u64>,
     /// The term in which the peers acknowledged `matched`.
     pub matched_term: u64,

@@ -7,8 +7,8 @@ use oarlock_wire::levels::{Gate, HISTORY};
 
 use crate::{Config, Core};
 
-/// The levels that an [absent founder](absent_founders) is taken to read: those of the last release without history
-/// ids, unless it has said that it reads less.
+/// The levels that an [absent founder](absent_founders) is assumed to read: those of the last release without history
+/// ids, unless the founder has reported lower ones.
 pub fn absent_founder_reads(gate: &Gate, id: u64) -> Levels {
     gate.reads(id).unwrap_or(Levels::ALL).lower(Levels::new(HISTORY - 1, u32::MAX))
 }

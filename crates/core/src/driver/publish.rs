@@ -21,8 +21,8 @@ impl Attributes {
         AttributeUpdate::Publish { member, name, client_urls, birth }
     }
 
-    /// What `member` still has to publish: `wanted`, or else its known attributes, with the id of its data directory.
-    /// `None` if the applied cluster shows all of that.
+    /// The update that `member` still has to publish: `wanted`, or else its known attributes, with the id of its data
+    /// directory. `None` if the applied cluster already has these values.
     pub fn unpublished(
         wanted: Option<Self>,
         member: &Member,

@@ -16,7 +16,7 @@ use crate::{
 pub trait Driver {
     /// An error that ends the node.
     type Error: From<LogError>;
-    /// What [`prepare`](Self::prepare) tells [`write`](Self::write) about the same Ready.
+    /// The value that [`prepare`](Self::prepare) passes to [`write`](Self::write) for the same Ready.
     type WriteHint;
 
     /// The core, and the messages that wait for a write or for a conf change.
@@ -125,8 +125,8 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
     }
 }
 
-/// Takes a follower's acknowledgement of new entries out of a Ready, if it waits for nothing but their sync (O7). Of
-/// several, the last says all that the others say.
+/// Takes a follower's acknowledgement of new entries out of a Ready, if it waits only for their sync (O7). The last
+/// acknowledgement supersedes earlier ones in the same Ready.
 fn take_writers_ack(driver: &mut impl Driver, effects: &mut Effects) -> Option<Message> {
     let (Effects { now, persist, after_persist, .. }, (core, held)) = (effects, driver.parts());
     let &Message { to, term, .. } = after_persist.messages.last()?;
@@ -174,7 +174,7 @@ pub fn apply_members<D: Driver>(
     reply: impl FnOnce(&mut D, MembersApplied),
 ) -> Result<(), D::Error> {
     let members = entry.apply_to(core(driver));
-    driver.handle_events()?; // the transport learns of it before the state machine does
+    driver.handle_events()?; // the transport learns of the change before the state machine does
     reply(driver, members);
     release(driver); // O7
     Ok(())

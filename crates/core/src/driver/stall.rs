@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Whether a disk keeps its node waiting for too long: `waits` is how long the oldest write has taken so far, and the
-/// read without which nothing more is applied.
+/// Whether the disk has stalled. `waits` are the ages of the oldest write, and of the read that the apply loop waits
+/// for.
 pub fn has_stalled(waits: [Option<Duration>; 2], election_timeout: Duration) -> bool {
     waits.into_iter().flatten().any(|wait| wait > election_timeout)
 }
@@ -24,8 +24,8 @@ pub struct WriteLatency {
 }
 
 impl WriteLatency {
-    /// The leader's log ends at `last_index`, and the member has it up to `durable`. Returns how long the entry that
-    /// was measured took, if it is durable now.
+    /// Updates the measurement: the leader's log ends at `last_index`, and the member holds it up to `durable`. Returns
+    /// the latency of the measured entry, if that entry has become durable.
     pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) -> Option<Duration> {
         let ended = self.pending.take_if(|(index, _)| *index <= durable);
         let took = ended.map(|(_, since)| now.saturating_duration_since(since));
@@ -61,10 +61,10 @@ pub struct Trailing {
 }
 
 impl Trailing {
-    /// A write is not slow unless it takes this much longer than [`SLOWER_FACTOR`] allows. Less would not pay for an
-    /// election, and may be the scheduler's doing.
+    /// A write is slow only if it takes this much longer than [`SLOWER_FACTOR`] allows. A smaller difference is not
+    /// worth an election, and may come from the scheduler.
     const MARGIN: Duration = Duration::from_millis(10);
-    /// So many slow writes in a row, over so many election timeouts, show a slow disk.
+    /// A disk is slow after `WRITES` slow writes in a row that span `TIMEOUTS` election timeouts.
     const WRITES: u32 = 4;
     const TIMEOUTS: u32 = 2;
 
@@ -73,8 +73,8 @@ impl Trailing {
         self.run.is_some()
     }
 
-    /// A write has taken `own` here, and `fastest` on another voter. Returns whether the disk is slow, and then begins
-    /// anew.
+    /// Records a write that took `own` here and `fastest` on another voter. Returns whether the disk is slow; if so,
+    /// the count starts again.
     pub fn observe(
         &mut self,
         now: Instant,

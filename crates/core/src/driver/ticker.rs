@@ -30,8 +30,8 @@ impl Ticker {
         self.postponed = self.next.map(|due| until.clamp(due, latest(due)));
     }
 
-    /// As [`postpone`](Self::postpone), right after a tick that came only for its bound. At least one tick was dropped
-    /// before that, so the next may come early.
+    /// As [`postpone`](Self::postpone), right after a tick that fired only because a postponement reached its limit. At
+    /// least one tick was dropped before that, so the next one may come early.
     pub fn keep_postponing(&mut self, until: Instant, intervals: u32) {
         self.next = self.next.min(Some(until));
         self.postpone(until, intervals);
@@ -56,8 +56,8 @@ impl Ticker {
         self.next.is_none()
     }
 
-    /// Returns the ticks to make now, and how many are skipped: after a pause at most two are made up for, or a process
-    /// that was suspended would start an election for no other reason.
+    /// Returns the number of ticks to run now, and the number of skipped ticks. After a pause at most two ticks run, or
+    /// a process that was suspended would start a needless election.
     pub fn take(&mut self, now: Instant) -> (u32, u64) {
         if self.postponed.is_some_and(|until| now < until) {
             return (0, 0);

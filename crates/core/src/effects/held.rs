@@ -39,7 +39,7 @@ impl Held {
         std::iter::from_fn(|| self.pop_due(acknowledged, change_applied)).collect()
     }
 
-    /// The first of these.
+    /// Removes and returns the first stage, if it is due.
     pub(crate) fn pop_due(
         &mut self,
         acknowledged: u64,
@@ -71,10 +71,10 @@ impl Held {
 
 /// Drops messages that must not or need not be sent; the order of the others is unchanged.
 ///
-/// Dropped are messages to members that were [removed](crate::Core::gone), and, of several accepting
-/// `MsgAppendResponse`s to the same member in the same term, all but the newest, which says all that the older ones
-/// say. Rejections carry what probing needs, so all of them stay. (etcd's `processMessages` keeps one response of a
-/// batch whatever it says and whomever it is for; raft-rs may put out responses of several terms together.)
+/// Messages to [removed](crate::Core::gone) members are dropped. Of several accepting `MsgAppendResponse`s to the same
+/// member in the same term, only the newest stays, because it supersedes the others. All rejections stay, because
+/// probing needs them. (etcd's `processMessages` keeps one response per batch, regardless of its content and recipient;
+/// raft-rs may emit responses of several terms together.)
 #[doc(alias = "processMessages")]
 #[must_use]
 pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<Message> {

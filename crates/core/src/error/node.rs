@@ -100,9 +100,9 @@ pub enum StartError {
         /// The index of the snapshot's head.
         snapshot: u64,
     },
-    /// `Recovered::cluster` was given another [limit of learners](oarlock_membership::Cluster::with_max_learners) than
-    /// the log is kept with. Replaying the log with that limit would give this node other members than the rest of the
-    /// cluster has.
+    /// `Recovered::cluster` was given a [limit of learners](oarlock_membership::Cluster::with_max_learners) that
+    /// differs from the limit stored in the log. Replaying the log with the new limit would give this node other
+    /// members than the rest of the cluster has.
     #[error(
         "max_learners is {kept} in this member's log, and Cluster::with_max_learners has set {given}: leave that call \
          out, and change the limit with Config::max_learners"

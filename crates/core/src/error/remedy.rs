@@ -1,8 +1,8 @@
-//! What an operator does about a refused start (M21). The server, `NodeSetup` and the service only word it.
+//! The operator's remedies for a refused start (M21). The server, `NodeSetup` and the service only phrase them.
 
 use std::fmt;
 
-/// The steps that end a refusal.
+/// The steps that an operator takes after a refused start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {

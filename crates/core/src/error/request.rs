@@ -25,9 +25,9 @@ pub enum ProposeError {
         /// The leader that it knows; 0 if it knows none.
         leader: u64,
     },
-    /// The proposal was meant for one term (`NodeHandle::propose_in_term`), and
-    /// this member does not lead in it, or lost the leadership before the proposal was committed. It has no effect.
-    /// What it was based on may have changed: leave further decisions to the present leader.
+    /// The proposal was bound to one term (`NodeHandle::propose_in_term`), and this member does not lead in that term,
+    /// or lost the leadership before the proposal was committed. The proposal has no effect. The state on which it was
+    /// based may have changed, so leave further decisions to the present leader.
     #[error("this member does not lead in term {term}")]
     NotLeaderInTerm {
         /// The term that the proposal names.
@@ -55,7 +55,7 @@ pub enum ProposeError {
     /// This node, or the one that was asked, is no longer a member.
     #[error("not a member of the cluster")]
     NotMember,
-    /// This node's log has lost entries, so it takes no part in the cluster: see
+    /// This node's log has lost entries or has diverged, so the node takes no part in the cluster: see
     /// [`Status::quarantined`](crate::Status::quarantined).
     #[error("the node is in quarantine: its log has lost entries, or has diverged")]
     Quarantined,
@@ -172,7 +172,7 @@ pub enum ReadError {
     /// Too many reads are waiting.
     #[error("busy: {0}")]
     Busy(Busy),
-    /// The log of the node has lost entries. Its state may stay outdated for ever.
+    /// The node's log has lost entries or has diverged. Its state may stay outdated for ever.
     #[error("the node is in quarantine: its log has lost entries, or has diverged")]
     Quarantined,
     /// The node has stopped.

@@ -62,7 +62,7 @@ pub enum Unwelcome {
         /// The limit of another one.
         theirs: u64,
     },
-    /// A listed founder belongs to another cluster, beside which no second one is bootstrapped.
+    /// A listed founder already belongs to another cluster, so no second cluster is bootstrapped.
     #[error(
         "a founder's address has answered for cluster {theirs:x}, and these machines are not replaced yet: {}; to grow \
          that cluster, add this member there and let it join; to replace it, start all founders with empty directories",
@@ -96,7 +96,7 @@ pub enum Unwelcome {
         /// The id of the contacts' cluster.
         theirs: u64,
     },
-    /// Members of its own history have shown that this data directory must take no part any more.
+    /// Members with the same history have proved that this data directory must no longer take part in the cluster.
     #[error("member {id:x} {verdict}: {}", verdict.remedy())]
     #[non_exhaustive]
     Verdict {
@@ -108,7 +108,7 @@ pub enum Unwelcome {
 }
 
 impl Unwelcome {
-    /// What the operator does about it.
+    /// The operator's remedy for this error.
     #[must_use]
     pub const fn remedy(&self) -> Remedy {
         match self {
@@ -123,7 +123,7 @@ impl Unwelcome {
         }
     }
 
-    /// The end of the member `id` for this verdict.
+    /// The error that stops member `id` because of `verdict`.
     #[doc(hidden)]
     #[must_use]
     pub const fn by_verdict(id: u64, verdict: Verdict) -> Self {

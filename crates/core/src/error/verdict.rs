@@ -37,7 +37,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// What the operator does about it.
+    /// The operator's remedy for this verdict.
     #[must_use]
     pub const fn remedy(self) -> Remedy {
         match self {

@@ -6,7 +6,7 @@ use raft::eraftpb::{Entry, EntryType};
 /// The number of bytes that are read at a time to find them.
 const CHUNK: u64 = 1 << 20;
 
-/// The indexes of the conf changes of a log, up to an index after which the log was not searched.
+/// The indexes of the conf changes in a log. The log has been searched up to the index `through`.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfChangeIndex {
     /// Ascending.

@@ -26,7 +26,7 @@ impl Fetch {
         Self { context: None, range, max_bytes }
     }
 
-    /// Reads as many entries as fit into one message, or into one piece for the state machine. This may wait for a
+    /// Reads as many entries as fit into one message, or into one batch for the state machine. This may wait for a
     /// disk.
     ///
     /// # Errors

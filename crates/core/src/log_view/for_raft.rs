@@ -28,11 +28,11 @@ impl Storage for LogView {
         if low >= high {
             return Ok(Vec::new());
         }
-        // Only a `Core` sets `fetches`, and it gives its view to raft-rs alone, which calls this for three reasons. For
-        // entries that a follower lacks, it can wait. Committed entries are requested while it creates a Ready. In all
-        // other cases it searches for conf changes that are not applied (`Raft::hup`, `Raft::maybe_commit_by_vote`),
-        // and the answer is only valid for that, because the real one would load all entries that are not applied.
-        // raft-rs 0.7 searches without a limit, and its master branch in limited pages.
+        // Only a `Core` sets `fetches`, and only raft-rs uses its view. raft-rs calls this for three reasons. It reads
+        // entries for a follower, and can wait for those. It reads committed entries while it creates a Ready. In all
+        // other cases it searches for unapplied conf changes (`Raft::hup`, `Raft::maybe_commit_by_vote`), and gets
+        // placeholders that suit only this search, because a real answer would load all unapplied entries. raft-rs 0.7
+        // searches without a limit, and its master branch in limited pages.
         match (max_size.into(), &self.fetches) {
             (max_bytes, Some(fetches)) if context.can_async() => {
                 let max_bytes = max_bytes.unwrap_or(u64::MAX);

@@ -4,8 +4,8 @@ use oarlock_membership::History;
 use oarlock_wire::history;
 use raft::eraftpb::Entry;
 
-/// The ids that a log holds. They count before their entries are applied, because a member greets its peers while it
-/// replays (M1, M11).
+/// The ids that a log holds. They count before their entries are applied, because a member makes handshakes while it
+/// replays its log (M1, M11).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoggedIds {
     /// Ascending by index. Only a rescue adds a second one.
@@ -25,7 +25,8 @@ impl LoggedIds {
         self.births.clear();
     }
 
-    /// That snapshot is restored. A loop that announces snapshots in a form of its own brings their head only now.
+    /// Records the history of a restored snapshot. A driver that announces snapshots in its own format provides their
+    /// head only at this point.
     pub(crate) fn restore(&mut self, history: Option<History>) {
         if self.histories.is_empty() {
             self.histories.extend(history);
@@ -63,7 +64,7 @@ impl LoggedIds {
     }
 }
 
-/// What a member knows of its history.
+/// A member's history id, and whether it is final.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryState {
     /// The last history id in its log.

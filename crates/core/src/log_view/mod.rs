@@ -117,8 +117,8 @@ impl LogView {
             let detail = format!("entries {first} to {last} do not continue index {}", start.index);
             return Err(LogError::Corrupt { detail, place: None });
         }
-        // The term of the entry before the first is known for the snapshot and for index 0. Otherwise the first entry's
-        // term is used.
+        // The term of the entry before the first is known only for the snapshot and for index 0. Otherwise the first
+        // entry serves as the dummy, and the view begins after it.
         let dummy = if first == start.index + 1 {
             (start.index, start.term)
         } else if first <= 1 {
@@ -387,7 +387,7 @@ impl LogView {
             }
         }
         let next = range.start + entries.len() as u64;
-        // The log may stop earlier than asked; a hole must not follow.
+        // The read from the log may end early, and the cached entries must not follow after a gap.
         if self.tail.first().is_some_and(|first| first <= next) {
             for entry in self.tail.range(next, range.end) {
                 if !take(entry.clone(), &mut entries, &mut budget) {

@@ -48,8 +48,8 @@ pub struct Difference {
     pub members: Vec<u64>,
 }
 
-/// Collects the fingerprints of one comparison, and finds the members that differ. Snapshots hold nothing of a
-/// comparison: a damaged state stays damaged, so the next comparison finds it.
+/// Collects the fingerprints of one comparison, and finds the members that differ. Snapshots do not store comparisons:
+/// a damaged state stays damaged, so the next comparison finds it.
 #[derive(Debug, Default)]
 pub struct Fingerprints {
     voters: BTreeSet<u64>,
@@ -65,8 +65,8 @@ impl Fingerprints {
         &self.known
     }
 
-    /// The entry at `index`, of `term`, begins a comparison among the members of `cluster`. Returns a difference in the
-    /// one before that was not decided, because not every voter had answered.
+    /// Begins a comparison among the members of `cluster` at the entry `index`, of `term`. Returns a difference from
+    /// the previous comparison, if that was still undecided because not every voter had answered.
     pub fn begin(&mut self, index: u64, term: u64, cluster: &Cluster) -> Option<Difference> {
         let undecided = self.find_difference(true);
         self.term = term;

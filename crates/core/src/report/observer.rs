@@ -123,7 +123,7 @@ impl ProposalTimes {
     }
 }
 
-/// What has made no progress.
+/// The part of a node that has stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Stalled {
@@ -178,7 +178,7 @@ stats! {
     reads_by_lease,
     /// Linearizable reads that ended without an answer.
     reads_failed,
-    /// Tries of read rounds beyond the first (etcd's `slow_read_indexes_total`).
+    /// Retries of read index requests (etcd's `slow_read_indexes_total`).
     read_retries,
     /// Entries applied.
     applied,

@@ -146,9 +146,9 @@ pub struct RefusalStatus {
     pub kind: &'static str,
     /// The reason, as the refusing side wrote it, with advice if there is any.
     pub reason: String,
-    /// How many milliseconds ago this refusal came first, without another one or a connection since.
+    /// How many milliseconds ago this refusal first occurred, with no other refusal or connection since.
     pub since_ms: u64,
-    /// How many milliseconds ago it came last. It is repeated with every attempt to connect.
+    /// How many milliseconds ago this refusal last occurred. It is repeated with every attempt to connect.
     pub last_ms: u64,
 }
 
@@ -259,7 +259,7 @@ pub struct Status {
     pub promise_ms: u64,
     /// Whether this leader has a lease, and answers lease reads alone.
     pub leased: bool,
-    /// Set if the log has lost entries, so that this node no longer takes part in the cluster.
+    /// Set if the log has lost entries or has diverged, so that this node no longer takes part in the cluster.
     pub quarantined: Option<Quarantine>,
     /// Whether the oldest write, or the read of entries to apply, is older than an election timeout.
     pub disk_stalled: bool,
@@ -270,7 +270,7 @@ pub struct Status {
     pub comparison: Comparison,
     /// The node's counters since its start.
     pub stats: crate::Stats,
-    /// What the last snapshot has [found wrong](crate::SnapshotView::fault) with the state.
+    /// The [fault](crate::SnapshotView::fault) that the last snapshot found in the state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_fault: Option<String>,
     /// Whether the disk is nearly full, so that this member refuses commands.

@@ -1,5 +1,5 @@
-//! Events of a node for several subscribers (O41). Knows no threads of the node: the driver reports an
-//! [`ObservedState`], and the events are the differences between two such states.
+//! Delivers a node's events to several subscribers (O41). This module does not know the node's threads: the driver
+//! reports an [`ObservedState`], and the events are the differences between two such states.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -60,7 +60,7 @@ pub enum NodeEvent {
         index: u64,
     },
     /// The subscriber was more than [`Subscription::CAPACITY`] events behind, and these were dropped. The next events
-    /// lead from what the subscriber has read to the present.
+    /// describe the changes between the last event that it read and the present state.
     Lagged,
     /// A comparison has shown that members have different states. Each further one that does is reported too.
     StatesDiffer(Difference),
@@ -96,7 +96,7 @@ impl fmt::Display for NodeEvent {
     }
 }
 
-/// Everything that events tell about.
+/// The state of a node from which events are derived.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedState {
     pub leads_in: Option<u64>,
@@ -155,7 +155,7 @@ impl ObservedState {
             NodeEvent::MembersChanged(cluster) => self.cluster = Some(Arc::clone(cluster)),
             NodeEvent::SnapshotTaken { index } => self.snapshot_taken = *index,
             NodeEvent::SnapshotInstalled { index } => self.snapshot_installed = *index,
-            // An alarm ends without an event. So a subscriber that has lagged is told again of those that stand.
+            // No event marks the end of an alarm, so a subscriber that has lagged gets the active alarms again.
             NodeEvent::Lagged | NodeEvent::StatesDiffer(_) | NodeEvent::SnapshotFault { .. } => {}
         }
     }
@@ -270,7 +270,7 @@ impl Subscribers {
         self.deliver(|list| change(&mut list.present));
     }
 
-    /// The node has ended: it neither leads nor has peers, and no event follows those that say so.
+    /// Ends all subscriptions when the node ends. The last events report the loss of leadership and of all peers.
     pub fn close(&self) {
         self.deliver(|list| {
             (list.present.leads_in, list.present.leader) = (None, 0);

@@ -6,7 +6,7 @@
 //!
 //! - `return` makes the operation fail, where it can;
 //! - `return(abort)` aborts the process;
-//! - `sleep(250)` and a callback do what they say.
+//! - `sleep(250)` waits for 250 ms, and a callback is called.
 
 /// A named point in the node with this id. A third argument is the return value of an injected failure.
 #[doc(hidden)]

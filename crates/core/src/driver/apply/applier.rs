@@ -127,8 +127,8 @@ impl Applier {
         &self.members
     }
 
-    /// Takes the next committed entry. `ask_core` has [`apply_members`](crate::driver::ready_loop::apply_members)
-    /// called, and returns the result.
+    /// Takes the next committed entry. `ask_core` must call [`apply_members`](crate::driver::ready_loop::apply_members)
+    /// and return its result.
     ///
     /// # Errors
     /// The entry leaves a gap or cannot be read, or `ask_core` has failed. The node has to end.
@@ -195,8 +195,8 @@ impl Applier {
         if reads.covers(needed) { Ok(()) } else { Err(NodeError::Level { index, needed, reads }) }
     }
 
-    /// Begins the restore of a leader's snapshot at `index`. Returns what `open` returns, with the head as this member
-    /// takes it.
+    /// Begins the restore of a leader's snapshot at `index`. Returns the head and content from `open`; a head without a
+    /// learner limit inherits this member's.
     ///
     /// # Errors
     /// The snapshot is not newer than the state, cannot be opened, or is of a level that this member does not read.
@@ -231,7 +231,7 @@ impl Applier {
     #[must_use]
     pub fn may_take_view(&self) -> bool {
         self.applied.0 > 0
-            && self.applied.0 >= self.state_applied // a state that is ahead of the log is not this index's (O9)
+            && self.applied.0 >= self.state_applied // otherwise the state is ahead of this index (O9)
             && !self.members.conf_state.get_voters().is_empty()
     }
 

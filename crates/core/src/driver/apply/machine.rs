@@ -26,7 +26,7 @@ impl<S: StateMachine> Machine<S> {
         Self { state, level, has_batches, batch_end: None, outputs: Vec::new() }
     }
 
-    /// Tells the machine its level, if it was told another one last. Call it before each step.
+    /// Calls `level_changed` if `level` differs from the last level reported. Call it before each step.
     pub fn follow_level(&mut self, level: u32) {
         if self.level != level {
             self.level = level;

@@ -1,4 +1,4 @@
-//! What follows the file of a snapshot: its mark, the compaction of the log, and the removal of older files.
+//! The steps after a snapshot's file is written: its mark, the compaction of the log, and the removal of older files.
 
 use std::collections::VecDeque;
 
@@ -165,7 +165,7 @@ impl Compactor {
     /// The log could not be read.
     pub fn compact(&mut self, core: &mut Core, oldest_sent: Option<u64>) -> Result<(), LogError> {
         if let Some(len) = self.snapshot_len {
-            // In a long log, new entries take the place of those that were kept behind the snapshot.
+            // In a long log, the entries after the snapshot also count against the catch-up limit.
             let most = self.catch_up_bytes(len).max(short_log(&self.settings));
             self.allow(self.log_sizes.beyond(core.applied(), most));
         }

@@ -15,8 +15,9 @@ use crate::util::failpoint::fail_point;
 use crate::util::failpoint::injected;
 use crate::{NodeError, SnapshotView, StartError};
 
-/// Makes a snapshot of `member` durable, unless `stop` is set meanwhile; without a view, a head without content.
-/// Returns its announcement, which then has a length of 0. It [hurries](SnapshotSink::hurry) once `is_urgent` is set.
+/// Writes a durable snapshot of `member`, unless `stop` is set meanwhile. Without a view, it writes a head without
+/// content. Returns the snapshot's announcement, whose length is 0 for such a head. The write
+/// [hurries](SnapshotSink::hurry) once `is_urgent` is set.
 ///
 /// # Errors
 /// The store's or the view's. Nothing is lost, since the log is not compacted.

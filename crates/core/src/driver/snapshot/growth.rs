@@ -2,26 +2,28 @@
 
 use crate::Config;
 
-/// Beside a state of up to this many times [`Config::snapshot_bytes`], the log may grow as large as the state. It then
-/// takes less of the disk than its prepared and spare segments.
+/// For a state of up to this many times [`Config::snapshot_bytes`], the log may grow as large as the state. Such a log
+/// takes less disk space than its prepared and spare segments.
 const MEDIUM_STATE: u64 = 8;
 
-/// The bytes of log up to which the disk does not matter.
+/// The log size in bytes below which disk usage is negligible.
 pub(super) fn short_log(settings: &Config) -> u64 {
     settings.snapshot_bytes.saturating_mul(MEDIUM_STATE)
 }
 
-/// The bytes of log that belong beside a snapshot of `len` bytes: as many, or half of a large one. The disk holds them
-/// and two snapshots while the next one is written, and should stay within three times the state.
+/// The bytes of log to allow with a snapshot of `len` bytes: the snapshot's size, or half of it for a large snapshot.
+/// While the next snapshot is written, the disk holds this log and two snapshots, which should stay within three times
+/// the state.
 pub(super) fn log_beside(len: u64, settings: &Config) -> u64 {
     len.min(short_log(settings).max(len / 2))
 }
 
-/// Whether the log has grown enough, by `since` bytes after a snapshot of `last` bytes, to write a state of `state`
-/// bytes; 0 if its size is not known. Up to [`Config::small_state_bytes`], any growth is enough.
+/// Whether the log has grown enough for the next snapshot. `since` is the growth, `last` the size of the last snapshot,
+/// and `state` the size of the state, or 0 if that is unknown; all in bytes. For a state of up to
+/// [`Config::small_state_bytes`], any growth is enough.
 ///
-/// A state that only grows is always larger than what the log has grown by. So it counts as no larger than the last
-/// snapshot, or half of itself: a restart then reads at most about half of such a state from the log.
+/// A state that only grows is always larger than the log's growth. So its size is capped at the last snapshot's size or
+/// half its own, whichever is more. A restart then reads at most about half of such a state from the log.
 pub(super) fn has_grown(state: u64, last: u64, since: u64, settings: &Config) -> bool {
     let state = if state == 0 { last } else { state.min(last.max(state / 2)) };
     state <= settings.small_state_bytes || since >= log_beside(state, settings)

@@ -37,9 +37,8 @@ impl LogSizes {
         }
     }
 
-    /// The highest index after which more than `limit` bytes of entries follow, up to `end`; 0 if there are not so
-    /// many. Entries from before this node was started are not counted: the compaction before left no more than the
-    /// limit.
+    /// The highest index that is followed by more than `limit` bytes of entries up to `end`; 0 if there is none.
+    /// Entries from before this node's start are not counted, because the previous compaction left at most the limit.
     pub(super) fn beyond(&self, end: u64, limit: u64) -> u64 {
         let mut bytes = 0;
         let up_to_end = self.pieces.iter().rev().skip_while(|piece| piece.last > end);

@@ -16,7 +16,7 @@ use crate::driver::apply::Applier;
 pub struct Written {
     /// The last entry that the snapshot covers.
     pub index: u64,
-    /// Bytes of its content; 0 if it has none that followers can be sent.
+    /// The size of the snapshot in bytes; 0 if it has no content for followers.
     pub len: u64,
 }
 
@@ -91,7 +91,7 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Entries of so many bytes were applied.
+    /// Counts the bytes of applied entries.
     pub const fn applied(&mut self, bytes: u64) {
         self.bytes_since_snapshot += bytes;
     }
@@ -121,7 +121,7 @@ impl SnapshotSchedule {
 
     fn ended(&mut self, written: Option<Written>) {
         self.writing = false;
-        // Followers that still need a snapshot will ask again, except after a head, which was not for them.
+        // Followers that still need a snapshot will ask again. After a head without content, their request stays open.
         self.follower_needs_snapshot &= written.is_some_and(|written| written.len == 0);
         // A newer snapshot may have been installed meanwhile.
         if let Some(written) = written.filter(|new| new.index >= self.written.index) {
