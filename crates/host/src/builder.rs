@@ -279,10 +279,10 @@ impl HostBuilder {
         if dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
-        // The directories of snapshots are opened later, when the working directory may be another.
+        // Snapshot directories are opened later, when the working directory may have changed.
         let dir = snapshot_vfs.absolute(&dir).unwrap_or(dir);
-        // A member that replayed a split from before its addition would have keys of other groups, and a child
-        // whose state only a learner had could elect no leader (H9).
+        // A member that replayed a split from before it was added would hold keys of other groups. A child whose state
+        // only a learner held could not elect a leader (H9).
         let config = config.join_by_snapshot(true);
         let config = config.learners_trail_leader(true);
         let waits = config.wait_for_founders.unwrap_or(false);

@@ -15,7 +15,7 @@ use crate::peers::{Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
 
-/// The most passes whose messages share bundles. A worker that finds no more sends at once.
+/// The most passes whose messages share bundles. A worker that finds the queue empty sends at once.
 pub(crate) const PASSES_PER_TURN: usize = 64;
 /// No further group is added to a round that has written this many bytes.
 const ROUND_BYTES: u64 = 1 << 20;
@@ -33,7 +33,7 @@ pub(crate) struct Engine {
     pub(crate) meters: Meters,
 }
 
-/// The groups that have written, and wait for the sync.
+/// One group commit: the groups that have appended to the log, and wait for the shared sync.
 #[derive(Default)]
 pub(crate) struct Round {
     replicas: Vec<Arc<Replica>>,
@@ -58,7 +58,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Runs some passes, and sends their messages together. Returns whether there was one.
+    /// Runs some passes, and sends their messages together. Returns whether any pass ran.
     pub(crate) fn pass(&self) -> bool {
         let mut passes = 0;
         let (_turn, _hold) = (self.watchdog.enter(), self.links.hold());
@@ -70,7 +70,7 @@ impl Engine {
         passes > 0
     }
 
-    /// Adds the waiting groups to a round, in turn. Returns whether there was one.
+    /// Appends the batches of the waiting groups, and adds these groups to the round. Returns whether it added any.
     pub(crate) fn write(&self, round: &mut Round) -> bool {
         let (before, mut bytes) = (round.replicas.len(), 0);
         while bytes < ROUND_BYTES
@@ -87,8 +87,8 @@ impl Engine {
         round.replicas.len() > before
     }
 
-    /// Ends a round with one sync. Each node then syncs its own log, which finds nothing left to do: a node never
-    /// acknowledges on the host's word alone (H3). Returns whether the round had a group.
+    /// Ends a round with one sync. Each node then syncs its own log, which has nothing left to sync, so that no
+    /// acknowledgement relies on the host's sync alone (H3). Returns whether the round had a group.
     pub(crate) fn sync(&self, round: &mut Round) -> bool {
         let needs_sync = std::mem::take(&mut round.needs_sync);
         if needs_sync {
@@ -105,13 +105,13 @@ impl Engine {
         has_any
     }
 
-    /// Gives a turn to the first state machine that `may_run`. Returns whether there was one.
+    /// Runs the first waiting state machine that `may_run` allows. Returns whether one ran.
     pub(crate) fn apply(&self, may_run: impl Fn(u64) -> bool) -> bool {
         let replica = self.scheduler.queue(Work::Apply).pop_first(|it| may_run(it.group.id));
         replica.map(|replica| replica.apply()).is_some()
     }
 
-    /// Ends all work, and frees what waits. The transport stops before the log is closed.
+    /// Stops all work, and drops the queued work. The transport stops before the log is closed.
     pub(crate) fn stop(&self) {
         self.guard.stop();
         self.links.stop();
@@ -132,7 +132,7 @@ pub(crate) fn warn_if_unspecified(host: u32, url: &str) {
     }
 }
 
-/// Runs the next job of a queue. Returns whether there was one.
+/// Runs the next job of a queue. Returns `false` if the queue is empty.
 pub(crate) fn run_job(queue: &Queue<Job>) -> bool {
     let Some(job) = queue.pop() else { return false };
     if catch_unwind(AssertUnwindSafe(job)).is_err() {

@@ -373,7 +373,7 @@ pub enum Error {
     },
 }
 
-/// Puts the library's remedy for a member that is down into the host's words (M21).
+/// Translates the library's remedy for a member that is down into calls of `Host` (M21).
 fn remedy(cause: &Error) -> &'static str {
     let remedy = match cause {
         Error::Held { .. } => return " until `Host::rescue` is called",

@@ -1,4 +1,4 @@
-//! [`Group`]: what a state machine knows of its host, and may ask of it.
+//! [`Group`]: a state machine's handle to its host.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -20,11 +20,11 @@ pub struct Group {
     pub id: u64,
     /// The id of this host's member in it; see [`host_of`](crate::host_of).
     pub member: u64,
-    /// `None` unless it belongs to a state machine that runs.
+    /// `None` unless this value was passed to the state machine of a starting node.
     host: Option<(Weak<dyn Fork>, Arc<Descriptor>)>,
 }
 
-/// The first state of a forked group; `None` if it is in its state machine's own data.
+/// The initial state of a forked group; `None` if its state machine stores that state itself.
 pub(crate) type FirstState = Option<Box<dyn SnapshotView>>;
 
 /// Makes the first state of a child, at a machine level.

@@ -46,7 +46,7 @@ impl Guard {
         }
     }
 
-    /// The host is shut down, so that errors of its last work are no failure.
+    /// Marks the host as shut down, so that errors in its remaining work do not count as a failure.
     pub(crate) fn stop(&self) {
         let _verdicts = self.verdicts.lock();
         self.verdicts_changed.notify_all();
@@ -82,14 +82,15 @@ impl Guard {
         failure.clone()
     }
 
-    /// The host is not listed any more.
+    /// Forgets the verdict of a host that is no longer listed.
     pub(crate) fn forget(&self, host: u32) {
         self.verdicts.lock().remove(host);
         self.verdicts_changed.notify_all();
     }
 
-    /// Follows the clock. Returns whether the first member still has to wait for other hosts.
-    pub(crate) fn follow_probe(&self, now: Instant) -> bool {
+    /// Marks the hosts whose probe has timed out as silent. Returns whether the first member still has to wait for
+    /// other hosts.
+    pub(crate) fn poll_probes(&self, now: Instant) -> bool {
         let mut verdicts = self.verdicts.lock();
         if verdicts.expire(now) {
             self.verdicts_changed.notify_all();
@@ -97,7 +98,8 @@ impl Guard {
         verdicts.is_probing()
     }
 
-    /// Decides whether this host may found `cluster`. Unless it `may_wait`, hosts that were not tried count as silent.
+    /// Decides whether this host may bootstrap `cluster`. Without `may_wait`, hosts that were not tried yet count as
+    /// silent.
     pub(crate) fn admit_founder(&self, cluster: &Cluster, mut may_wait: bool) -> Result<(), Error> {
         if self.record.stage() != Stage::Complete {
             return Err(Error::Restoring);
@@ -111,7 +113,7 @@ impl Guard {
             let (answers, objection) = verdicts.answers(may_wait);
             match admission.decide(&answers) {
                 Ok(Decision::Start) => return Ok(()),
-                // The timer ends the wait, unless the caller runs on its thread.
+                // The timer thread normally ends the wait. The timeout is for a caller that runs on that thread.
                 Ok(_) => {
                     may_wait =
                         !self.verdicts_changed.wait_for(&mut verdicts, PROBE_TIMEOUT).timed_out();
@@ -122,13 +124,14 @@ impl Guard {
         Err(Error::Stopped)
     }
 
-    /// The stage for a rescue's caller, who has to end a restore also for a host that has only heard of it.
+    /// The stage to report to a rescue's coordinator, which must also end the restore on a host that has only heard of
+    /// it.
     pub(crate) fn stage(&self) -> Stage {
         let has_heard = self.verdicts.lock().has_restoring_peer();
         self.record.stage().max(if has_heard { Stage::Rejoining } else { Stage::Complete })
     }
 
-    /// Takes a peer's verdict, and ends this host if it has to give way.
+    /// Records a peer's verdict, and fails this host if the verdict requires that.
     fn heed(&self, peer: u32, verdict: Verdict) {
         let mut verdicts = self.verdicts.lock();
         if !verdicts.record(peer, verdict) {
@@ -197,7 +200,7 @@ impl Admission for Guard {
         })
     }
 
-    /// A lost host has to hear that it is lost, or it serves on with the other lost ones (H17).
+    /// A lost host must be told that it is lost, or it would keep serving together with the other lost hosts (H17).
     fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal {
         let lost = u32::try_from(peer.id).ok().filter(|host| self.record.is_lost(*host));
         let refusal = lost.and_then(|host| self.admit(host, peer.hello.clone()).err());

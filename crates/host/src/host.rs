@@ -120,7 +120,8 @@ impl<M: Machines> Host<M> {
         created.map_err(|error| self.name_objection(error))
     }
 
-    /// The same error, whether the objection came before a call or during it.
+    /// Replaces `Stopped` by the objection that has stopped the host. So a call returns the same error whether the
+    /// objection came before the call or during it.
     fn name_objection(&self, error: Error) -> Error {
         match (error, self.0.groups.engine.guard.failure().as_deref()) {
             (Error::Stopped, Some(&Error::Wiped { by })) => Error::Wiped { by },
@@ -312,9 +313,10 @@ impl<M: Machines> Host<M> {
         self.0.groups.host_status(self.stuck_threads()())
     }
 
-    /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, or its
-    /// directory was [wiped](Error::Wiped) or [rolled back](Error::RolledBack). A failed host stops all its groups.
-    /// After a shutdown, the call returns at once. The failure of a single group is reported in [`HostStatus::down`].
+    /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, its directory
+    /// was [wiped](Error::Wiped) or [rolled back](Error::RolledBack), or it was [declared lost](Error::DeclaredLost). A
+    /// failed host stops all its groups. After a shutdown, the call returns at once. The failure of a single group is
+    /// reported in [`HostStatus::down`].
     #[must_use]
     pub fn wait_failure(&self, timeout: Duration) -> Option<Arc<Error>> {
         self.0.groups.engine.guard.wait_failure(timeout)

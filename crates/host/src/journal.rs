@@ -1,8 +1,8 @@
-//! What a host has to remember about groups beyond their own logs. These facts are the entries of group 0.
+//! The journal: facts that a host remembers about groups, beyond their own logs. The facts are the entries of group 0.
 //!
-//! The [record](crate::record) is rewritten as a whole, so it holds only what is under way. A fact is appended once,
-//! and stays until a compaction finds it obsolete. It names its group by the cluster id too, because a group's id may
-//! be used again.
+//! The [record](crate::record) is rewritten as a whole, so it holds only work in progress. A fact is appended once, and
+//! stays until a compaction finds it obsolete. A fact also names its group's cluster id, because a group id may be
+//! reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use prost::{Message, Oneof};
 
 use crate::Error;
 
-/// So that an entry stays far below the size of a segment.
+/// Keeps an entry far below the size of a segment.
 const FACTS_PER_ENTRY: usize = 256;
 const READ_BYTES: u64 = 1 << 20;
 /// A shorter journal is not worth a compaction.
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
     Inherited(u64),
     #[prost(message, tag = "5")]
     Origin(Box<Origin>),
-    /// A member that is no founder has booted here.
+    /// A member other than a founder has booted here.
     #[prost(message, tag = "6")]
     Booted(()),
     /// This member was removed, and stays until no split needs it.
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
     Undelivered(bool),
     #[prost(message, tag = "10")]
     Pause(Pause),
-    /// This leaving member is to be destroyed. An earlier release lets it leave in its own time.
+    /// This leaving member is to be destroyed. An earlier release skips this fact, and treats the member as leaving.
     #[prost(uint64, tag = "11")]
     Discarded(u64),
     /// Only these hosts have yet to confirm an undelivered deletion.
@@ -73,7 +73,7 @@ pub(crate) struct Hosts {
     pub(crate) ids: Vec<u32>,
 }
 
-/// A member waits before a split whose child's id is taken, or has passed it.
+/// A pause of a member at a split whose child's id is taken, or the end of that pause.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Pause {
     #[prost(uint64, tag = "1")]
@@ -85,7 +85,8 @@ pub(crate) struct Pause {
 }
 
 impl Fact {
-    /// Whether it keeps a member that a version without a journal would mistake for an ordinary one.
+    /// Whether this fact marks a member as leaving or paused. A version without a journal would mistake such a member
+    /// for an ordinary one.
     pub(crate) const fn keeps_member(&self) -> bool {
         matches!(self.kind, Some(Kind::Leaving(_) | Kind::Pause(Pause { is_over: false, .. })))
     }
@@ -100,21 +101,22 @@ impl Kind {
 /// All facts, in memory.
 #[derive(Default)]
 pub(crate) struct Journal {
-    /// These three are by cluster id and group.
+    /// This field and the next two are keyed by cluster id and group.
     inherited: BTreeMap<(u64, u64), u64>,
     origins: BTreeMap<(u64, u64), Origin>,
     booted: BTreeSet<(u64, u64)>,
-    /// Parent and child.
+    /// Pairs of a parent's id and a child's id.
     children: BTreeSet<(u64, u64)>,
     /// The members that are leaving, and their cluster ids, by group.
     leaving: BTreeMap<u64, (u64, u64)>,
-    /// The same for the pauses that are not over.
+    /// The pauses that are not over, and their cluster ids, by group.
     pub(crate) pauses: BTreeMap<u64, (Pause, u64)>,
-    /// Those of the leaving members that are to be destroyed, by group.
+    /// The leaving members that are to be destroyed, by group.
     pub(crate) discarded: BTreeMap<u64, u64>,
     /// Group, cluster id and history id.
     deleted: BTreeSet<(u64, u64, u64)>,
-    /// By group and cluster id, the hosts that have yet to confirm; none if that is not recorded.
+    /// The hosts that have yet to confirm each deletion, by group and cluster id. A list is empty if the hosts are not
+    /// recorded.
     pub(crate) undelivered: BTreeMap<(u64, u64), Vec<u32>>,
     /// The number of facts in the log, and how many of them the last compaction has kept.
     stored: usize,
@@ -130,7 +132,8 @@ impl Journal {
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
                 let mut facts = Facts::decode(&entry.data[..]).map_err(|_| Error::Foreign)?.facts;
-                // Most facts are deletions, in ascending order. A set is built from those at once much faster.
+                // Most facts are deletions, in ascending order. Building their set in one step is much faster than
+                // inserting each.
                 facts.retain(|fact| {
                     let Some(Kind::Deleted(history)) = fact.kind else { return true };
                     deleted.push((fact.group, fact.cluster, history));
@@ -176,8 +179,9 @@ impl Journal {
         self.stored >= self.compacted + self.compacted / 8 + MIN_COMPACTED_FACTS
     }
 
-    /// Drops what only a member here needs, for each group that `is_gone`. A child keeps its split until it is deleted,
-    /// so that this host, also under release 4c74778, does not help it to a majority under its other id (H14).
+    /// For each group that `is_gone`, drops the facts that only a local member needs. A child keeps its split until the
+    /// child is deleted. So this host, even under an earlier release, does not help the child to a majority under its
+    /// other id (H14).
     pub(crate) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
         self.inherited.retain(|(_, group), _| !is_gone(*group));
         self.origins.retain(|&(cluster, group), origin| {
@@ -196,7 +200,7 @@ impl Journal {
         self.compacted = self.stored; // a compaction that fails is not repeated at once
     }
 
-    /// The facts from which [`add`](Self::add) makes this journal. Adding them to it changes nothing.
+    /// The facts from which [`add`](Self::add) rebuilds this journal. Adding them to this journal changes nothing.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
@@ -272,7 +276,8 @@ impl Journal {
         self.leaving.keys().chain(self.pauses.keys())
     }
 
-    /// No fact says that a member has gone, because its tombstone does.
+    /// Drops the leaving and paused members that no longer exist. No fact records that a member is gone, because its
+    /// tombstone does.
     pub(crate) fn retain_kept(&mut self, exists: impl Fn(u64, u64) -> bool) {
         self.leaving.retain(|group, (member, _)| exists(*group, *member));
         self.discarded.retain(|group, member| exists(*group, *member));
@@ -294,7 +299,7 @@ impl Journal {
         self.origins.get(&(cluster, group))
     }
 
-    /// That of the child of a split.
+    /// The lineage of a split's child.
     pub(crate) fn lineage(&self, split: Split) -> Lineage {
         Lineage::below(split, self.origin(split.parent, split.cluster))
     }
@@ -306,7 +311,7 @@ impl Journal {
         known.chain(self.booted.range(keys)).map(|key| key.1)
     }
 
-    /// Whether a member of this cluster that is no founder has booted here, under any id.
+    /// Whether a member of this cluster other than a founder has booted here, under any group id.
     pub(crate) fn has_booted(&self, cluster: u64) -> bool {
         self.booted.range((cluster, 0)..=(cluster, u64::MAX)).next().is_some()
     }
@@ -315,7 +320,7 @@ impl Journal {
         self.children.range((parent, 0)..=(parent, u64::MAX)).map(|(_, child)| *child).collect()
     }
 
-    /// Group, member and cluster id.
+    /// The group id, member id and cluster id of each leaving member.
     pub(crate) fn leaving(&self) -> Vec<(u64, u64, u64)> {
         self.leaving.iter().map(|(group, (member, cluster))| (*group, *member, *cluster)).collect()
     }

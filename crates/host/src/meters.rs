@@ -27,7 +27,7 @@ mod recording {
     /// A name, its help, and its value in one node.
     type Counter = (&'static str, &'static str, fn(&Stats) -> u64);
 
-    /// The counters of a node that are summed over the groups. One registry takes a name with one help only.
+    /// The counters of a node that are summed over the groups. A registry accepts only one help text for each name.
     pub(crate) const NODE_COUNTERS: [Counter; 13] = [
         ("etcd_server_leader_changes_seen_total", "Leader changes seen.", |it| it.leader_changes),
         ("etcd_server_proposals_failed_total", "Proposals that ended without a result.", |it| {
@@ -76,7 +76,7 @@ mod recording {
         pub(crate) retired: Mutex<Counts>,
         /// The highest sums that were reported.
         pub(crate) reported: Mutex<Counts>,
-        /// Set by the first call for the metrics.
+        /// The durations of the log's syncs. Set when the metrics are first requested.
         pub(crate) syncs: OnceLock<Histogram>,
     }
 

@@ -36,7 +36,8 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Wakes one thread, which [wakes another](Self::wait) if it finds much to do.
+    /// Pushes all items, and wakes one thread. That thread [wakes another](Self::wait) if the queue holds more than its
+    /// share.
     pub(crate) fn push_all(&self, mut all: impl Iterator<Item = T>) {
         self.items.lock().iter_mut().for_each(|items| items.extend(&mut all));
         all.for_each(drop); // if the queue is closed
@@ -58,8 +59,8 @@ impl<T> Queue<T> {
         items.remove(items.iter().position(is_wanted)?)
     }
 
-    /// Waits for an item, which another thread may take. Returns `false` once the queue is closed. The caller means to
-    /// take `share` items; for more, another thread is woken.
+    /// Waits until the queue has an item, which another thread may still take first. Returns `false` once the queue is
+    /// closed. If the queue holds more than the caller's `share` of items, another thread is woken.
     pub(crate) fn wait(&self, share: usize) -> bool {
         let mut items = self.items.lock();
         while items.as_ref().is_some_and(VecDeque::is_empty) {
@@ -71,7 +72,7 @@ impl<T> Queue<T> {
         items.is_some()
     }
 
-    /// Drops all items, now and from now on.
+    /// Drops the queued items, and all items that are pushed later.
     pub(crate) fn close(&self) {
         let items = self.items.lock().take();
         self.arrived.notify_all();

@@ -1,7 +1,7 @@
 //! The host's own record, which is the metadata of group 0 in the log, and the guard against lost directories (H2).
 //!
-//! Each host records the newest start of every host that it has met, before it hears that one. A host whose directory
-//! was wiped or rolled back no longer continues that start.
+//! Each host records a peer's newest start before it accepts the peer's messages. If the peer's directory is wiped or
+//! rolled back, its later starts do not descend from the recorded one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ use crate::journal::{Fact, Journal};
 use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
-/// The version while a member is leaving or paused (H14), or a rescue has left something to obey (H17). A release that
-/// knows neither refuses the directory.
+/// The record's version while a member is leaving or paused (H14), or while state from a rescue must be obeyed (H17). A
+/// release that supports neither refuses the directory.
 const KEEPING_VERSION: u32 = 2;
 const PROTOCOL_VERSION: u32 = 1;
 /// The group that holds the record, and its member.
@@ -39,7 +39,7 @@ struct Start {
     /// Drawn when the directory was created.
     #[prost(fixed64, tag = "1")]
     birth: u64,
-    /// From 1.
+    /// Counts the starts, from 1.
     #[prost(uint64, tag = "2")]
     number: u64,
     /// Drawn for this start. It tells the starts of two copies of a directory apart.
@@ -62,7 +62,8 @@ struct Stored {
     /// The members whose removal is decided and not complete, by group.
     #[prost(btree_map = "uint64, uint64", tag = "6")]
     removals: BTreeMap<u64, u64>,
-    /// The host that has found this directory to be an old copy. Enough further starts would hide that.
+    /// The host that has found this directory to be an old copy. This is stored, because enough further starts would
+    /// hide the rollback.
     #[prost(uint32, tag = "7")]
     outdated_by: u32,
     /// The nonces of the starts before this one, newest first.
@@ -71,13 +72,14 @@ struct Stored {
     /// The forks that are under way, by child.
     #[prost(btree_map = "uint64, message", tag = "9")]
     forks: BTreeMap<u64, StoredFork>,
-    /// The first snapshots that were accepted, and may not be restored.
+    /// The first snapshots of new members that were accepted, and may not have been restored yet.
     #[prost(message, repeated, tag = "10")]
     reservations: Vec<Reservation>,
-    /// The host to which this one has given way as wiped. Each further start would serve until that is reached again.
+    /// The host whose objection has ended this one as wiped. This is stored, because each further start would otherwise
+    /// serve until it reached that host again.
     #[prost(uint32, tag = "11")]
     wiped_by: u32,
-    /// The hosts that were added while this one ran.
+    /// The hosts that were added by `Host::add_host`, in this start or an earlier one.
     #[prost(btree_map = "uint32, message", tag = "12")]
     added_hosts: BTreeMap<u32, AddedHost>,
     /// Whether the journal describes all that earlier starts have left. A release without a journal drops this field.
@@ -111,10 +113,11 @@ impl Stored {
         self.restore.as_deref().map(token_id)
     }
 
-    /// Takes the stage of an admitted peer. Returns whether that is in a restore which is not known to be complete.
+    /// Handles the restore stage of an admitted peer. Returns whether the peer is in a restore that is not known to be
+    /// complete.
     fn hear_stage(&mut self, hello: &Hello) -> bool {
         let is_same = hello.restore.is_some() && hello.restore == self.restore_id();
-        // A host without copies, which was added with the setting when the restore was over.
+        // This host has no copies, and was added with `restore_directory` after the restore was over.
         if is_same && hello.stage() == Stage::Complete && !self.has_marks {
             self.set_stage(Stage::Complete);
         }
@@ -132,7 +135,7 @@ impl Stored {
 struct AddedHost {
     #[prost(string, tag = "1")]
     url: String,
-    /// Its URL in the list with which this host had started; empty for none.
+    /// The added host's URL in the list with which this host had started; empty if it was not listed.
     #[prost(string, tag = "2")]
     listed: String,
 }
@@ -196,7 +199,8 @@ impl Hello {
 }
 
 impl Start {
-    /// Whether this start, with its `lineage`, descends from `known`. One that is too far back to tell counts.
+    /// Checks that this start, with its `lineage`, descends from `known`. If `known` is older than the lineage, the
+    /// check passes.
     fn follows(self, lineage: &[u64], known: Self) -> Result<(), Break> {
         if self.birth != known.birth {
             return Err(Break::Wiped);
@@ -211,7 +215,7 @@ impl Start {
     }
 }
 
-/// Whether each of two hosts continues the start that the other has met.
+/// For each of two hosts, whether its start descends from the one that the other host has recorded.
 pub(crate) struct Checked {
     pub(crate) own: Result<(), Break>,
     /// The number of the peer's start.
@@ -224,8 +228,8 @@ pub(crate) struct Checked {
 pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>, RwLock<BTreeSet<u32>>);
 
 impl Record {
-    /// Reads or creates the record, and makes this start durable. If the directory `is_trusted`, a mark is cleared. So
-    /// it is by a `restore` that has yet to begin.
+    /// Reads or creates the record, and makes this start durable. A mark that refuses the directory is cleared if the
+    /// directory `is_trusted`, or if `restore` names a restore that has not begun.
     pub(crate) fn open(
         log: &GroupLog,
         host: u32,
@@ -279,7 +283,8 @@ impl Record {
         Ok(record)
     }
 
-    /// Returns when the change is durable. After an error, it may be.
+    /// Changes the record, and returns when the change is durable. After an error, the change may or may not be
+    /// durable.
     fn update<T>(&self, change: impl FnOnce(&mut Stored) -> T) -> Result<T, Error> {
         let (store, stored) = &mut *self.0.lock();
         let mut next = stored.clone();
@@ -297,7 +302,7 @@ impl Record {
         Ok(result)
     }
 
-    /// Call nothing that locks or waits while you hold it.
+    /// Locks the journal for reading. Call nothing that locks or waits while you hold the guard.
     pub(crate) fn journal(&self) -> RwLockReadGuard<'_, Journal> {
         self.1.read()
     }
@@ -308,7 +313,7 @@ impl Record {
         Journal::write(store, &facts, false).map(|()| self.1.write().add(facts))
     }
 
-    /// Returns when the facts are durable. After an error, they may be.
+    /// Adds facts to the journal, and returns when they are durable. After an error, they may or may not be durable.
     pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
         if !facts.is_empty() {
             let (store, stored) = &mut *self.0.lock();
@@ -329,7 +334,8 @@ impl Record {
     /// Rewrites the journal without what it knows of removed members.
     pub(crate) fn compact_journal(&self, log: &GroupLog) -> Result<(), Error> {
         let (store, _) = &mut *self.0.lock();
-        // Under this lock, so that a member which is created meanwhile finds its origin missing, and adds it again.
+        // Hold the record's lock, so that a member that is created meanwhile finds its origin missing, and adds it
+        // again.
         self.1.write().forget(|group| log.tombstone(group).is_some());
         let facts = self.1.read().facts();
         Journal::rewrite(store, &facts).map(|()| self.1.write().note_compaction(facts.len()))
@@ -345,7 +351,7 @@ impl Record {
         self.update(|stored| stored.has_journal = true)
     }
 
-    /// Records durably that a host has another URL than the `listed` one, or forgets that.
+    /// Records durably that a host's URL differs from the `listed` one. `None`, or the listed URL, removes the entry.
     pub(crate) fn set_host(&self, host: u32, url: Option<&str>, listed: &str) -> Result<(), Error> {
         self.update(|Stored { added_hosts, .. }| match url.filter(|url| *url != listed) {
             Some(url) => {
@@ -355,7 +361,7 @@ impl Record {
         })
     }
 
-    /// The hosts that were added. Those about which the list says something new are forgotten.
+    /// Returns the added hosts. An added host is forgotten if its entry in the list has changed since.
     pub(crate) fn added_hosts(
         &self,
         listed: &BTreeMap<u32, String>,
@@ -409,7 +415,7 @@ impl Record {
         })
     }
 
-    /// Records durably that this host has given way to `peer`, so that the directory does not start again.
+    /// Records durably that `peer`'s objection has ended this host, so that the directory is refused at the next start.
     pub(crate) fn mark(&self, found: Break, peer: u32) -> Result<(), Error> {
         self.update(|stored| match found {
             Break::Wiped => stored.wiped_by = peer,
@@ -432,7 +438,11 @@ impl Record {
     }
 
     /// Records durably that these hosts are `lost`, and that a restart from copies has reached this `stage`.
-    pub(crate) fn follow_rescue(&self, lost: &[u32], stage: Option<Stage>) -> Result<(), Error> {
+    pub(crate) fn record_rescue_progress(
+        &self,
+        lost: &[u32],
+        stage: Option<Stage>,
+    ) -> Result<(), Error> {
         self.update(|stored| {
             stored.add_lost(lost);
             stored.stage = stage.map_or(stored.stage, |it| stored.stage.min(it.into()));
@@ -452,8 +462,8 @@ impl Record {
         self.0.lock().1.restore.as_deref() == Some(restore)
     }
 
-    /// Makes this a directory that no host has met, and that has met none. So the hosts from which the copies were
-    /// taken refuse it (H19).
+    /// Gives the directory a new identity, and forgets all peers. So the hosts from which the copies were taken refuse
+    /// it (H19).
     pub(crate) fn begin_restore(&self, restore: &str) -> Result<(), Error> {
         self.update(|stored| {
             (stored.restore, stored.stage) = (Some(restore.into()), Stage::Rescuing.into());

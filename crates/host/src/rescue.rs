@@ -1,12 +1,12 @@
 //! Brings back the groups that have lost their majority, and those of directories that were copied (H17 to H19).
 //!
-//! One host leads a [`Call`] in rounds. In each, it sends every surviving host its orders, and collects a report on
-//! each member. The [`Judge`] derives the next orders from those reports, so a call that is repeated after a crash
-//! finds its place by itself. `groups::survivors` carries the orders out.
+//! One host coordinates a [`Call`] in rounds. In each round, it sends every surviving host its orders, and collects a
+//! report on each member. The [`Judge`] derives the next orders from those reports, so a call that is repeated after a
+//! crash resumes where the last one stopped. `groups::survivors` carries the orders out.
 //!
-//! A host serves the requests of one call in their order, and that call no more once another has reached it. Orders
-//! rest only on reports from after the first round, which has reached every host. So of two calls, the later one sees
-//! all that the earlier one has done, on every host (H18).
+//! A host serves the requests of a call in order, and stops serving that call once another call has reached it. Orders
+//! are based only on reports from after the first round, which has reached every host. So the later of two calls sees
+//! everything that the earlier one has done, on every host (H18).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,9 +21,10 @@ use crate::run::Mode;
 use crate::verdicts::PROBE_TIMEOUT;
 use crate::{Error, Obstacle, RescuePlan};
 
-/// For so many election timeouts the named hosts may answer: a link ends within one, and begins within another.
+/// How many election timeouts the hosts that are named as lost get to answer: one for a link to go down, and one for it
+/// to come up.
 const GRACE_TIMEOUTS: u32 = 2;
-/// More than an order takes.
+/// An upper bound on the encoded size of an order, in bytes.
 const ORDER_BYTES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,10 +45,11 @@ pub(crate) struct Call {
     /// The last round that was judged.
     round: Round,
     rounds: u64,
-    /// The rounds in a row in which no group was on its way to a leader, and those in which nothing was left to do.
+    /// The number of consecutive rounds in which no group was unsettled, and the number in which nothing was left to
+    /// do.
     settled_rounds: u32,
     quiet_rounds: u32,
-    /// The number of groups that are stalled, and since when nothing else has happened.
+    /// The number of stalled groups, and the time of the last progress.
     stalled: (usize, Instant),
     /// The highest stage in this round's answers, and the one that the hosts are told.
     stage: Stage,
@@ -62,7 +64,7 @@ pub(crate) struct Call {
 struct Exchange {
     number: u64,
     orders: Vec<Order>,
-    /// The first group that it has yet to report on in this round.
+    /// The first group on which the host has yet to report in this round.
     report_from: Option<u64>,
     /// The request that has no answer, and when to repeat it.
     open: Option<(Bytes, Instant)>,
@@ -98,7 +100,8 @@ impl Call {
         }
     }
 
-    /// Takes the answers that have come, and sends what is due. It may block. Returns the outcome once there is one.
+    /// Handles the received answers, and sends the requests that are due. May block. Returns the outcome once the call
+    /// is over.
     pub(crate) fn advance(
         &mut self,
         engine: &Engine,
@@ -168,8 +171,9 @@ impl Call {
         Ok(())
     }
 
-    /// A host that refuses this one, as for its certificate, has no link, and lives all the same. So may one that is
-    /// not listed, and cannot be asked (H17).
+    /// Checks that the hosts that are newly named as lost do not run (H17). A missing link does not prove that: a
+    /// running host may refuse this one, for example because of its certificate. A host that is not listed cannot be
+    /// asked, and may run too.
     fn check_named(&self, engine: &Engine) -> Result<(), Error> {
         let may_block = engine.scheduler.mode == Mode::Threads;
         for &host in self.judge.lost.difference(&self.banned) {
@@ -264,7 +268,8 @@ impl Call {
         Some(self.judge.plan(rescues, refused))
     }
 
-    /// A child may be split off after its place in a round's reports, so only two rounds show that nothing is left.
+    /// A child may be forked after a round's reports have passed its id. So it takes two rounds to show that nothing is
+    /// left.
     fn conclude_rescue(&mut self, is_overdue: bool) -> Result<Option<RescuePlan>, Error> {
         let Round { orders, unsettled, electing, stalled, rejoining, refused, .. } =
             &mut self.round;
@@ -274,7 +279,7 @@ impl Call {
         if !self.judge.forced.is_empty() {
             self.banned.clone_from(&self.judge.lost);
         }
-        // A refused parent defers its children on its hosts.
+        // A parent that was not rescued makes its hosts defer its children, so those may never rejoin.
         let has_rejoined = rejoining.is_empty() || is_overdue && !refused.is_empty();
         let have_leaders = unsettled.is_empty() && electing.is_empty() && stalled.is_empty();
         let is_quiet = have_leaders && has_rejoined && orders.is_empty();

@@ -22,16 +22,16 @@ use crate::Machines;
 use crate::engine::{Engine, PASSES_PER_TURN, Round, run_job};
 use crate::groups::Groups;
 
-/// A thread that one turn holds for this long gets a spare (H6).
+/// A spare thread replaces a thread that has been in one turn for this long (H6).
 const PATIENCE: Duration = Duration::from_millis(100);
-/// The same for jobs such as snapshots, which take long by nature, and share a disk.
+/// The same limit for long jobs such as snapshots, which are slow by nature, and share a disk.
 const LONG_JOB_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_SPARES: usize = 64;
 const MAX_LONG_JOB_SPARES: usize = 8;
 /// How long a host that stops waits for its threads. Those that hang are left behind.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits for a turn, and takes it. It marks the turn's begin by the closure, and returns `false` when the queue is
+/// Waits for work, and runs one turn. Calls its argument when the turn begins. Returns `false` when the queue is
 /// closed.
 type Serve = Arc<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
 
@@ -53,7 +53,7 @@ struct PoolThread {
 
 #[derive(Default)]
 struct Activity {
-    /// Counts begins and ends of turns, so it is odd during one.
+    /// Rises when a turn begins and when it ends, so it is odd during a turn.
     turns: AtomicU64,
     /// Whether a spare has taken this thread's place, so that it ends after its turn.
     is_replaced: AtomicBool,
@@ -104,8 +104,8 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Starts all threads. The timer thread wakes every `grain`, so deadlines within one share their bundles, and half
-    /// as often while no group runs.
+    /// Starts all threads. The timer thread wakes every `grain`, so that deadlines within one grain share bundles.
+    /// While no group runs, the pause doubles, up to the heartbeat interval.
     pub(crate) fn start<M: Machines>(
         &self,
         groups: &Arc<Groups<M>>,
@@ -187,7 +187,8 @@ impl Threads {
         move || pools.lock().iter().map(Pool::stuck).sum()
     }
 
-    /// Waits for the threads, whose queues are closed. Returns whether all have ended; this may be one of them.
+    /// Waits for the threads, whose queues must be closed. Returns whether all have ended. The calling thread may be
+    /// one of them, and is not waited for.
     pub(crate) fn join(&self) -> bool {
         let timer = self.timer.lock().take().map(|(_, timer)| timer);
         let pools = std::mem::take(&mut *self.pools.lock());
@@ -203,7 +204,7 @@ impl Threads {
     }
 }
 
-/// Runs `work` on a new thread, and waits for at most `timeout`. If no thread can be started, it is dropped.
+/// Runs `work` on a new thread, and waits for at most `timeout`. If no thread can be started, `work` is dropped.
 pub(crate) fn run_within(timeout: Duration, work: impl FnOnce() + Send + 'static) {
     let (finished, done) = channel::<()>();
     let _ = thread::Builder::new().name("oarlock-close".into()).spawn(move || {

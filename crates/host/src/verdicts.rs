@@ -12,15 +12,15 @@ use crate::Error;
 /// and a handshake may take by default.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Ends the reason of a refusal whose sender has found no objection to its own directory in the hello.
+/// The suffix of a refusal's reason if the refused host's hello has raised no objection to the refuser's own directory.
 const UNDISPUTED: &str = " (undisputed)";
 
-/// Why a start cannot follow one that is known.
+/// Why a host's start does not descend from the start that a peer has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
     Wiped,
     RolledBack,
-    /// A rescue has given the host up (H17).
+    /// A rescue has declared the host lost (H17).
     Lost,
 }
 
@@ -62,7 +62,8 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// The verdict in a refusal of `host`. A peer that it has never met cannot fail its check.
+    /// Reads the verdict from a peer's refusal of `host`. A peer that `host` has never met always passes `host`'s own
+    /// check.
     pub(crate) fn of_refusal(refusal: &Refusal, host: u32, has_met: bool) -> Self {
         let Refusal::Rejected { reason } = refusal else { return Self::Silent };
         let verdict = |found: Break| {
@@ -86,14 +87,14 @@ impl Verdict {
 /// Another listed host, during this start.
 #[derive(Default)]
 struct Peer {
-    /// `None` until it was tried.
+    /// `None` until the peer was tried.
     verdict: Option<Verdict>,
     /// Whether its first verdict was an objection, which it has not withdrawn.
     has_always_objected: bool,
     has_admitted: bool,
-    /// Whether its last hello was from a restart from copies, of whose end this host has not heard (H19).
+    /// Whether the peer's last hello showed a restart from copies, and this host has not heard that it is over (H19).
     is_restoring: bool,
-    /// When it counts as silent.
+    /// When the peer counts as silent if it still has no verdict.
     deadline: Option<Instant>,
 }
 
@@ -131,7 +132,7 @@ impl Verdicts {
         self.peers.values().any(|peer| peer.is_restoring)
     }
 
-    /// Returns whether the verdict is news.
+    /// Records a peer's verdict. Returns whether the verdict has changed.
     pub(crate) fn record(&mut self, host: u32, verdict: Verdict) -> bool {
         let Some(peer) = self.peers.get_mut(&host) else { return false };
         if let (Some(_), Verdict::Silent) | (Some(Verdict::Objects(_)), Verdict::Disputes(_)) =
@@ -145,7 +146,7 @@ impl Verdicts {
         peer.verdict.replace(verdict) != Some(verdict)
     }
 
-    /// Gives up the hosts that have not been tried in time. Returns whether there was one.
+    /// Marks the hosts that have no verdict by their deadline as silent. Returns whether there were any.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let mut has_expired = false;
         for peer in self.peers.values_mut().filter(|peer| peer.verdict.is_none()) {
@@ -167,7 +168,7 @@ impl Verdicts {
         2 * (admitted + 1) > self.peers.len() + 1
     }
 
-    /// Whether this host ends, now that the host `by` objects.
+    /// Whether this host must stop, now that the host `by` objects.
     pub(crate) fn must_give_way(&self, by: u32, found: Break) -> bool {
         // The lost hosts may be a majority, which would go on acknowledging writes that the rescued groups never get.
         if found == Break::Lost {
@@ -176,9 +177,10 @@ impl Verdicts {
         let objectors =
             self.peers.values().filter(|it| matches!(it.verdict, Some(Verdict::Objects(_))));
         let is_outvoted = 2 * objectors.count() > self.peers.len();
-        // A directory without members has nothing to lose, and a peer that knows this very directory is no stranger.
+        // One objection can suffice: a directory without members has nothing to lose, and a peer that reports a
+        // rollback has met this very directory.
         let one_suffices = !self.has_members || found == Break::RolledBack;
-        // A peer's first verdict counts the same before and after the other handshakes.
+        // A peer's first verdict has the same effect whether it arrives before or after the other handshakes.
         let is_first = self.peers.get(&by).is_some_and(|peer| peer.has_always_objected);
         is_outvoted || one_suffices && (is_first || !self.has_majority())
     }

@@ -18,17 +18,18 @@ impl<M: Machines> Groups<M> {
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
         let node = self.node(group)?;
         self.check_target(host)?;
-        // A member that has yet to apply its log knows earlier members. Then the group judges, after the read.
+        // A member that is replaying its log has an outdated member list. The group then checks for a duplicate itself,
+        // after the read below.
         let is_current = self.replica(group).is_some_and(|it| !it.is_replaying(&node));
         if host == self.engine.guard.host
             || is_current && member_on(&node.cluster(), host).is_some()
         {
             return Err(Error::HasMember { group, host });
         }
-        // A member that lags may not know the generations that have come and gone, and left tombstones.
+        // Read first, because a lagging member may not know the generations that were removed and have left tombstones.
         let (resolver, added) = pending();
         let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
-        self.follow_call(move |_, _| {
+        self.register_call(move |_, _| {
             let outcome = match read.take_if(|it| it.is_ready()).map(Pending::wait) {
                 Some(Ok(_)) => {
                     change = Some(node.add_voter(next_member(&node.cluster(), host, None)));

@@ -15,7 +15,7 @@ use crate::{Error, Machines};
 
 /// The most transfers at a time. Each group refuses proposals during its own.
 const MAX_TRANSFERS: usize = 256;
-/// For so many election timeouts a transfer, or a group's election, is waited for.
+/// How many election timeouts the call waits for a transfer, or for a group's election.
 const PATIENCE: u32 = 3;
 
 /// A caller that waits until the leaders are even.
@@ -25,10 +25,10 @@ pub(super) struct Balance {
     next_plan: Instant,
     /// The transfers of the last plan that have not begun. The last one goes first.
     waiting: Vec<Transfer>,
-    /// Each with the time at which it is given up.
+    /// The transfers in progress, each with its deadline.
     begun: Vec<(Transfer, Instant)>,
     notes: Notes,
-    /// The groups whose leader has not followed a request.
+    /// The groups whose transfer has failed or timed out.
     failed: BTreeSet<u64>,
     deadline: Instant,
     resolver: Resolver<(), Error>,
@@ -37,11 +37,11 @@ pub(super) struct Balance {
 /// What one plan passes on to the next.
 #[derive(Clone, Default)]
 struct Notes {
-    /// No group is tried twice, so a call ends whatever else moves leaders.
+    /// No group is tried twice, so the call ends even if something else keeps moving leaders.
     tried: BTreeSet<u64>,
-    /// The groups without a leader whose election is still waited for, or was in vain, with the end of that wait.
+    /// The groups without a leader, each with the deadline for its election. Entries stay after that deadline.
     leaderless: BTreeMap<u64, Instant>,
-    /// Whether the plan has left out a class for that.
+    /// Whether the plan has skipped a class because one of its groups is electing a leader.
     awaits_election: bool,
 }
 
@@ -58,8 +58,8 @@ impl<M: Machines> Groups<M> {
         balanced
     }
 
-    /// Asks for further transfers, or answers the caller. Returns the call if it goes on.
-    pub(super) fn follow_balance(
+    /// Requests further transfers, or answers the caller. Returns the call if it is not finished.
+    pub(super) fn advance_balance(
         self: &Arc<Self>,
         mut call: Balance,
         now: Instant,
@@ -92,7 +92,7 @@ impl<M: Machines> Groups<M> {
         }
         let _hold = self.engine.links.hold(); // the requests share bundles
         call.begun.retain(|(transfer, until)| {
-            let has_moved = self.follow_transfer(transfer, now < *until);
+            let has_moved = self.poll_transfer(transfer, now < *until);
             call.failed.extend((has_moved == Some(false)).then_some(transfer.group));
             has_moved.is_none()
         });
@@ -108,8 +108,9 @@ impl<M: Machines> Groups<M> {
         Some(call)
     }
 
-    /// Repeats a request while it `has_time`. Once it is over, returns whether the planned member leads.
-    fn follow_transfer(&self, transfer: &Transfer, has_time: bool) -> Option<bool> {
+    /// Repeats a transfer request while it `has_time`. Returns `None` while the transfer is in progress, and afterwards
+    /// whether the planned member leads.
+    fn poll_transfer(&self, transfer: &Transfer, has_time: bool) -> Option<bool> {
         let &Transfer { group, leader, term, to } = transfer;
         let (Ok(node), Some(replica)) = (self.node(group), self.replica(group)) else {
             return Some(false);
@@ -126,7 +127,7 @@ impl<M: Machines> Groups<M> {
         None
     }
 
-    /// Carries out the requests of other hosts.
+    /// Begins the leadership transfers that other hosts have requested.
     pub(super) fn take_transfer_requests(&self) {
         let requests = std::mem::take(&mut *self.engine.router.transfers.lock());
         requests.into_iter().for_each(|(group, (term, to))| self.transfer_leader(group, term, to));
@@ -143,7 +144,7 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// A group that has newly lost its leader is waited for `until` then.
+    /// Makes the next plan. `until` is the election deadline for groups that have newly lost their leader.
     fn plan_balance(&self, mut notes: Notes, now: Instant, until: Instant) -> (Plan, Notes) {
         let linked = self.engine.links.linked();
         let mut slow =
@@ -166,8 +167,8 @@ impl<M: Machines> Groups<M> {
         self.engine.scheduler.elections.slow_until.lock().is_some_and(|until| now < until)
     }
 
-    /// The group, if it has a voter here, and whether that runs. One that has ended still counts for the quotas, which
-    /// the other hosts compute with it.
+    /// Returns the group's seat if the group has a voter here, and whether that voter runs. A voter that has ended
+    /// still counts for the quotas, because the other hosts count it too.
     fn seat(&self, group: u64, linked: &[u32], slow: &[u32]) -> Option<(Seat, bool)> {
         let node = self.node(group).ok()?;
         let (cluster, vitals, end) = (node.cluster(), node.vitals(), node.end());

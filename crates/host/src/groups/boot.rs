@@ -1,4 +1,4 @@
-//! Boots and starts members: those of the log, founders, and invited ones.
+//! Boots and starts members: those that the log already holds, founders, and invited members.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,7 +38,7 @@ pub(super) struct Booted {
     store: GroupStore,
     snapshots: Arc<dyn SnapshotStore>,
     recovered: Recovered,
-    /// Whether the host's record knows of it. The member exists either way, so a failure leaves it down.
+    /// The result of recording the boot in the journal. The member exists either way, so a failure leaves it down.
     recorded: Result<(), Error>,
 }
 
@@ -85,7 +85,7 @@ impl<M: Machines> Groups<M> {
         for id in self.engine.log.groups() {
             if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
                 let (claim, store) = (self.claim(id)?, self.engine.log.open_group(id)?);
-                // Without an owner, its creation was cut short, and comes again.
+                // A log without an owner is left from an interrupted creation, which will be repeated.
                 if is_initialised(&store)? {
                     let group = GroupMember { id, member: store.member() };
                     booted.push((claim.boot(store, &Boot::Restart), group, claim));
@@ -96,7 +96,8 @@ impl<M: Machines> Groups<M> {
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
         }
-        // They get their first pass in turn, unless a caller or a message wakes them before.
+        // The members above get their first pass during the warm-up, unless a caller or a message wakes them earlier.
+        // Members that start from now on run at once.
         self.has_reopened.store(true, Relaxed);
         self.engine.router.warm_up();
         self.repeat_reservations();
@@ -107,8 +108,8 @@ impl<M: Machines> Groups<M> {
         self.resume_leaving()
     }
 
-    /// The tombstones of a version without a journal do not say whose they are. So the splits that it has left keep
-    /// their effect: they take any tombstone for that of their child (H14).
+    /// Starts the journal. Tombstones from a version without a journal do not name their cluster. So splits that such a
+    /// version has logged keep their old behaviour: they treat any tombstone with the child's id as the child's (H14).
     fn begin_journal(&self) -> Result<(), Error> {
         let (log, record) = (&self.engine.log, &self.engine.guard.record);
         if record.has_journal() {
@@ -138,7 +139,7 @@ impl<M: Machines> Groups<M> {
         self.found(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
 
-    /// The cluster of a new group without content, if this host may be among its founders.
+    /// Returns the cluster of a new, empty group. Fails for an id of 0, or if this host is not among the founders.
     pub(crate) fn first_cluster(&self, id: u64, hosts: &BTreeSet<u32>) -> Result<Cluster, Error> {
         let own = self.engine.guard.host;
         if id == RECORD_GROUP || hosts.contains(&0) {
@@ -150,7 +151,7 @@ impl<M: Machines> Groups<M> {
         Ok(founders(self.settings.token_id, id, hosts))
     }
 
-    /// Starts the founder of `cluster` that `boot` writes, unless it exists.
+    /// Writes this host's founder of `cluster` with `boot`, and starts it. If the founder exists, returns its node.
     pub(crate) fn found(
         self: &Arc<Self>,
         id: u64,
@@ -186,8 +187,8 @@ impl<M: Machines> Groups<M> {
         claim.start(group, Ok(booted))
     }
 
-    /// Refuses a new group with a `lost` founder. One that runs elsewhere may need this founder, which a rescue has
-    /// counted for its majority (H17).
+    /// Refuses a new group with a `lost` founder, unless the group already runs on another host. Such a group may need
+    /// this host's founder, because a rescue has counted it towards the majority (H17).
     fn check_late_founder(
         &self,
         group: u64,
@@ -199,7 +200,7 @@ impl<M: Machines> Groups<M> {
         if runs_elsewhere { Ok(()) } else { Err(Error::LostHost { host: lost }) }
     }
 
-    /// Refuses to found a group that another of its founders runs with another list (H11).
+    /// Refuses to bootstrap a group that another founder already runs with a different list of founders (H11).
     fn check_other_founders(
         &self,
         group: u64,
@@ -246,7 +247,7 @@ impl<M: Machines> Groups<M> {
 }
 
 impl<M: Machines> Claim<M> {
-    /// Starts the member that another host has greeted. Only a member that has never run begins empty (H4).
+    /// Starts the member that another host has invited. Only a member that has never run begins empty (H4).
     pub(super) fn join(
         &self,
         Invitation { from, member, members, descriptor, origin }: Invitation,
@@ -261,7 +262,7 @@ impl<M: Machines> Claim<M> {
             return Ok(()); // only the rescue removes it (H18)
         }
         let record = &self.groups.engine.guard.record;
-        // With a claim on the cluster id, so that a child is not taken under both its ids at once.
+        // Claim the cluster id too, so that a child cannot join under both of its group ids at once.
         let Some(_cluster) = self.groups.try_claim(cluster.id()) else { return Ok(()) };
         let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
         if is_deleted || self.has_rival(&cluster, from)? {
@@ -269,7 +270,7 @@ impl<M: Machines> Claim<M> {
         }
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
         match known {
-            // Its successor's next hello finds the place free.
+            // Remove the earlier member now. The next invitation then starts its successor.
             Some(earlier)
                 if cluster.is_removed(earlier)
                     && self.is_of(&cluster)
@@ -292,7 +293,7 @@ impl<M: Machines> Claim<M> {
                     self.groups.add_origin(self.id, cluster.id(), &origin)?;
                     self.boot(log, &Boot::Join { id: member, cluster })
                 });
-                // That frees what `accept` has reserved. Nothing else is there, so an error loses nothing.
+                // `destroy` frees what `accept` has reserved. The group has no other data yet, so nothing is lost.
                 let booted =
                     booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
                 self.start(group, Ok(booted)).map(drop)
@@ -305,7 +306,8 @@ impl<M: Machines> Claim<M> {
         }
     }
 
-    /// Whether the member here is of this cluster. Founders with another list make another one under the same group id.
+    /// Whether the local member belongs to this cluster. Founders with a different list form a different cluster under
+    /// the same group id.
     pub(super) fn is_of(&self, cluster: &Cluster) -> bool {
         self.cluster_id() == Some(cluster.id())
     }
@@ -323,9 +325,9 @@ impl<M: Machines> Claim<M> {
         logged.or_else(|| self.groups.started_node(self.id).ok()?.cluster().history())
     }
 
-    /// Whether the member here is of this cluster's history, or knows none (H12).
+    /// Whether the local member has the same history as this cluster, or knows no history (H12).
     fn shares_history(&self, cluster: &Cluster) -> bool {
-        // A child that was split off here after its rescue elsewhere has seen no election, and so holds nothing new.
+        // A child that was forked here after it was rescued elsewhere has seen no election, so it holds no new entries.
         let is_late = || self.groups.node(self.id).is_ok_and(|node| node.vitals().term <= 1);
         self.history().is_none_or(|own| Some(own) == cluster.history())
             || cluster.epoch() > 0 && is_late()
@@ -336,7 +338,7 @@ impl<M: Machines> Claim<M> {
         self.groups.engine.guard.verdicts.lock().has_members = true;
         let log = &self.groups.engine.log;
         match log.create_group(self.id, member) {
-            // A creation that was cut short. If it was of another member, that one is given up.
+            // An earlier creation was interrupted. If it was for an earlier member, that member's log is removed.
             Err(LogFault::Exists { member: earlier, .. }) if earlier < member => {
                 log.remove_group(self.id)?;
                 Ok(log.create_group(self.id, member)?)
@@ -458,7 +460,7 @@ impl<M: Machines> Claim<M> {
             .map_err(|source| Error::Start { group: group.id, source: source.into() })?;
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
         drop(earlier);
-        // Before its first entry is applied, which may be a split.
+        // Publish the member before it applies its first entry, because a split looks its parent up in the table.
         let state = State::Started { node, replica: Arc::clone(&replica), log };
         self.groups.set(group.id, Some(Entry { group, state }));
         replica.start(hosted, self.groups.has_reopened.load(Relaxed));

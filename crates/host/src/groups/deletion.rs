@@ -1,8 +1,8 @@
 //! Removes a group from all its hosts (H15).
 //!
-//! The caller's host repeats the deletion until every host has confirmed it, also after a restart. Each host keeps it
-//! in its journal for ever, and answers with it when a member of that group greets it. So a host that was away is told
-//! also if the caller's is lost.
+//! The caller's host repeats the deletion until every host has confirmed it, also after a restart. Each host keeps the
+//! deletion in its journal for ever, and reports it to any member of that group that sends a hello. So a host that was
+//! offline learns of the deletion even if the caller's host is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Note, Subject};
 use crate::{Error, Machines};
 
-/// The most deletions that wait to be recorded. Others are sent again.
+/// The most deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
 const MAX_UNRECORDED: usize = 16_384;
 /// The most deletions that one visit repeats.
 const MAX_PER_VISIT: usize = 1024;
@@ -27,12 +27,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Deletions {
-    /// One job records all that have gathered.
+    /// The deletions that wait to be recorded. One job records them together.
     unrecorded: Vec<Note>,
     has_job: bool,
     /// The deletions that were called here, by group and cluster id.
     orders: BTreeMap<(u64, u64), Order>,
-    /// The one with which the next visit begins.
+    /// The key of the order with which the next visit begins.
     next: (u64, u64),
 }
 
@@ -47,7 +47,8 @@ impl Order {
     /// The hosts for which the caller waits.
     fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
         let has_confirmed = |member: &&Member| self.confirmed.contains(&host_of(member.id));
-        // Members that know a history ignore a deletion without one. So a majority has to say that there is none.
+        // Members that know a history ignore a deletion that names none. So without a history id, a majority must
+        // confirm.
         let is_sure = self.history != 0
             || 2 * members.voters().filter(has_confirmed).count() > members.voters().count();
         let hosts = members.members().map(|member| host_of(member.id));
@@ -60,7 +61,7 @@ impl Order {
 impl<M: Machines> Groups<M> {
     pub(crate) fn remove_everywhere(&self, group: u64, timeout: Duration) -> Pending<(), Error> {
         let (resolver, removed) = pending();
-        // A member that leaves is found too, so that the call can be repeated.
+        // This also finds a member that is leaving, so that the call can be repeated.
         let (node, replica) = match (self.started_node(group), self.replica(group)) {
             (Ok(node), Some(replica)) => (node, replica),
             (found, _) => {
@@ -77,7 +78,7 @@ impl<M: Machines> Groups<M> {
         let (mut resolver, mut history) = (Some(resolver), None);
         let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
         self.deletions.lock().orders.entry(key).or_default();
-        self.follow_call(move |groups, now| {
+        self.register_call(move |groups, now| {
             let confirmed = groups.deletions.lock().orders.get(&key).map(|it| it.confirmed.len());
             if std::mem::replace(&mut seen, confirmed) == confirmed && now < next.min(deadline) {
                 return true;
@@ -94,7 +95,7 @@ impl<M: Machines> Groups<M> {
             }
             let hosts = order.map_or_else(Vec::new, |order| match &members {
                 Some(members) => order.awaited(members, own, &linked),
-                // Any host may have one.
+                // The members are not known yet, so any host may have one.
                 None => (groups.engine.links.ids().into_iter().chain([own]))
                     .filter(|host| !order.confirmed.contains(host))
                     .collect(),
@@ -118,7 +119,7 @@ impl<M: Machines> Groups<M> {
         removed
     }
 
-    /// Tells this host and the `linked` ones, unless they have confirmed.
+    /// Sends the deletion to this host and to the `linked` hosts, except those that have confirmed it.
     fn send_order(self: &Arc<Self>, key @ (group, cluster): (u64, u64), linked: &[u32]) {
         let Some(order) = self.deletions.lock().orders.get(&key).cloned() else { return };
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
@@ -135,7 +136,7 @@ impl<M: Machines> Groups<M> {
         listed.filter(|host| !guard.record.is_lost(*host)).chain([guard.host]).collect()
     }
 
-    /// At the start.
+    /// Reloads the undelivered deletions from the journal when the host starts.
     pub(super) fn resume_orders(&self) {
         let hosts = self.confirming_hosts();
         let order = |(key, unconfirmed): (&(u64, u64), &Vec<u32>)| {
@@ -153,9 +154,9 @@ impl<M: Machines> Groups<M> {
         self.deletions.lock().orders = orders;
     }
 
-    /// Repeats some deletions, and records how far they have come once all linked hosts have confirmed them. So a
-    /// restart repeats them only to the hosts that were away.
-    pub(super) fn follow_orders(self: &Arc<Self>) {
+    /// Resends some deletions. Once all linked hosts have confirmed a deletion, the journal records which hosts have
+    /// not. So a restart resends it only to the hosts that were offline.
+    pub(super) fn resend_deletions(self: &Arc<Self>) {
         let (links, hosts) = (&self.engine.links, self.confirming_hosts());
         let (linked, own) = (links.linked(), self.engine.guard.host);
         let (mut due, mut settled) = (Vec::new(), Vec::new());
@@ -189,12 +190,12 @@ impl<M: Machines> Groups<M> {
         drop(journal);
         if !facts.is_empty() {
             let guard = Arc::clone(&self.engine.guard);
-            // If this is lost, the next start repeats them.
+            // If this write is lost, the next start resends the deletions.
             self.engine.jobs.short.push(Box::new(move || _ = guard.record.add(facts)));
         }
     }
 
-    /// Sends a note, also to this host.
+    /// Sends a note, or handles it directly if it is addressed to this host.
     pub(super) fn tell(self: &Arc<Self>, note: Note) {
         if host_of(note.to) == self.engine.guard.host {
             self.take_note(note);
@@ -268,12 +269,12 @@ impl<M: Machines> Groups<M> {
         has_job.then(|| std::mem::take(unrecorded))
     }
 
-    /// Records these deletions together, lets their members leave, and confirms.
+    /// Records these deletions with one sync, begins the removal of their members, and sends the confirmations.
     fn record_deletions(self: &Arc<Self>, notes: &[Note]) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         let ids: BTreeSet<u64> = notes.iter().map(|note| note.group).collect();
         let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
-        // A fork that was cut short would make its member later.
+        // Resume any interrupted fork first, or it would create its member after the deletion.
         let claims: BTreeMap<_, _> =
             claims.filter(|it| it.resume_fork().is_ok()).map(|it| (it.id, it)).collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
@@ -290,7 +291,7 @@ impl<M: Machines> Groups<M> {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
                 None if subject != Subject::Delete => continue,
                 Some((own, false)) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
-                    // A held member may have a split to apply too, and a rescue says so (H18).
+                    // A held member may also have a split to apply, which a rescue reports (H18).
                     if self.is_able(group) || self.is_held(group) {
                         facts.push(Kind::Leaving(own.member).about(group, cluster));
                         leaving.insert(group, claim);

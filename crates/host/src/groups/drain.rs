@@ -1,6 +1,6 @@
 //! Moves all members off a host, a few at a time (H22).
 //!
-//! A drain stores nothing. Each round looks at what is left, so a later call takes up the moves that it finds.
+//! A drain stores nothing. Each round lists the remaining members, so a later call resumes the moves that it finds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,18 +14,19 @@ use oarlock_raftnode::{NodeEnd, Pending};
 use super::table::Groups;
 use crate::{Error, Machines, Stayed};
 
-/// The most moves under way. It is more than the snapshots that two hosts take at a time, since a move also waits.
+/// The most moves under way. This exceeds the number of snapshots that two hosts handle at a time, because a move also
+/// spends time waiting.
 const MAX_MOVES: usize = 32;
 /// The most groups that one tick looks at.
 const MAX_VISITS: usize = 1024;
 
-/// The caller's function.
+/// The caller's function that returns the target hosts for a group.
 type Targets = Arc<dyn Fn(u64) -> Vec<u32> + Send + Sync>;
 
 /// The groups that are left, each with its targets. The last one goes first.
 type Round = Vec<(u64, Vec<u32>)>;
 
-/// By group, with the host of the new member.
+/// The moves under way, by group, each with the host of the new member.
 type Moves = BTreeMap<u64, (u32, Pending<(), Error>)>;
 
 /// A caller that waits until a host is empty.
@@ -37,7 +38,7 @@ pub(super) struct Drain {
     round: Round,
     next_round: Instant,
     moves: Moves,
-    /// How many members each target has got.
+    /// How many moves to each target this call has begun or resumed.
     given: BTreeMap<u32, u64>,
     /// The groups that this call does not try again.
     given_up: BTreeMap<u64, Stayed>,
@@ -76,10 +77,10 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Takes the next steps of the drains, and answers those that are over.
-    pub(super) fn follow_drains(self: &Arc<Self>, drains: &mut Vec<Drain>, now: Instant) {
+    pub(super) fn advance_drains(self: &Arc<Self>, drains: &mut Vec<Drain>, now: Instant) {
         let mut newest = BTreeMap::new();
         for mut drain in std::mem::take(drains) {
-            // Side by side, two would have twice the moves.
+            // A new drain replaces an earlier one of the same host. Together they would run twice as many moves.
             if let Some(earlier) = newest.remove(&drain.from) {
                 drain.moves = self.end_drain(earlier);
             }
@@ -107,7 +108,8 @@ impl<M: Machines> Groups<M> {
                     | Error::UnknownHost { .. }
                     | Error::LostHost { .. }),
                 ) => _ = drain.given_up.insert(group, Stayed::Failed(error)),
-                // It is an earlier call's, and goes on. So it is taken up before another gets its place.
+                // The move belongs to an earlier call, and continues. List again, so that it is resumed before another
+                // move takes its slot.
                 Err(Error::MoveTimedOut { .. }) => {
                     (drain.round, drain.listing) = (Vec::new(), None);
                 }
@@ -140,14 +142,14 @@ impl<M: Machines> Groups<M> {
 
     fn list_round(&self, from: u32, targets: &Targets) -> Round {
         let mut left = self.members_left(from);
-        // Moves of earlier calls count for the limit, so they are taken up before any other begins.
+        // Moves of earlier calls count towards the limit, so they are resumed before any new move begins.
         left.reverse();
         left.sort_by_key(|(_, why)| matches!(why, Stayed::Moving { .. }));
         let ask = |group| catch_unwind(AssertUnwindSafe(|| targets(group))).unwrap_or_default();
         left.into_iter().map(|(group, _)| (group, ask(group))).collect()
     }
 
-    /// Begins a move or takes it up, unless something is in its way.
+    /// Begins or resumes a group's move, unless something prevents it.
     fn begin_move(&self, drain: &mut Drain, group: u64, mut targets: Vec<u32>, now: Instant) {
         let to = match self.why_stayed(group, drain.from) {
             Some(Stayed::Moving { to }) => to,
@@ -187,12 +189,13 @@ impl<M: Machines> Groups<M> {
     fn members_left(&self, from: u32) -> Vec<(u64, Stayed)> {
         let ids: Vec<u64> = self.table.read().keys().copied().collect();
         let is_own = from == self.engine.guard.host;
-        // Also a member that has gone during this search counts: it may have forked a child that the search lacks.
+        // A member that was removed during this search still counts, because it may have forked a child that `ids`
+        // lacks.
         let why = |group| self.why_stayed(group, from).or(is_own.then_some(Stayed::NotDestroyed));
         ids.into_iter().filter_map(|group| Some((group, why(group)?))).collect()
     }
 
-    /// `None` if the group has no member on `from` any more, or none here.
+    /// Why the group still has a member on `from`. `None` if it has none there, or none on this host.
     fn why_stayed(&self, group: u64, from: u32) -> Option<Stayed> {
         let node = match self.node(group) {
             Ok(node) => node,

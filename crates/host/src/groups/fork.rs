@@ -1,9 +1,9 @@
 //! Founds a child from a part of its parent's state (H9).
 //!
-//! The state machine's data and the host's log are two stores. So the host's record names the child before the data
-//! is divided, and until the child's log is durable. After a crash in between, the data says how far the fork has come.
+//! The state machine's data and the host's log are separate stores. So the host's record names the child from before
+//! the data is divided until the child's log is durable. After a crash in between, the data shows how far the fork got.
 //!
-//! A child whose id is taken on a host pauses its parent there, until it gets its one other id (H14).
+//! If the child's id is taken on a host, the parent pauses there until the child gets its one alternative id (H14).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -33,7 +33,8 @@ impl<M: Machines> Fork for Groups<M> {
         if child == RECORD_GROUP {
             return Err(Error::ZeroId);
         }
-        // A change of the members is published before the next entry is applied, so these are those at the entry.
+        // A membership change is published before the next entry is applied, so these are the members at the split's
+        // entry.
         let node = self.started_node(parent.id)?;
         let (cluster, leads) =
             (forked(&node.cluster(), index, child), node.leader() == parent.member);
@@ -82,7 +83,7 @@ impl<M: Machines> Groups<M> {
         let renamed = Some(renamed_id(cluster)).filter(|id| journal.origin(*id, cluster).is_some());
         let creation =
             journal.origin(split.parent, split.cluster).and_then(|it| it.creation.clone());
-        // One or two founders have all taken part in this split's commit, so none of them is still to come.
+        // With one or two founders, the split's commit needed all of them, so no founder remains to be invited.
         let creation = creation.filter(|it| it.founders.len() > 2);
         let origin = Origin {
             split: Some(split),
@@ -105,12 +106,12 @@ impl<M: Machines> Groups<M> {
         self.restart(parent).map(|_| id)
     }
 
-    /// Whether the member has yet to pass a split that has paused it, also in an earlier start.
+    /// Whether the member has yet to apply a split at which it was paused, in this start or an earlier one.
     pub(super) fn is_paused(&self, id: u64) -> bool {
         self.paused_at(id).is_some()
     }
 
-    /// The index of that split.
+    /// The index of the split at which the member is paused.
     pub(super) fn paused_at(&self, id: u64) -> Option<u64> {
         let index =
             self.engine.guard.record.journal().pauses.get(&id).map(|(pause, _)| pause.index);
@@ -121,8 +122,8 @@ impl<M: Machines> Groups<M> {
         self.started_node(id).is_ok_and(|node| node.vitals().applied >= index)
     }
 
-    /// Records the end of the pauses whose members have gone on, by the split or by a snapshot.
-    pub(super) fn follow_pauses(self: &Arc<Self>) {
+    /// Records the end of each pause whose member has passed the split, by applying it or by installing a snapshot.
+    pub(super) fn end_passed_pauses(self: &Arc<Self>) {
         let pauses = self.engine.guard.record.journal().pauses.clone();
         let passed =
             pauses.into_iter().filter(|(id, (pause, _))| self.has_applied(*id, pause.index));
@@ -131,7 +132,7 @@ impl<M: Machines> Groups<M> {
         };
         let facts: Vec<_> = passed.map(end).collect();
         if !facts.is_empty() {
-            // After an error, the next visit or the next change of the record makes up for it.
+            // After an error, the next visit or the next change of the record completes the update.
             let guard = Arc::clone(&self.engine.guard);
             self.engine.jobs.short.push(Box::new(move || _ = guard.record.update_journal(facts)));
         }
@@ -157,7 +158,7 @@ impl<M: Machines> Claim<M> {
             drop(table);
             let is_taken = match is_removing {
                 Some(false) => !self.is_of(cluster),
-                // The start of a later member was cut short.
+                // A later member of the child was invited, and its start was interrupted.
                 None if was_invited && self.groups.engine.log.open_group(self.id).is_ok() => false,
                 _ => !is_inherited,
             };
@@ -169,7 +170,8 @@ impl<M: Machines> Claim<M> {
         self.found(group, log, cluster, state).map(|()| true)
     }
 
-    /// The child's member here and its empty log, unless this host has none, or has had it.
+    /// Returns the child's local member and its empty log. `None` if the child has no member on this host, if the table
+    /// already has the group, or if that member was removed.
     fn unfounded(&self, cluster: &Cluster) -> Result<Option<(GroupMember, GroupStore)>, Error> {
         let is_known = self.groups.table.read().contains_key(&self.id);
         let own = member_on(cluster, self.groups.engine.guard.host).filter(|_| !is_known);
@@ -213,7 +215,7 @@ impl<M: Machines> Claim<M> {
                 if machine.keeps_own_data() && machine.applied_index() == Group::FORK_INDEX {
                     return first_state(machine, cluster.levels().machine).map(Some);
                 }
-                // The parent still has the part, and applies the split again.
+                // The parent still holds the child's data, and will apply the split again.
                 drop(machine);
                 settings.snapshots.destroy(group)?;
                 machines.destroy(group.into()).map(|()| None)
@@ -237,7 +239,7 @@ impl<M: Machines> Claim<M> {
         }
     }
 
-    /// Calls the child's state machine.
+    /// Calls into the group's state machine, and turns an error or a panic into [`Error::Machine`].
     pub(super) fn guarded<T>(
         &self,
         call: impl FnOnce() -> Result<T, ApplyError>,

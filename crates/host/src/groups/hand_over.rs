@@ -14,11 +14,11 @@ const MAX_TRANSFERS: usize = 512;
 
 /// A caller that waits until the host leads nothing.
 pub(super) struct HandOver {
-    /// The groups of this round that have not been asked.
+    /// The groups of this round whose transfer has not been requested yet.
     waiting: Vec<u64>,
     /// All groups of this round.
     round: Vec<u64>,
-    /// With the time at which Raft gives each up.
+    /// The transfers in progress, each with the time at which Raft aborts it.
     transfers: Vec<(Pending<(), TransferError>, Instant)>,
     rounds: u64,
     next_round: Instant,
@@ -53,8 +53,12 @@ impl<M: Machines> Groups<M> {
             .is_ok_and(|it| it.vitals().role == Role::Leader && it.cluster().voters().count() > 1)
     }
 
-    /// Begins further transfers, or answers the caller. Returns the hand-over if it goes on.
-    pub(super) fn follow_hand_over(&self, mut pending: HandOver, now: Instant) -> Option<HandOver> {
+    /// Begins further transfers, or answers the caller. Returns the hand-over if it is not finished.
+    pub(super) fn advance_hand_over(
+        &self,
+        mut pending: HandOver,
+        now: Instant,
+    ) -> Option<HandOver> {
         let HandOver {
             waiting, round, transfers, rounds, next_round, next_search, deadline, ..
         } = &mut pending;
@@ -83,7 +87,7 @@ impl<M: Machines> Groups<M> {
         {
             let voters =
                 self.replica(group).map(|it| it.endpoint.following_voters()).unwrap_or_default();
-            // Evenly over the other hosts, and to another one in each round.
+            // Spread the leaders evenly over the other hosts, and try a different host in each round.
             let position =
                 shuffled(group, 0).wrapping_add(*rounds).checked_rem(voters.len() as u64);
             if let (Ok(node), Some(position)) = (self.node(group), position) {

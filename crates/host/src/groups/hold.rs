@@ -1,7 +1,7 @@
-//! The mark by which a member stays stopped for a rescue, also across restarts (H18, H19).
+//! The mark that keeps a member stopped for a rescue, also across restarts (H18, H19).
 //!
-//! It is a field behind the metadata of the member's log. So any number of marks share one sync, and the boot that
-//! rescues or releases a member drops the mark in the same batch.
+//! The mark is a field appended to the metadata of the member's log. So any number of marks share one sync, and the
+//! boot that rescues or releases a member drops the mark in the same batch.
 
 use oarlock_grouplog::{GroupLog, GroupStore};
 use oarlock_host_core::letters::{Condition, Stage};
@@ -25,7 +25,7 @@ pub(super) fn mark_of(store: &GroupStore) -> Result<Option<Condition>, LogError>
     Ok(mark.condition.map(|_| mark.condition()))
 }
 
-/// It is durable after the next sync. A log without an owner stays without one.
+/// Writes the mark, which is durable after the next sync. A log without an owner is not marked.
 pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), LogError> {
     let (metadata, mark) = (store.state()?.metadata, Mark { condition: Some(condition.into()) });
     if metadata.is_empty() {
@@ -35,7 +35,8 @@ pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), L
     store.append(&LogBatch { metadata, ..LogBatch::default() })
 }
 
-/// Holds all members as copies, and then gives the directory a new id, unless it has begun this `restore` before.
+/// Marks all members as copies, and then gives the directory a new id. Does nothing if this `restore` has already
+/// begun.
 pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Result<(), Error> {
     if record.has_begun(restore) {
         return Ok(());
@@ -50,8 +51,9 @@ pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Resu
 }
 
 impl<M: Machines> Groups<M> {
-    /// Refuses to start a member that is held. A child that has never run is held first, while copies are rescued: with
-    /// empty members on the other hosts it would have a majority, beside the newer copy of the same child.
+    /// Refuses to start a member that is held. While copies are being rescued, a child that has never run is marked as
+    /// held first. Otherwise it could form a majority with empty members on other hosts, although a newer copy of the
+    /// child exists.
     pub(super) fn refuse_held(&self, store: &mut GroupStore) -> Result<(), Error> {
         if mark_of(store)?.is_none() {
             let state = store.state()?;
@@ -66,7 +68,7 @@ impl<M: Machines> Groups<M> {
         Err(Error::Held { group: store.group() })
     }
 
-    /// Opens the directory to earlier releases again, once no member is marked and none can be.
+    /// Lets earlier releases open the directory again, once no member is marked and no restore can mark one.
     pub(super) fn forget_marks(&self) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         if !record.has_marks() || record.stage() != Stage::Complete {

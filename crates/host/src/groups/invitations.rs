@@ -1,4 +1,5 @@
-//! Makes the members that other hosts ask for: founders that were not called (H15), and members that begin empty (H4).
+//! Creates the members that other hosts invite: founders for which `create` was not called here (H15), and members that
+//! begin empty (H4).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::machines::Output;
 use crate::peers::{Invitation, Note, Subject};
 use crate::{Error, Group, Machines};
 
-/// While so many long jobs wait, invitations are dropped. They are sent again.
+/// Invitations are dropped while this many long jobs are queued. Their senders repeat them.
 const MAX_WAITING_JOBS: usize = 4096;
 
 /// Whether a child has committed an entry, which takes a majority.
@@ -46,7 +47,8 @@ impl<M: Machines> Groups<M> {
         Ok(node)
     }
 
-    /// The origin is durable with the next sync, and so no later than a member that boots after this call.
+    /// Adds a group's origin to the journal. The origin is durable after the next sync, and so no later than a member
+    /// that boots after this call.
     pub(super) fn add_origin(&self, id: u64, cluster: u64, origin: &Origin) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         if record.journal().origin(id, cluster) == Some(origin) {
@@ -61,7 +63,7 @@ impl<M: Machines> Groups<M> {
             return;
         }
         let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
-        // A founder begins with the keys of all its group's descendants, so it comes before each of them.
+        // A founder begins with the keys of all its group's descendants, so it must start before any of them.
         let missed = invitation.origin.creation.clone().filter(|it| {
             (it.group == id) == is_founder
                 && it.founders.contains(&own)
@@ -107,7 +109,7 @@ impl<M: Machines> Groups<M> {
         });
     }
 
-    /// Removes the member of a child that serves under its other id (H14).
+    /// Removes the local member of a child that has elected a leader under its other id (H14).
     pub(super) fn yield_to_rival(self: &Arc<Self>, Note { group, cluster, history, to, .. }: Note) {
         self.in_job(group, move |claim| {
             let is_meant = |node: NodeHandle<_>| {
@@ -140,7 +142,7 @@ impl<M: Machines> Groups<M> {
 }
 
 impl<M: Machines> Claim<M> {
-    /// Whether a member here is going to make the group from its own data (H13).
+    /// Whether a local parent will create this group from its own data by a split (H13).
     pub(super) fn awaits_split(&self, origin: &Origin) -> bool {
         let is_down = |id| matches!(self.groups.started_node(id), Err(Error::Down { .. }));
         let is_behind = origin.split.is_some_and(|split| {
@@ -161,9 +163,10 @@ impl<M: Machines> Claim<M> {
         awaits
     }
 
-    /// Whether this host has taken the same child under its other id, and so must not help this one to a majority
-    /// (H14). Once this one has had a leader, the other never gets one, and is removed. If the other has had one,
-    /// the `inviter` is told, because the winner's hellos may reach another group on its host.
+    /// Whether this host has the same child under its other id, the *rival*. The host must then not help the invited
+    /// group to a majority (H14). Once the invited group has had a leader, the rival can never elect one, and is
+    /// removed. If the rival has had a leader, the `inviter` is told, because the rival's hellos may reach a different
+    /// group on the inviter's host.
     pub(super) fn has_rival(&self, cluster: &Cluster, inviter: u64) -> Result<bool, Error> {
         let journal = self.groups.engine.guard.record.journal();
         let rival = journal.ids_of(cluster.id()).find(|id| *id != self.id);

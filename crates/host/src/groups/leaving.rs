@@ -1,4 +1,4 @@
-//! Keeps a removed member running, out of its program's sight, while a split needs it (H13).
+//! Keeps a removed member running, hidden from the application, while a split needs it (H13).
 //!
 //! A committed split is in the logs of a majority. Each of these members stays until it has applied its log, and until
 //! its children have committed an entry, which takes a majority with their data. So the parent keeps a majority for as
@@ -20,11 +20,12 @@ use crate::{Error, Group, Machines};
 
 /// The most members that one visit looks at.
 const MAX_PER_VISIT: usize = 4096;
-/// After so many visits in which no other member has needed this one, it does not wait for those that are silent.
+/// After this many visits in which no peer has needed the member, it stops waiting for silent peers.
 const QUIET_VISITS: u32 = 3;
-/// After so many visits, a member does not wait for entries that came after its removal. Its group goes on without it.
+/// After this many visits, a member stops waiting for entries that were appended after its removal. Its group continues
+/// without it.
 const BUSY_VISITS: u32 = 10;
-/// After so many visits, the operator is told.
+/// After this many visits, the host logs a warning.
 const WARN_VISITS: u32 = 60;
 
 #[derive(Default)]
@@ -36,11 +37,11 @@ pub(super) struct Leavers {
 
 #[derive(Clone, Default)]
 pub(super) struct Leaver {
-    /// The last index at its removal, or at its last start.
+    /// The member's last log index at its removal, or at its last start.
     last_index: u64,
     visits: u32,
     quiet_visits: u32,
-    /// The other members, by their last answers.
+    /// The peers whose last answer was `Gone`, and those whose last answer was `NotNeeded`.
     gone: BTreeSet<u64>,
     unconcerned: BTreeSet<u64>,
 }
@@ -53,7 +54,7 @@ struct Started<R> {
 }
 
 impl<R: Send + 'static> Started<R> {
-    /// The id of the history that it knows; 0 for none.
+    /// The id of the history that the member knows; 0 for none.
     fn history(&self) -> u64 {
         self.replica
             .endpoint
@@ -67,7 +68,7 @@ impl<M: Machines> Groups<M> {
     pub(crate) fn remove(self: &Arc<Self>, id: u64) -> Result<(), Error> {
         let claim = self.claim(id)?;
         if self.is_leaving(id) {
-            // In this order, because a collision is noted before the node ends.
+            // Check `runs` first, because a collision is noted before the node ends.
             let has_failed = !self.runs(id) && !self.collisions.lock().contains_key(&id);
             return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
@@ -88,9 +89,9 @@ impl<M: Machines> Groups<M> {
         self.started_member(id).is_some_and(|it| it.node.end().is_none())
     }
 
-    /// Whether the member can still apply entries. Only such a one stays after its removal.
+    /// Whether the member can still apply entries. Only such a member stays after its removal.
     pub(super) fn is_able(&self, id: u64) -> bool {
-        // In this order, because a pause is recorded before the node ends.
+        // Check `runs` first, because a pause is recorded before the node ends.
         self.runs(id) || self.is_paused(id)
     }
 
@@ -98,7 +99,7 @@ impl<M: Machines> Groups<M> {
         self.leavers.read().members.contains_key(&id)
     }
 
-    /// After the members have started.
+    /// Hides the members that the journal lists as leaving. Call it after the members have started.
     pub(super) fn resume_leaving(self: &Arc<Self>) -> Result<(), Error> {
         let leaving = self.engine.guard.record.journal().leaving();
         for (id, member, cluster) in leaving {
@@ -122,7 +123,7 @@ impl<M: Machines> Groups<M> {
         Some(Started { node, replica, last_index: log.last_index() })
     }
 
-    /// Whether a child here has committed nothing yet. Until then, its data may be on this host alone.
+    /// Whether a local child has yet to commit an entry. Until it has, its data may exist on this host alone.
     fn has_young_child(&self, parent: u64) -> bool {
         let children = self.engine.guard.record.journal().children(parent);
         let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
@@ -131,7 +132,8 @@ impl<M: Machines> Groups<M> {
 
     fn may_leave(&self, id: u64) -> bool {
         let Some(leaver) = self.leavers.read().members.get(&id).cloned() else { return false };
-        // One that is down may have a split to apply. One that has ended is judged by what it had applied.
+        // A member that is down or paused may have a split to apply. A member that has ended is judged by its applied
+        // index.
         let Some(Started { node, last_index, .. }) =
             self.started_member(id).filter(|_| !self.is_paused(id))
         else {
@@ -158,8 +160,8 @@ impl<M: Machines> Groups<M> {
         is_released && vitals.applied >= awaited && !self.has_young_child(id)
     }
 
-    /// Queues the removal of the members that may leave, and lets the others ask their peers.
-    pub(super) fn follow_leavers(self: &Arc<Self>) {
+    /// Queues the removal of the members that may leave. Each visited member also asks its peers whether they need it.
+    pub(super) fn advance_leavers(self: &Arc<Self>) {
         let ids: Vec<u64> = {
             let Leavers { members, next } = &mut *self.leavers.write();
             let mut due = members.range(*next..).map(|(id, _)| *id);
@@ -185,7 +187,7 @@ impl<M: Machines> Groups<M> {
         let own = self.started_member(group);
         let vitals = own.as_ref().map(|it| it.node.vitals()).unwrap_or_default();
         let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
-            // After a restart, it knows whom to ask only once it has applied its log.
+            // After a restart, the member knows its peers only once it has applied its log.
             let knows_peers = vitals.applied >= vitals.commit.min(leaver.last_index);
             leaver.quiet_visits =
                 if knows_peers { leaver.quiet_visits.saturating_add(1) } else { 0 };
@@ -257,7 +259,7 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Begins the removal of those of these members that may still leave.
+    /// Checks these members again, and begins the removal of those that may still leave.
     fn leave(self: &Arc<Self>, ids: &[u64]) -> Result<(), Error> {
         let claims: Vec<_> = ids.iter().filter_map(|id| self.try_claim(*id)).collect();
         let pause = |id, is_paused: bool| match self.replica(id) {

@@ -13,7 +13,7 @@ use crate::{Error, Machines};
 
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
-/// A full disk causes compactions in one of so many visits, since their snapshots may find no room either.
+/// A full disk triggers compactions only once in this many visits, because their snapshots may find no space either.
 const FULL_DISK_VISITS: u64 = 10;
 
 /// What one visit leaves for the next.
@@ -25,14 +25,15 @@ pub(super) struct LogSpace {
     full_visits: Option<u64>,
     /// The groups that are down because their log found no space; `None` before the first visit.
     down: Option<BTreeSet<u64>>,
-    /// The job that restarts them holds a clone.
+    /// The job that restarts those groups holds a clone, so that only one such job exists at a time.
     restarts: Option<Arc<()>>,
 }
 
 impl<M: Machines> Groups<M> {
-    /// Returns the budget of the logs for this visit. On a full disk that is half of what they hold, but at least a
-    /// segment, since less frees no file.
-    fn follow_disk(&self, space: &mut LogSpace) -> u64 {
+    /// Updates and logs whether the disk is nearly full, and returns the budget of the logs for this visit. On a full
+    /// disk, one visit in [`FULL_DISK_VISITS`] lowers the budget to half of the live bytes, but not below a segment,
+    /// because less frees no file.
+    fn update_log_budget(&self, space: &mut LogSpace) -> u64 {
         let (log, host) = (&self.engine.log, self.engine.guard.host);
         let is_full = log.space() != Space::Enough;
         match (space.full_visits, is_full) {
@@ -90,7 +91,7 @@ impl<M: Machines> Groups<M> {
     /// Asks the groups with the longest logs to compact, while the logs exceed their budget. The log of a group that
     /// has ended or hangs does not count: it cannot shrink, and the others would take snapshots in vain.
     pub(super) fn limit_log(&self, space: &mut LogSpace) {
-        let (budget, before) = (self.follow_disk(space), std::mem::take(&mut space.lagging));
+        let (budget, before) = (self.update_log_budget(space), std::mem::take(&mut space.lagging));
         if self.engine.log.live_bytes() <= budget {
             return;
         }

@@ -1,7 +1,8 @@
 //! Moves a member to another host (H10).
 //!
-//! Only the first step is the caller's: it adds a learner that names the member it replaces. The learner asks for its
-//! own promotion, and then removes that member. So the move is part of the group's state, and outlives any host.
+//! The caller takes only the first step: it adds a learner that names the member it replaces. The learner asks for its
+//! own promotion, and then removes that member. So the move is part of the group's state, and survives the loss of any
+//! host.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub(super) struct Move<R> {
     group: u64,
     from: u32,
     to: u32,
-    /// The group's last node here.
+    /// The group's most recent node on this host.
     node: NodeHandle<R>,
     step: Step,
     /// The old member and its successor in the last request, whose answer may be lost.
@@ -33,7 +34,7 @@ pub(super) struct Move<R> {
 }
 
 enum Step {
-    /// So that the members that the node knows are current.
+    /// A linearizable read, which brings the node's member list up to date.
     Reading(Pending<u64, ReadError>),
     Adding(PendingChange),
     /// The old member has a successor.
@@ -73,8 +74,8 @@ impl<M: Machines> Groups<M> {
         moved
     }
 
-    /// Takes the next step of a move, or answers its caller. Returns the move if it goes on.
-    pub(super) fn follow_move(
+    /// Takes the next step of a move, or answers its caller. Returns the move if it is not finished.
+    pub(super) fn advance_move(
         &self,
         mut pending: Move<Output<M>>,
         now: Instant,
@@ -98,7 +99,8 @@ impl<M: Machines> Groups<M> {
         None
     }
 
-    /// Lets the members here that have become voters remove those that they replace. `proposed` has their requests.
+    /// Lets each local successor that has become a voter remove the member it replaces. `proposed` holds the pending
+    /// requests.
     pub(super) fn remove_replaced(&self, proposed: &mut BTreeMap<u64, Option<PendingChange>>) {
         for group in std::mem::take(&mut *self.engine.scheduler.successors.lock()) {
             proposed.entry(group).or_default();
@@ -110,7 +112,7 @@ impl<M: Machines> Groups<M> {
             let cluster = node.cluster();
             let Some(old) = due_removal(&cluster, node.id()) else { return false };
             if change.as_ref().is_none_or(Pending::is_ready) {
-                // Not after another change, which may have removed this member instead.
+                // The request is conditional, because another change may have removed this member instead.
                 *change =
                     Some(node.request_change(
                         ChangeRequest::new(Change::Remove(old)).expecting(&cluster),
@@ -135,7 +137,7 @@ impl<R: Send + 'static> Move<R> {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
             Step::Adding(change) if !change.is_ready() => return Ok(false),
             &Step::Replacing { old, successor } if cluster.member(successor).is_some() => {
-                // A member may be told of its removal, instead of applying it.
+                // A member may learn of its removal from a peer, without applying it.
                 let is_told = node.id() == old && matches!(node.end(), Some(NodeEnd::Removed));
                 return Ok(is_told || cluster.is_removed(old));
             }
@@ -175,14 +177,14 @@ impl<R: Send + 'static> Move<R> {
             },
             Step::Replacing { .. } => false,
         };
-        // Then the call is a repetition.
+        // If a member on `from` was already removed, this call repeats a completed move.
         let has_left = || cluster.removed().iter().any(|id| host_of(*id) == from);
         self.step = match (old.filter(|old| old.is_voter()), new) {
             _ if !is_current => read_again(),
             (_, Some(new)) if old.is_none() && new.is_voter() && has_left() => return Ok(true),
             (Some(_), Some(_)) => return Err(Error::HasMember { group, host: to }),
             (None, _) => return Err(Error::NoVoter { group, host: from }),
-            // The new member might remove a successor before that has removed its own predecessor.
+            // The new member might remove a successor before that successor has removed its own predecessor.
             (Some(_), None) if cluster.members().any(is_replacing) => {
                 return Err(Error::MoveUnderWay { group });
             }
@@ -197,7 +199,7 @@ impl<R: Send + 'static> Move<R> {
     }
 }
 
-/// Whether asking again cannot help.
+/// Whether a retry cannot succeed.
 fn is_final(error: &ChangeMembersError) -> bool {
     match error {
         ChangeMembersError::Refused(ChangeError::OtherMembers) => false,

@@ -1,8 +1,8 @@
 //! Decides which leaders move where (H23).
 //!
 //! Groups with the same hosts form a *class*. Each of those hosts sees the whole class, so all compute the same quotas
-//! without a message. Once part of a plan is carried out, the plan is the rest of it. So hosts that plan at different
-//! times ask for the same transfers.
+//! without a message. After part of a plan is carried out, planning again yields exactly the remaining transfers. So
+//! hosts that plan at different times request the same transfers.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub(super) struct Seat {
     pub(super) hosts: Vec<u32>,
     /// The voters that may lead, ascending by host.
     pub(super) candidates: Vec<u64>,
-    /// 0 if it is not known.
+    /// 0 if the leader is not known.
     pub(super) leader: u64,
     pub(super) term: u64,
 }
@@ -37,8 +37,8 @@ pub(super) struct Transfer {
     pub(super) to: u64,
 }
 
-/// Plans for `seats`, which ascend by group. A class waits while a group of it `is_electing`, since that group's
-/// leader changes the plan. A group that `is_fixed` keeps its leader.
+/// Plans the transfers for `seats`, which are sorted by group. A class is skipped while one of its groups
+/// `is_electing`, because that group's leader changes the plan. A group that `is_fixed` keeps its leader.
 pub(super) fn plan(
     seats: &[Seat],
     is_electing: impl Fn(u64) -> bool,
@@ -55,7 +55,7 @@ pub(super) fn plan(
             plan.is_partial = true;
             continue;
         }
-        // What each host leads beyond its quota.
+        // How many groups each host leads beyond its quota.
         let mut surplus: BTreeMap<u32, i64> =
             quotas(&class).map(|(host, it)| (host, -it)).collect();
         let led = || class.iter().filter(|seat| seat.leader != 0);
@@ -73,8 +73,8 @@ pub(super) fn plan(
     plan
 }
 
-/// How many groups of a class each of its candidates' hosts is to lead. The remainder goes by the order in which the
-/// first group elects (H8). That differs from class to class, and a class of one group keeps its first leader.
+/// How many groups of a class each candidate's host should lead. The remainder is assigned in the campaign order of the
+/// first group (H8). That order differs from class to class, and lets a class of one group keep its first leader.
 fn quotas(class: &[&Seat]) -> impl Iterator<Item = (u32, i64)> + use<> {
     let (mut order, groups) = (class[0].candidates.clone(), class.len());
     order.sort_by_key(|member| Reverse(shuffled(class[0].group, *member)));

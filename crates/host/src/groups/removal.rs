@@ -1,7 +1,8 @@
 //! Removes a member: a durable decision, the node's end, a tombstone, and then its data (H4).
 //!
-//! A decision is a fact in the journal. The host's record lists the members whose data is being destroyed, where every
-//! release looks for them. It is rewritten as a whole, so one write takes the steps of many removals.
+//! A decision is a fact in the journal. The host's record lists the members whose data is being destroyed, because
+//! every release looks for them there. The record is rewritten as a whole, so one write covers the steps of many
+//! removals.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +20,12 @@ use crate::record::RECORD_GROUP;
 use crate::run::Replica;
 use crate::{Error, Machines};
 
-/// A rewrite of the record may list so many removals for each step that it records, and so many more for each visit
-/// that it has waited. So all rewrites take linear time.
+/// A rewrite of the record may list `LISTED_PER_STEP` removals for each step that it records, and `LISTED_PER_VISIT`
+/// more for each visit that it has waited. So all rewrites together take linear time.
 const LISTED_PER_STEP: usize = 8;
 const LISTED_PER_VISIT: usize = 64;
 
-/// What is to be done next about a member's removal.
+/// The next step of a member's removal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Decide,
@@ -36,7 +37,8 @@ impl<R: Send + 'static> Entry<R> {
     fn due_step(&self) -> Option<Step> {
         match &self.state {
             State::Started { node, replica, .. } => {
-                // A node believes only members that it knows, and one that is far behind may know none of them.
+                // A node accepts its removal only from members that it knows, and a node that lags far may know none of
+                // them. So the host acts on refusals from unknown members.
                 let is_told = || {
                     replica
                         .endpoint
@@ -61,9 +63,9 @@ impl<R: Send + 'static> Entry<R> {
 }
 
 impl<M: Machines> Groups<M> {
-    /// Among these groups, queues the jobs that remove the members which their groups have removed, and that continue
-    /// removals. The one job that writes the record also compacts the journal.
-    pub(super) fn follow_removals(self: &Arc<Self>, ids: &BTreeSet<u64>) {
+    /// Queues the jobs for the removal steps that are due among these groups. That includes members which their groups
+    /// have just removed. The one job that writes the record also compacts the journal.
+    pub(super) fn queue_removal_steps(self: &Arc<Self>, ids: &BTreeSet<u64>) {
         let (mut due, mut unsettled) = (Vec::new(), Vec::new());
         let table = self.table.read();
         for entry in ids.iter().filter_map(|id| table.get(id)) {
@@ -124,7 +126,7 @@ impl<M: Machines> Groups<M> {
             log::info!("group {} was removed from host {}", group.id, self.engine.guard.host);
         }
         drop(claims);
-        self.follow_removals(&decided.iter().map(|group| group.id).collect());
+        self.queue_removal_steps(&decided.iter().map(|group| group.id).collect());
         Ok(())
     }
 
@@ -146,7 +148,7 @@ impl<M: Machines> Groups<M> {
         Ok(())
     }
 
-    /// At the start.
+    /// Resumes the removals in the journal and in the record when the host starts.
     pub(super) fn resume_removals(&self) {
         let record = &self.engine.guard.record;
         let discarded = record.journal().discarded.clone();
@@ -156,13 +158,13 @@ impl<M: Machines> Groups<M> {
         record.removals().into_iter().for_each(|it| self.stop_for_removal(it, Removal::Decided));
     }
 
-    /// A full disk keeps its space for removals.
+    /// No compaction is due on a full disk, because removals need the remaining space.
     fn is_compaction_due(&self) -> bool {
         let has_grown = self.engine.guard.record.journal().wants_compaction();
         has_grown && self.engine.log.space() == Space::Enough
     }
 
-    /// The removal of a claimed member was recorded.
+    /// Stops a claimed member whose removal was recorded, and marks it as being removed.
     fn stop_for_removal(&self, group: GroupMember, removal: fn(Option<Arc<Replica>>) -> Removal) {
         let (node, replica) = match self.table.read().get(&group.id).map(|entry| &entry.state) {
             Some(State::Started { node, replica, .. }) => {
@@ -186,9 +188,9 @@ impl<M: Machines> Claim<M> {
         table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
     }
 
-    /// Whether the group's word is enough to destroy the member. It is not for one that has diverged, which stays
-    /// down until the program removes it (M20). A member in quarantine is stopped first, so that its verdict can be
-    /// read.
+    /// Whether the member may be destroyed just because its group has removed it. A member that has diverged may not:
+    /// it stays down until the application removes it (M20). A member in quarantine is stopped first, so that its
+    /// verdict can be read.
     pub(super) fn may_be_replaced(&self) -> bool {
         let node = match self.groups.started_node(self.id) {
             Ok(node) if node.vitals().is_quarantined => Some(node),

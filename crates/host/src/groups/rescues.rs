@@ -1,4 +1,4 @@
-//! Runs this host's call of a rescue, and the requests of any call, as jobs.
+//! Runs rescues in jobs: the call that this host coordinates, and the requests of any coordinator.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ pub(crate) struct Rescues {
     caller: Mutex<Option<Caller>>,
     /// The answers that the call has yet to read.
     answers: Mutex<Vec<(u32, Answer)>>,
-    /// The job that advances the call holds a clone, and so does the one that serves a request.
+    /// Tokens that allow one job of each kind. The job that advances the call holds a clone of `leading`, and the job
+    /// that serves a request holds a clone of `serving`.
     leading: Arc<()>,
     serving: Arc<()>,
     session: Mutex<Session>,
@@ -60,8 +61,8 @@ impl<M: Machines> Groups<M> {
         outcome
     }
 
-    /// Queues the jobs that serve the letters which have come, and that advance this host's call.
-    pub(crate) fn follow_rescues(self: &Arc<Self>) {
+    /// Queues the jobs that serve the received requests, and the job that advances this host's call.
+    pub(crate) fn queue_rescue_jobs(self: &Arc<Self>) {
         let letters = std::mem::take(&mut *self.engine.router.rescue_letters.lock());
         let call = self.rescues.caller.lock().as_ref().map(|it| Arc::clone(&it.call));
         for (from, letter) in letters {

@@ -1,7 +1,7 @@
 //! The first snapshot of a new member must not overlap another group's state (H9).
 //!
-//! The state machines reserve what they accept, in memory. A snapshot that is stored is restored also after a crash. So
-//! the host's record keeps its descriptor until then, for a member that does not start at once.
+//! The state machines reserve the keys that they accept, but only in memory. A stored snapshot is restored even after a
+//! crash. So the host's record keeps the descriptor until the restore, in case the member does not start at once.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::{Error, Group, Machines};
 
 impl<M: Machines> Groups<M> {
     pub(super) fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
-        // The limit holds for other hosts too, because the record stores what is accepted.
+        // Check the limit for descriptors from other hosts too, because the record stores accepted descriptors.
         let accepts = descriptor.len() <= Group::MAX_DESCRIPTOR
             && catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
                 .unwrap_or(false);
@@ -28,7 +28,8 @@ impl<M: Machines> Groups<M> {
         accepts
     }
 
-    /// Whether a member takes a snapshot. Those after its first cover no more than its state does.
+    /// Whether a member accepts a snapshot. Only its first is checked, because later ones cover no more than its state
+    /// does.
     pub(super) fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
         let Ok(node) = self.started_node(group.id) else { return false };
         if node.vitals().applied > 0 {
@@ -45,7 +46,7 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// After the members have started: reserves again for those that are down.
+    /// Repeats the reservations of the members that are down. Call it after the members have started.
     pub(super) fn repeat_reservations(&self) {
         for (group, descriptor) in self.engine.guard.record.reservations() {
             self.reserved.lock().insert(group);

@@ -1,4 +1,4 @@
-//! Visits of all groups, which take too long for the timer's thread.
+//! Scans of all groups. They run in jobs, because they take too long for the timer thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use oarlock_raftnode::hosted::pending;
 use super::table::Groups;
 use crate::{Error, Machines};
 
-/// A search that is repeated visits about so many groups in a heartbeat interval.
+/// A repeated search visits about this many groups per heartbeat interval.
 const GROUPS_PER_TICK: usize = 4096;
 
 impl<M: Machines> Groups<M> {

@@ -1,4 +1,4 @@
-//! What a host knows of its groups without asking their nodes, so that those which sleep go on sleeping.
+//! Reports on a host's groups without asking their nodes, so that quiesced groups are not woken.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +9,7 @@ use super::table::Groups;
 use crate::run::Replica;
 use crate::{Error, GroupStatus, HostStatus, Machines};
 
-/// The other voters that follow this leader, and take its entries.
+/// The other voters that follow this leader, and are not stuck.
 pub(super) fn sound_followers<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,

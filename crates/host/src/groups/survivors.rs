@@ -1,7 +1,7 @@
 //! Carries out the orders of a rescue, and reports on this host's members (H18).
 //!
-//! No request waits for a member. One that has yet to stop or to apply its log is reported as busy. All orders of a
-//! request share their syncs.
+//! No request waits for a member. A member that has yet to stop or to apply its log is reported as busy. All orders of
+//! a request share their syncs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -42,12 +42,14 @@ pub(crate) struct Session {
     /// The number of the last request, and its answer.
     last: Option<(u64, Bytes)>,
     served: Option<Instant>,
-    /// The members that were asked to stop, and have no mark yet. They outlive the call, so that none stays stopped
-    /// without a later call knowing why. Each has the replica that was meant, since a restart ends the matter.
+    /// The members that were asked to stop, and have no mark yet. The entries outlive the call, so that a later call
+    /// knows why a member is stopped. Each entry names the replica that was asked, because a restart cancels the
+    /// request.
     stopping: BTreeMap<GroupMember, Weak<Replica>>,
     /// The reports on held members, whose logs do not change.
     held: BTreeMap<GroupMember, Report>,
-    /// Only a node's status has its joint configuration. Each round asks for the next.
+    /// The pending status requests, by group. Only a node's status has its joint configuration. Each round makes a new
+    /// request.
     statuses: BTreeMap<u64, Pending<Status, WaitError>>,
 }
 
@@ -98,12 +100,12 @@ impl Session {
         if request.lost.iter().any(|host| answer.linked.contains(host)) {
             return Ok(answer); // the caller gives up
         }
-        record.follow_rescue(&request.lost, request.stage.map(|_| request.stage()))?;
+        record.record_rescue_progress(&request.lost, request.stage.map(|_| request.stage()))?;
         if request.stage == Some(Stage::Complete.into()) {
             groups.engine.guard.verdicts.lock().end_restore();
         }
         self.carry_out(groups, &request.orders, &mut answer.removed)?;
-        // Once in a round, since both look at many members.
+        // Do this only once per round, because both calls look at many members.
         if request.report_from == Some(0) {
             groups.forget_marks()?;
             self.hold_stopped(groups)?;
@@ -137,7 +139,7 @@ impl Session {
         Ok(answer)
     }
 
-    /// An order that does not fit its member any more is skipped. The next reports show that.
+    /// Carries out the orders. An order that no longer fits its member is skipped, which the next reports show.
     fn carry_out<M: Machines>(
         &mut self,
         groups: &Arc<Groups<M>>,
@@ -180,7 +182,7 @@ impl Session {
         groups.discard(&Vec::from_iter(&retired))
     }
 
-    /// Marks the members that were asked to stop, and have.
+    /// Marks as held the members that have stopped on request.
     fn hold_stopped<M: Machines>(&mut self, groups: &Arc<Groups<M>>) -> Result<(), Error> {
         let mut marked = Vec::new();
         for (group, asked) in self.stopping.clone() {
@@ -251,7 +253,7 @@ impl Session {
                 asked => (asked.and_then(|it| it.wait().ok()), node.request_status()),
             };
             self.statuses.insert(group.id, next);
-            // A member that still applies its log, such as a rescued one, knows only earlier members.
+            // A member that is replaying its log, such as a rescued one, has an outdated member list.
             let status = status.filter(|it| it.applied >= it.commit.max(vitals.commit))?;
             quorums = vec![status.voters, status.voters_outgoing];
         }
@@ -287,13 +289,14 @@ impl<M: Machines> Groups<M> {
         !matches!(entry.state, State::Removing(_)) && !self.is_leaving(entry.group.id)
     }
 
-    /// The member of the first group from `id` on that is kept.
+    /// The first [kept](Self::is_kept) member whose group id is at least `id`.
     fn member_from(&self, id: u64) -> Option<GroupMember> {
         let table = self.table.read();
         table.range(id..).map(|(_, entry)| entry).find(|it| self.is_kept(it)).map(|it| it.group)
     }
 
-    /// The same, or a leaving one that is not known to have applied its log.
+    /// Like [`member_from`](Self::member_from), but also finds a leaving member that is not known to have applied its
+    /// log.
     fn reported_from(&self, id: u64) -> Option<GroupMember> {
         let is_reported = |entry: &&Entry<Output<M>>| match &entry.state {
             State::Started { node, log, .. } => {
@@ -305,7 +308,8 @@ impl<M: Machines> Groups<M> {
         self.table.read().range(id..).map(|(_, entry)| entry).find(is_reported).map(|it| it.group)
     }
 
-    /// Returns the replica that was asked, which is none for a member that is down. `None` if the member is not here.
+    /// Asks a member to stop, and returns its replica. The `Weak` is empty if the member is down. `None` if the member
+    /// is not here.
     fn ask_to_stop(&self, group: GroupMember) -> Option<Weak<Replica>> {
         let is_meant = |entry: &&Entry<Output<M>>| entry.group == group && self.is_kept(entry);
         let (node, replica) = match &self.table.read().get(&group.id).filter(is_meant)?.state {
@@ -316,7 +320,8 @@ impl<M: Machines> Groups<M> {
         Some(replica)
     }
 
-    /// Makes sure that a founder which is not here never starts. Answers as [`last_removed`](Self::last_removed) does.
+    /// Writes a tombstone for a founder that is not here, so that it never starts. Returns the same as
+    /// [`last_removed`](Self::last_removed).
     fn bury(self: &Arc<Self>, founder: GroupMember) -> Result<Option<u64>, Error> {
         let Some(claim) = self.try_claim(founder.id) else { return Ok(None) };
         let mut buried = 0;
@@ -332,14 +337,16 @@ impl<M: Machines> Groups<M> {
         Ok(self.last_removed(founder.id).map(|last| last.max(buried)))
     }
 
-    /// Also of a member that is busy or cannot be read, since it decides about the parent.
+    /// The origin of a group. It is reported even if the member is busy or unreadable, because the decision about the
+    /// parent depends on it.
     fn origin_of(self: &Arc<Self>, id: u64) -> Option<Origin> {
         let started = self.replica(id).map(|replica| replica.endpoint.cluster_id());
         let cluster = started.or_else(|| self.try_claim(id)?.cluster_id())?;
         self.engine.guard.record.journal().origin(id, cluster).cloned()
     }
 
-    /// The member of a group that was removed here last, or 0. `None` while the group is claimed.
+    /// The group's member that this host has removed last; 0 if there is none, or if the group has a kept member here.
+    /// `None` while the group is claimed.
     fn last_removed(self: &Arc<Self>, id: u64) -> Option<u64> {
         let _claim = self.try_claim(id)?;
         if let Some(entry) = self.table.read().get(&id) {
@@ -348,7 +355,8 @@ impl<M: Machines> Groups<M> {
         Some(self.engine.log.tombstone(id).unwrap_or(0))
     }
 
-    /// Asks for a future voter with at least this id. All survivors rejoin at once, whatever the limit of learners is.
+    /// Proposes a future voter whose id is at least that of `lowest`. The limit on learners is lifted, so that all
+    /// survivors rejoin at once.
     fn add_successor(&self, lowest: GroupMember) {
         let Ok(node) = self.node(lowest.id) else { return };
         let (cluster, host) = (node.cluster(), host_of(lowest.member));
@@ -371,7 +379,7 @@ impl<M: Machines> Claim<M> {
     /// Boots a held member, which drops its mark.
     fn boot_held(&self, group: GroupMember, action: Action) -> Result<Booted, Error> {
         let how = if action == Action::Force {
-            // Own data that is ahead of its log would skip the entries of the rescue.
+            // A state machine whose own data is ahead of its log would skip the entries of the rescue.
             self.guarded(|| {
                 let machine = self.groups.machines.open(group.into())?;
                 Ok(match machine.keeps_own_data() {

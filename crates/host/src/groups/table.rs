@@ -31,7 +31,7 @@ pub(crate) struct Settings {
 }
 
 pub(super) enum State<R> {
-    /// The node may have ended since.
+    /// The node was started, and may have ended since.
     Started {
         node: NodeHandle<R>,
         replica: Arc<Replica>,
@@ -44,9 +44,9 @@ pub(super) enum State<R> {
 pub(super) enum Removal {
     /// The journal has the decision, and the host's record does not list it yet.
     Journaled(Option<Arc<Replica>>),
-    /// It goes on when the replica has finished.
+    /// The host's record lists the removal, which continues when the replica has finished.
     Decided(Option<Arc<Replica>>),
-    /// The host's record still lists it.
+    /// The data is destroyed, and the host's record still lists the removal.
     Destroyed,
 }
 
@@ -55,24 +55,24 @@ pub(super) struct Entry<R> {
     pub(super) state: State<R>,
 }
 
-/// The most callers that one tick follows.
+/// The most calls that one tick polls.
 const MAX_CALLS_PER_TICK: usize = 1024;
 
-/// A caller that waits. The ticks call it in turn, until it returns `false`.
+/// A call in progress. The ticks poll it until it returns `false`.
 type Call<M> = Box<dyn FnMut(&Arc<Groups<M>>, Instant) -> bool + Send>;
 
 pub(crate) struct Groups<M: Machines> {
     pub(crate) engine: Engine,
     pub(crate) machines: M,
     pub(super) settings: Settings,
-    /// An entry is changed only with its group's claim. The lock is never held while anything is waited for.
+    /// Changing an entry requires its group's claim. No thread waits for anything while it holds this lock.
     pub(super) table: RwLock<BTreeMap<u64, Entry<Output<M>>>>,
     claims: Mutex<BTreeSet<u64>>,
     claim_ended: Condvar,
     /// The groups for which a job is queued.
     with_job: Mutex<BTreeSet<u64>>,
     is_stopping: AtomicBool,
-    /// How often the state machines have not accepted a new member.
+    /// How often a new member was deferred, by [`Machines::accept`] or to wait for its parent's split.
     pub(crate) deferrals: AtomicU64,
     /// Whether the members of earlier starts are open.
     pub(super) has_reopened: AtomicBool,
@@ -82,7 +82,7 @@ pub(crate) struct Groups<M: Machines> {
     pub(super) reserved: Mutex<BTreeSet<GroupMember>>,
     /// The members that are removed, and still run. Locked after the table.
     pub(super) leavers: RwLock<Leavers>,
-    /// The visits for which due steps of removals have waited for company.
+    /// For how many visits the due steps of removals have been delayed, so that more of them share one write.
     pub(super) delayed_visits: AtomicUsize,
     pub(super) deletions: Mutex<Deletions>,
     /// For each parent that is paused, the cluster id and the origin of the child whose id is taken.
@@ -94,7 +94,7 @@ pub(crate) struct Groups<M: Machines> {
     pub(super) rescues: Rescues,
 }
 
-/// The right to start or remove one group's member.
+/// A lock on one group id. Only its holder may start or remove that group's member.
 pub(super) struct Claim<M: Machines> {
     pub(super) groups: Arc<Groups<M>>,
     pub(super) id: u64,
@@ -161,7 +161,7 @@ impl<M: Machines> Groups<M> {
         if is_known { Ok(()) } else { Err(Error::UnknownHost { host }) }
     }
 
-    pub(super) fn follow_call(
+    pub(super) fn register_call(
         &self,
         call: impl FnMut(&Arc<Self>, Instant) -> bool + Send + 'static,
     ) {
@@ -170,8 +170,8 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Without the lock, because a caller's waker may call the host.
-    pub(super) fn follow_calls(self: &Arc<Self>, now: Instant) {
+    /// Polls the calls in progress. The lock is released meanwhile, because a caller's waker may call the host.
+    pub(super) fn poll_calls(self: &Arc<Self>, now: Instant) {
         let take = |calls: &mut VecDeque<Call<M>>| {
             calls.drain(..calls.len().min(MAX_CALLS_PER_TICK)).collect::<VecDeque<_>>()
         };
@@ -188,7 +188,7 @@ impl<M: Machines> Groups<M> {
         if has_stopped { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    /// Waits for another caller's claim on the group, which ends with that call.
+    /// Claims a group. Waits while another caller holds the claim, which lasts until that call returns.
     pub(super) fn claim(self: &Arc<Self>, id: u64) -> Result<Claim<M>, Error> {
         let mut claims = self.claims.lock();
         while self.check_running().map(|()| !claims.insert(id))? {
@@ -202,7 +202,8 @@ impl<M: Machines> Groups<M> {
         is_free.then(|| Claim { groups: Arc::clone(self), id })
     }
 
-    /// Runs `work` in a job with the group's claim. It is dropped if the group has such a job, or is claimed by then.
+    /// Runs `work` in a job with the group's claim. `work` is dropped if the group already has a queued job, or is
+    /// claimed when the job runs.
     pub(super) fn in_job(self: &Arc<Self>, id: u64, work: impl FnOnce(&Claim<M>) + Send + 'static) {
         self.in_unclaimed_job(id, move |groups| {
             if let Some(claim) = groups.try_claim(id) {
@@ -211,7 +212,7 @@ impl<M: Machines> Groups<M> {
         });
     }
 
-    /// The same for work that takes its own claims.
+    /// Like [`in_job`](Self::in_job), for work that takes its own claims.
     pub(super) fn in_unclaimed_job(
         self: &Arc<Self>,
         id: u64,
@@ -248,7 +249,7 @@ impl<M: Machines> Groups<M> {
         self.started_node(group)
     }
 
-    /// Also that of a member that is leaving.
+    /// Like [`node`](Self::node), but also finds a member that is leaving.
     pub(super) fn started_node(&self, group: u64) -> Result<NodeHandle<Output<M>>, Error> {
         self.check_running()?;
         match self.table.read().get(&group).map(|entry| &entry.state) {
@@ -326,7 +327,7 @@ impl<M: Machines> Groups<M> {
         stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());
     }
 
-    /// Ends all work, and drops all nodes, as they are.
+    /// Stops all work, and drops all nodes without waiting for them.
     pub(crate) fn clear(&self) {
         self.is_stopping.store(true, SeqCst);
         self.engine.stop();

@@ -1,4 +1,4 @@
-//! The host's timed work. It never waits: what may block becomes a job.
+//! The host's periodic work. It never blocks: anything that may block runs in a job.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::peers::Health;
 use crate::record::RECORD_GROUP;
 use crate::{Error, Machines};
 
-/// The pause between two visits of the groups that are being removed, and two checks of the log's budget.
+/// The interval between two *visits*. A visit advances removals, forks and deletions, and checks the log's budget.
 pub(super) const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work that goes on from tick to tick.
@@ -77,20 +77,20 @@ impl<M: Machines> Groups<M> {
             now + 2 * timing.election_timeout(),
         );
         engine.scheduler.elections.tick(now, timing.election_timeout());
-        if !engine.guard.follow_probe(now) {
+        if !engine.guard.poll_probes(now) {
             self.take_invitations();
         }
         self.take_notes();
-        self.follow_calls(now);
-        self.follow_rescues();
+        self.poll_calls(now);
+        self.queue_rescue_jobs();
 
-        // Without the lock, because a caller's waker may call the host.
+        // Release the lock during the work, because a caller's waker may call the host.
         let Some(mut due) =
             self.upkeep.lock().as_mut().map(|it| std::mem::replace(it, Upkeep::new(now)))
         else {
             return;
         };
-        self.follow(&mut due, now);
+        self.advance_upkeep(&mut due, now);
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             due.moves.append(&mut upkeep.moves);
             due.hand_overs.append(&mut upkeep.hand_overs);
@@ -100,36 +100,36 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    fn follow(self: &Arc<Self>, upkeep: &mut Upkeep<Output<M>>, now: Instant) {
+    fn advance_upkeep(self: &Arc<Self>, upkeep: &mut Upkeep<Output<M>>, now: Instant) {
         let hand_overs = std::mem::take(&mut upkeep.hand_overs).into_iter();
-        upkeep.hand_overs = hand_overs.filter_map(|it| self.follow_hand_over(it, now)).collect();
+        upkeep.hand_overs = hand_overs.filter_map(|it| self.advance_hand_over(it, now)).collect();
         self.engine.scheduler.elections.is_draining.store(!upkeep.hand_overs.is_empty(), Relaxed);
         self.take_transfer_requests();
         if now >= upkeep.next_moves {
             upkeep.next_moves = now + self.engine.links.timing.retry();
             let moves = std::mem::take(&mut upkeep.moves).into_iter();
-            upkeep.moves = moves.filter_map(|it| self.follow_move(it, now)).collect();
+            upkeep.moves = moves.filter_map(|it| self.advance_move(it, now)).collect();
             self.remove_replaced(&mut upkeep.removals);
-            self.follow_drains(&mut upkeep.drains, now);
+            self.advance_drains(&mut upkeep.drains, now);
             let balances = std::mem::take(&mut upkeep.balances).into_iter();
-            upkeep.balances = balances.filter_map(|it| self.follow_balance(it, now)).collect();
+            upkeep.balances = balances.filter_map(|it| self.advance_balance(it, now)).collect();
         }
         if now >= upkeep.next_visit {
             upkeep.next_visit = now + VISIT_INTERVAL;
             let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());
-            self.follow_removals(&unsettled);
+            self.queue_removal_steps(&unsettled);
             self.restart_without_space(&mut upkeep.log_space, &unsettled);
             for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
                 let groups = Arc::clone(self);
-                // It waits for the claim, which an invitation may hold without settling the fork.
+                // The job waits for the claim, because an invitation may hold it without settling the fork.
                 self.engine
                     .jobs
                     .long
                     .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
             }
-            self.follow_pauses();
-            self.follow_leavers();
-            self.follow_orders();
+            self.end_passed_pauses();
+            self.advance_leavers();
+            self.resend_deletions();
             self.end_reservations();
             self.limit_log(&mut upkeep.log_space);
         }
@@ -139,7 +139,7 @@ impl<M: Machines> Groups<M> {
         let invitations = std::mem::take(&mut *self.engine.router.invitations.lock());
         for (id, invitation) in invitations.into_iter().filter(|(id, _)| *id != RECORD_GROUP) {
             match self.node(id) {
-                // A predecessor's removal goes first, and needs the group's one job.
+                // The predecessor must be removed first, and its removal needs the group's only job slot.
                 Err(Error::Removed { .. }) => self.defer(id, invitation.from, invitation.member),
                 _ => self.take_invitation(id, invitation),
             }

@@ -1,9 +1,10 @@
-//! The beats between two hosts: whether they hear each other, and the notices of their members (H7).
+//! Beats, the heartbeats between two hosts. They show whether the hosts hear each other, and carry the notices of their
+//! members (H7).
 //!
 //! A beat repeats all notices that were sent and are not acknowledged, so they arrive in order and none is lost.
 //!
-//! A host that has stalled goes on beating, but acknowledges nothing new. So the link ends as if it were silent, and
-//! yet the other host always has a beat to acknowledge between two stalls of its own (H20).
+//! A stalled host keeps sending beats, but acknowledges nothing new. So the link goes down as if the host were silent.
+//! Yet the other host always has a beat to acknowledge between two of its own stalls (H20).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,10 +14,10 @@ use parking_lot::Mutex;
 
 use super::row::{Beat, Notice, Received};
 
-/// The most notices in a beat, and more than the bytes of one.
+/// The most notices in a beat, and an upper bound on the bytes of one notice.
 const MAX_NOTICES: usize = 4096;
 const NOTICE_BYTES: usize = 64;
-/// A round ends a link only if it takes this many times as long as those of the other host.
+/// A slow round of the writer takes a link down only if it lasts this many times as long as the other host's rounds.
 const SLOWER_FACTOR: u32 = 3;
 
 /// The times of the groups' configuration.
@@ -32,7 +33,7 @@ impl Timing {
         self.tick * self.election_ticks
     }
 
-    /// The pause between two attempts to get in touch.
+    /// The pause between two attempts to reach a peer.
     pub(crate) fn retry(self) -> Duration {
         self.tick.min(Duration::from_millis(100))
     }
@@ -45,14 +46,15 @@ pub(crate) struct Health {
     pub(crate) is_stuck: bool,
     /// The age of the writer's round; zero if it has none.
     pub(crate) round: Duration,
-    /// The length of its last round with a sync.
+    /// The duration of the writer's last round with a sync.
     pub(crate) last_round: Duration,
-    /// Whether a member has lately given up its leadership because the disk trails (O51).
+    /// Whether a member has recently given up its leadership because the disk is slow (O51).
     pub(crate) is_slow: bool,
 }
 
 impl Health {
-    /// Whether this host has stalled, beside one whose rounds take `usual`. The link ends an election timeout later.
+    /// Whether this host has stalled, compared with a peer whose rounds take `usual`. The link goes down an election
+    /// timeout later.
     fn is_stalled(self, timing: Timing, usual: Duration) -> bool {
         let patience = (usual * SLOWER_FACTOR).saturating_sub(timing.election_timeout());
         self.is_stuck || self.round >= patience.max(timing.tick)
@@ -79,18 +81,19 @@ pub(super) struct Beats {
 struct Outgoing {
     number: u64,
     acknowledged: u64,
-    /// Ticks since the last acknowledgement. They are not made up for, so a host that was paused ends no link.
+    /// Ticks since the last acknowledgement. Missed ticks are not counted, so a host that was paused takes no link
+    /// down.
     silent_ticks: u32,
-    /// While this host has stalled: the ticks since that began.
+    /// The ticks since this host's stall began; `None` if it is not stalled.
     stalled_ticks: Option<u32>,
     /// Whether the stall has lasted for an election timeout, so that this end sends and accepts nothing.
     has_given_up: bool,
     /// What the last beat has acknowledged.
     reported: Received,
-    /// The length of this host's rounds, and of the other's.
+    /// The duration of the writer's rounds on this host, and on the peer.
     own_round: Duration,
     peer_round: Duration,
-    /// Whether this host's disk trails, and the other's.
+    /// Whether this host's disk is slow, and whether the peer's is.
     is_slow: bool,
     is_peer_slow: bool,
     next_tick: Option<Instant>,
@@ -99,7 +102,7 @@ struct Outgoing {
     /// The notices that were sent and are not acknowledged, and the number of those before them.
     sent: VecDeque<Notice>,
     first_notice: u64,
-    /// The newest of the others for each pair of members.
+    /// The newest unsent notice for each pair of members.
     waiting: BTreeMap<(u64, u32, u32), Notice>,
 }
 
@@ -121,7 +124,7 @@ impl Beats {
         self.peer_id.load(Relaxed)
     }
 
-    /// Changes whenever the other host can be reached anew.
+    /// A number that changes whenever the other host becomes reachable again.
     pub(super) fn epoch(&self) -> u64 {
         self.id.wrapping_add(self.peer_id()).wrapping_add(self.ups.load(Relaxed))
     }
@@ -130,12 +133,12 @@ impl Beats {
         self.outgoing.lock().waiting.insert((notice.group, notice.from, notice.to), notice);
     }
 
-    /// The other host has connected.
+    /// Makes a beat due at once, because the other host has connected.
     pub(super) fn hasten(&self) {
         self.outgoing.lock().is_awaited = true;
     }
 
-    /// Follows the clock. Returns whether the link has ended.
+    /// Counts a tick if one is due. Returns whether the link has just gone down.
     pub(super) fn tick(&self, now: Instant, timing: Timing, health: Health) -> bool {
         let out = &mut *self.outgoing.lock();
         out.own_round = health.round.max(health.last_round);
@@ -190,7 +193,8 @@ impl Beats {
         })
     }
 
-    /// Takes a beat, and delivers its new notices in order. Returns whether the link has come up, or has another end.
+    /// Handles a beat, and delivers its new notices in order. Returns whether the link has come up, or the peer's link
+    /// id has changed.
     pub(super) fn receive(&self, beat: &Beat, deliver: impl FnMut(&Notice)) -> bool {
         let mut received = self.received.lock();
         if beat.link < received.link {

@@ -1,4 +1,4 @@
-//! Which groups another host runs, so that none is founded a second time with other founders (H11).
+//! Asks which groups another host runs, so that no group is bootstrapped a second time with other founders (H11).
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ pub(super) const QUERY: &str = "oarlock.groups";
 /// An answer to a query has at most 1 MiB.
 const MAX_GROUPS: usize = 65_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// For this long an answer, or the lack of one, serves all groups that are created.
+/// How long an answer, or a failed query, is cached for the groups that are created.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 pub(super) fn encode(groups: impl Iterator<Item = (u64, u64)>) -> Bytes {

@@ -1,4 +1,4 @@
-//! What a member's state covers, in the words of its state machine (H9), and where it came from (H13).
+//! A member's descriptor, in which its state machine says what the state covers (H9), and its group's origin (H13).
 
 use bytes::Bytes;
 use oarlock_host_core::origin::Origin;
@@ -21,7 +21,7 @@ impl Descriptor {
         self.1.lock().clone()
     }
 
-    /// A state before `index` may cover more than the present one.
+    /// Records that the descriptor may change at `index`. An earlier state may cover more than the present one.
     pub(crate) fn changes_at(&self, index: u64) {
         let since = &mut self.0.lock().1;
         *since = index.max(*since);

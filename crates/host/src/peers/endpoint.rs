@@ -1,7 +1,7 @@
 //! One member's [`Transport`]: its messages as rows, and its handshake with each other member (H1).
 //!
-//! The handshake is that of a node with a transport of its own, so births, rollbacks and levels are checked for each
-//! group. A row counts only if it names the runs of both members that have admitted each other.
+//! The handshake is the same as for a node with its own transport, so births, rollbacks and levels are checked for each
+//! group. A row is accepted only if it names the runs of two members that have admitted each other.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -27,7 +27,7 @@ use super::session::Session;
 use super::warm_up::Wakefulness;
 use crate::queue::{Clock, MemberJobs};
 
-/// The most sessions with members that the node has not added as peers.
+/// Once an endpoint has this many sessions, it adds further ones only for the node's peers and for outgoing snapshots.
 const MAX_SESSIONS: usize = 256;
 
 const OTHER_HISTORY: &str = "the group was founded twice, and the member there is of the other history: call \
@@ -36,7 +36,7 @@ const OTHER_HISTORY: &str = "the group was founded twice, and the member there i
 /// The member to which an endpoint belongs.
 pub(crate) trait Owner: Send + Sync {
     fn wake_for_pass(self: Arc<Self>);
-    /// Whether the member takes a snapshot with this descriptor. It may block.
+    /// Whether the member accepts a snapshot with this descriptor. The call may block.
     fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct Endpoint {
     handler: RwLock<Option<Arc<dyn Handler>>>,
     /// Whether there is a handler. The router asks that for every row.
     is_running: AtomicBool,
-    /// Boxed, because a B-tree has room for eleven.
+    /// The sessions are boxed, because a B-tree node allocates room for eleven values.
     pub(super) sessions: Mutex<BTreeMap<u64, Box<Session>>>,
-    /// Whether the sessions or the links have changed since [`maintain`](Self::maintain) has run, and since the node
-    /// has asked for its support.
+    /// These two track changes to the sessions and the links: `upkeep` since [`maintain`](Self::maintain) last ran, and
+    /// `liveness` since the node last asked which peers are alive.
     pub(crate) upkeep: Seen,
     pub(crate) liveness: Seen,
     pub(super) wakefulness: Wakefulness,
@@ -71,18 +71,19 @@ pub(crate) struct Endpoint {
     pub(super) this: Weak<Self>,
 }
 
-/// The version of the links that some work has seen; 0 if something else has changed since.
+/// The version of the links that a task has last seen; 0 if a session has changed since.
 #[derive(Default)]
 pub(crate) struct Seen(AtomicU64);
 
 impl Endpoint {
-    /// Whether the work has to be done again, which the caller does.
+    /// Returns whether anything has changed since `seen`, and marks the change as seen. The caller must then redo its
+    /// work.
     pub(crate) fn take_news(&self, seen: &Seen) -> bool {
         let version = self.links.version();
         seen.0.load(Relaxed) != version && seen.0.swap(version, SeqCst) != version
     }
 
-    /// A session has changed. The next pass looks at it.
+    /// Notes that a session has changed, so that the next pass looks at it.
     pub(super) fn touch(&self) {
         self.upkeep.0.store(0, SeqCst);
         self.liveness.0.store(0, SeqCst);
@@ -145,7 +146,7 @@ impl Endpoint {
         Some(self.removed_by.load(Relaxed)).filter(|member| *member != 0)
     }
 
-    /// The node's handler, unless nothing may reach it.
+    /// The node's handler, unless the node is not running or the endpoint is paused.
     pub(super) fn handler(&self) -> Option<Arc<dyn Handler>> {
         self.handler.read().clone().filter(|_| !self.is_paused.load(Relaxed))
     }
@@ -155,7 +156,7 @@ impl Endpoint {
         Row { group: self.group, from, to, session, payloads: 0, body: Some(body) }
     }
 
-    /// Sends a row that is no message of the node.
+    /// Sends a control row, which carries no message of the node.
     pub(super) fn send_row(&self, to: u64, session: u64, body: Body) {
         self.links.push(
             host_of(to),
@@ -166,7 +167,8 @@ impl Endpoint {
         self.links.flush_unless_held();
     }
 
-    /// Calls `change` with the session with `member`, unless there are too many.
+    /// Calls `change` on the session with `member`, which is created if necessary. `None` if there are too many
+    /// sessions.
     pub(super) fn with_session<T>(
         &self,
         member: u64,
@@ -217,8 +219,8 @@ impl Endpoint {
         }
     }
 
-    /// Sends the hellos that are due, and reports losses. Call it after a pass if it has
-    /// [news](Self::take_news). Returns when to call it again without any.
+    /// Sends the hellos that are due, and reports lost messages. Call it after a pass if there is
+    /// [news](Self::take_news). Returns when the next call is due even without news.
     pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
         let mut due = None;
@@ -235,7 +237,7 @@ impl Endpoint {
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
             overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
-            let slot = self.follow_slot(session, now);
+            let slot = self.expire_idle_slot(session, now);
             due = [due, hello, outcome, slot].into_iter().flatten().min();
         }
         overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
@@ -252,7 +254,8 @@ impl Endpoint {
         due
     }
 
-    /// Adds what the member's host needs to start it. A founder is invited only if its group was created everywhere.
+    /// Turns a greeting into an invitation, by adding what the member's host needs to start the member. A founder is
+    /// invited only if its group was made by `create_everywhere`.
     fn invite(&self, handler: &dyn Handler, member: u64, greeting: &mut Greeting) {
         let origin = self.descriptor.origin();
         let created = origin.as_ref().and_then(|it| it.creation.as_ref()).map(|it| it.group);
@@ -266,20 +269,20 @@ impl Endpoint {
         }
     }
 
-    /// The host of `member` has deferred its invitation.
+    /// Repeats the invitation of `member` soon, because its host has deferred it.
     pub(crate) fn invite_soon(&self, member: u64) {
         self.sessions.lock().get_mut(&member).into_iter().for_each(|session| session.hasten());
         self.wake();
     }
 
-    /// Asks all hosts whether this member was removed. It may know none of the present members.
+    /// Asks all linked hosts whether this member was removed, because it may know none of the present members.
     pub(crate) fn query_removal(&self) {
         for host in self.links.linked().into_iter().filter(|_| !self.is_paused.load(Relaxed)) {
             self.send_row(host.into(), self.run, Body::RemovalQuery(self.identity.cluster));
         }
     }
 
-    /// Tells the member `from` of this `cluster`, in this `run`, if it was removed.
+    /// Answers a removal query: refuses the member `from` if it was removed from `cluster`. `run` is that member's run.
     pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
         self.wake_if_dormant(); // for the next query, since it may not have applied the removal yet
         let members =
@@ -323,7 +326,7 @@ impl Endpoint {
         Box::new(Greeting { run, cluster, incarnation, hello, max_frame, ..Greeting::default() })
     }
 
-    /// Lets the node decide about a member, and tells the member if it is refused. Returns the session.
+    /// Asks the node to admit a member, and tells the member if it is refused. Returns the session.
     fn admit(&self, handler: &dyn Handler, from: u64, greeting: Greeting) -> Option<u64> {
         let link = self.links.get(host_of(from))?;
         let mut peer = PeerInfo::new(from, greeting.cluster);
@@ -489,7 +492,7 @@ impl Transport for Endpoint {
         drop(handler);
     }
 
-    /// The counters are the host's.
+    /// Empty, because only the host's transport keeps counters.
     fn stats(&self) -> Stats {
         Stats::default()
     }

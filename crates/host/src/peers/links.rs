@@ -21,7 +21,7 @@ use crate::queue::Jobs;
 /// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
 const BUNDLE_BYTES: usize = 256 << 10;
 const BUNDLE_PAYLOADS: usize = 4096;
-/// More than a row adds to a message.
+/// An upper bound on the bytes that a row adds to a message.
 const ROW_OVERHEAD: usize = 64;
 
 pub(crate) struct Links {
@@ -31,9 +31,10 @@ pub(crate) struct Links {
     hosts: RwLock<BTreeMap<u32, Arc<Link>>>,
     /// The id for the next link: this host's start times 2^32, plus a count.
     next_id: AtomicU64,
-    /// The hosts whose link has begun or ended, and whose groups do not know yet.
+    /// The hosts whose link has come up or gone down, and whose groups have not been woken for that yet.
     pub(super) changed: Mutex<BTreeSet<u32>>,
-    /// Rises with each change or loss on any link, so that a pass need not look at the links otherwise. It is never 0.
+    /// Rises with each change or loss on any link, so that a pass can skip the links while it stays the same. It is
+    /// never 0.
     version: AtomicU64,
     /// The number of threads that will flush soon.
     holds: AtomicUsize,
@@ -46,7 +47,7 @@ pub(super) struct Link {
     pub(super) beats: Beats,
     /// Each snapshot that is being taken for the host, or sent to it, holds a clone.
     pub(super) snapshot_slots: Arc<()>,
-    /// The number of its newest start that was admitted.
+    /// The number of the host's newest admitted start.
     pub(super) start: AtomicU64,
     /// How often the transport has reported lost messages to it.
     pub(super) losses: AtomicU64,
@@ -64,10 +65,10 @@ struct Bundles {
     closed: Vec<Envelope>,
     head: Vec<u8>,
     payloads: Vec<Bytes>,
-    /// The lengths of these two in the last bundle, which the next is likely to reach too.
+    /// The lengths of `head` and `payloads` in the last bundle. The next bundle is likely to reach them too.
     last_lens: (usize, usize),
     bytes: usize,
-    /// The highest of the open bundle's rows; `None` if it has none.
+    /// The highest [`Shed`] among the rows of the open bundle; `None` if the bundle has no rows.
     shed: Option<Shed>,
     rows: u64,
 }
@@ -84,7 +85,7 @@ impl Bundles {
     }
 }
 
-/// Lets rows gather until it is dropped, or until another thread flushes.
+/// A guard that delays flushes, so that rows share bundles. Dropping any such guard flushes all rows.
 pub(crate) struct Hold<'a>(&'a Links);
 
 impl Drop for Hold<'_> {
@@ -118,12 +119,12 @@ impl Links {
         }
     }
 
-    /// A link has changed in a way that members need not be woken for.
+    /// Notes a change of a link for which no member needs to be woken.
     pub(super) fn touch(&self) {
         self.version.fetch_add(1, SeqCst);
     }
 
-    /// The link to a host has begun or ended.
+    /// Notes that the link to a host has come up or gone down, so that its groups are woken.
     pub(super) fn change(&self, host: u32) {
         self.touch();
         self.changed.lock().insert(host);
@@ -176,7 +177,7 @@ impl Links {
         self.transport.max_frame().saturating_sub(ROW_OVERHEAD)
     }
 
-    /// Whether a host answers at this one's URL, if only with a refusal. May block for some seconds.
+    /// Whether anything answers at the URL of `host`, if only with a refusal. May block for some seconds.
     pub(crate) fn is_reachable(&self, host: u32) -> bool {
         self.get(host).is_some_and(|link| link.catalog.lock().is_reachable(host, &*self.transport))
     }
@@ -197,7 +198,7 @@ impl Links {
 
     /// Reads the link to a host, if there is one.
     pub(super) fn read<T>(&self, host: u32, read: impl FnOnce(&Arc<Link>) -> T) -> Option<T> {
-        // Not behind a waiting writer: callers hold locks for which another reader may wait.
+        // Do not queue behind a waiting writer, because callers hold locks for which another reader may wait.
         self.hosts.read_recursive().get(&host).map(read)
     }
 
@@ -211,7 +212,7 @@ impl Links {
             .collect()
     }
 
-    /// Whether a host says that its disk trails.
+    /// Whether a host reports that its disk is slow.
     pub(crate) fn is_slow(&self, host: u32) -> bool {
         self.read(host, |link| link.beats.is_peer_slow()) == Some(true)
     }
@@ -293,8 +294,8 @@ impl Links {
         }
     }
 
-    /// Sends a snapshot when those before it have ended, because a transport sends one to a peer at a time. Those
-    /// for voters go first: their groups are short of a copy.
+    /// Queues a snapshot, because a transport sends only one to a peer at a time. Snapshots for voters go first,
+    /// because their groups are short of a copy.
     pub(super) fn queue_snapshot(
         self: &Arc<Self>,
         link: Arc<Link>,
@@ -318,7 +319,8 @@ impl Links {
         let links = Arc::clone(self);
         let done = move |outcome| {
             done(outcome);
-            // In a job, because a transport may fail each of a thousand snapshots before its call returns.
+            // Send the next snapshot in a job. A transport may call `done` before it returns, so a thousand failing
+            // snapshots would otherwise recurse.
             Arc::clone(&links.jobs).short.push(Box::new(move || {
                 let mut queue = link.snapshots.lock();
                 let Some(next) = queue.iter_mut().flatten().find_map(VecDeque::pop_front) else {
@@ -331,7 +333,7 @@ impl Links {
         self.transport.send_snapshot(envelope, content, Box::new(done));
     }
 
-    /// Stops the transport, and drops all that waits.
+    /// Flushes the rows, stops the transport, and drops the links with their queued snapshots.
     pub(crate) fn stop(&self) {
         self.flush();
         self.transport.stop();

@@ -1,4 +1,5 @@
-//! Rows from host to host about the end of a group's members. They need no session, and their senders repeat them.
+//! Notes: rows between hosts about deletions, leaving members and invitations. They need no session. A lost note is
+//! sent again, or its request is.
 
 use oarlock_host_core::members::{generation_of, host_of};
 use oarlock_raftnode::transport::{Lane, Shed};
@@ -19,21 +20,22 @@ pub(super) struct NoteBody {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub(crate) enum Subject {
-    /// Asks whether the group was deleted. A hello to a member that does not run counts as that, and so does a
-    /// subject of a later version.
+    /// Asks whether the group was deleted. A hello to a member that does not run counts as a query, and so does an
+    /// unknown subject of a later version.
     Query = 0,
     /// The group is deleted. The receiver records that, also if it has no member yet, and confirms.
     Delete = 1,
     Confirmed = 2,
-    /// The group is deleted. That concerns only a host with a member.
+    /// The group is deleted. A host without a member of the group ignores this.
     Deleted = 3,
-    /// The sender is about to leave. One of the subjects 6 to 8 answers it.
+    /// The sender is about to leave. The answer is `Gone`, `Needed` or `NotNeeded`.
     Leaving = 4,
-    /// The same, because the group is deleted.
+    /// Like `Leaving`, and the reason is that the group is deleted.
     LeavingDeleted = 5,
     /// The member that was asked is not on its host, or has stopped for its removal.
     Gone = 6,
-    /// The member has yet to split, or a child that is not on a majority.
+    /// The member that was asked still needs the leaving one: it may have a split to apply, or has a child that is not
+    /// on a majority yet.
     Needed = 7,
     NotNeeded = 8,
     /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
@@ -49,7 +51,7 @@ pub(crate) struct Note {
     pub(crate) cluster: u64,
     /// The id of the history in which the group was deleted, or else that of the sender; 0 for none.
     pub(crate) history: u64,
-    /// Members. Of those of a deletion, only the hosts count.
+    /// The ids of the sending and the receiving member. For a deletion, only their hosts matter.
     pub(crate) from: u64,
     pub(crate) to: u64,
 }

@@ -21,12 +21,12 @@ use super::notes::{Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
 use super::warm_up::WarmUp;
 
-/// The most invitations that wait, and the most bytes of one. Others are sent again.
+/// The most queued invitations, and the most bytes of one. Others are dropped, and their senders repeat them.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
-/// The most notes that wait. Others are sent again.
+/// The most queued notes. Further ones are dropped, and their senders repeat them.
 const MAX_NOTES: usize = 32_768;
-/// The most letters of rescues that wait. Others are sent again.
+/// The most queued letters of rescues. Further ones are dropped, and their senders repeat them.
 const MAX_LETTERS: usize = 1024;
 /// The most large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
@@ -60,7 +60,7 @@ pub(super) type Batch = fn(&mut dyn FnMut());
 
 pub(crate) struct Router {
     host: u32,
-    /// This and the next are weak, because the transport keeps its handler also after it has stopped.
+    /// `links` and `admission` are weak, because the transport keeps its handler even after it has stopped.
     links: Weak<Links>,
     admission: Weak<dyn Admission>,
     /// Runs the delivery of a bundle, so that its groups are woken together.
@@ -69,9 +69,9 @@ pub(crate) struct Router {
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
     pub(crate) notes: Mutex<Vec<Note>>,
-    /// By group, the term in which its leader here was asked to hand over, and to which member.
+    /// The requested leadership transfers, by group: the local leader's term, and the member that is to lead.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
-    /// Each with its sender.
+    /// The received letters of rescues, each with its sending host.
     pub(crate) rescue_letters: Mutex<Vec<(u32, Bytes)>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
@@ -110,11 +110,12 @@ impl Router {
             .then(|| Arc::clone(endpoint))
     }
 
-    /// Wakes up to `most` of the groups with a member on a host whose link has changed. All at once would keep those
-    /// with callers waiting.
+    /// Wakes up to `most` of the groups with a member on a host whose link has changed. Waking all at once would delay
+    /// the groups that have callers.
     pub(crate) fn wake_affected(&self, links: &Links, most: usize) {
         let mut unwoken = self.unwoken.lock();
-        // A host that changes again waits for the end of its round, which a link that flaps would never reach.
+        // If a link changes again, its present scan finishes first. If the scan restarted, a flapping link would keep
+        // it from ever finishing.
         links.changed.lock().retain(|host| {
             let has_round = unwoken.contains_key(host);
             unwoken.entry(*host).or_insert(0);
@@ -224,7 +225,7 @@ impl Router {
     }
 }
 
-/// The id of a peer that was admitted, which fits.
+/// The host id of an admitted peer. Admission has checked that the id fits in a `u32`.
 const fn host(peer: u64) -> u32 {
     peer as u32
 }
@@ -255,7 +256,7 @@ impl Handler for Router {
     ) -> Result<(), FrameFault> {
         let mut result = Ok(());
         unbundle(head, payloads, |row, payloads| {
-            // One group's faulty message does not cost the others theirs.
+            // A faulty message of one group must not drop the messages of the others.
             if let Err(fault) = self.receive_row(host(from), lane, row, payloads) {
                 result = Err(fault);
             }
@@ -301,7 +302,8 @@ impl Handler for Router {
         stored.unwrap_or_else(|_| Err(Refusal::rejected("the receiver has panicked")))
     }
 
-    /// Each member learns of it in its next pass, so that a report costs the same for any number of groups.
+    /// Only counts the loss. Each member sees the count in its next pass, so a report costs the same for any number of
+    /// groups.
     fn unreachable(&self, peer: u64) {
         if let Some(links) = self.links.upgrade() {
             links.read(host(peer), |link| link.losses.fetch_add(1, Relaxed));

@@ -11,7 +11,7 @@ use super::notes::NoteBody;
 /// The longest reason of a refusal, in characters.
 const MAX_REASON: usize = 512;
 
-/// Something from one member of a group to another. The bundle names their hosts.
+/// One message from a member of a group to another member. The bundle names their hosts.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Row {
     #[prost(uint64, tag = "1")]
@@ -33,12 +33,12 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Appends the row behind its length, which is `len`.
+    /// Appends the row with a length prefix. `len` is the row's encoded length.
     pub(super) fn append_to(&self, bundle: &mut Vec<u8>, len: usize) {
         encode_varint(len as u64, bundle);
         Self { body: None, ..*self }.encode_raw(bundle);
         match &self.body {
-            // prost would clone the head, which allocates a count of references.
+            // prost would clone the head, which allocates a reference count.
             Some(Body::Message(head)) => {
                 encode_key(6, WireType::LengthDelimited, bundle);
                 encode_varint(head.len() as u64, bundle);
@@ -59,7 +59,7 @@ pub(super) enum Body {
     /// The answer to a hello that was admitted.
     #[prost(message, boxed, tag = "8")]
     Welcome(Box<Greeting>),
-    /// The answer to a hello or a welcome that was not. The row's session is the run of the refused member.
+    /// The answer to a hello or a welcome that was refused. The row's session is the run of the refused member.
     #[prost(message, tag = "9")]
     Refused(Refused),
     /// The content is the row's payload, or follows on a connection of its own.
@@ -73,8 +73,8 @@ pub(super) enum Body {
     /// From host to host, in a row without a group.
     #[prost(message, boxed, tag = "13")]
     Beat(Box<Beat>),
-    /// Asks the group's member on the host, whichever it is, whether the sender was removed from this cluster. The
-    /// row's session is the sender's run, and only a refusal answers it.
+    /// Asks the group's member on the receiving host, of any generation, whether the sender was removed from this
+    /// cluster. The row's session is the sender's run. The only answer is a refusal.
     #[prost(fixed64, tag = "14")]
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
@@ -114,7 +114,7 @@ pub(super) struct Beat {
     /// The milliseconds of the sender's last round with a sync, or of its present round if that is longer.
     #[prost(uint32, tag = "6")]
     pub(super) round_millis: u32,
-    /// Whether the sender's members give up leaderships because its disk trails.
+    /// Whether the sender's members give up leaderships because its disk is slow.
     #[prost(bool, tag = "7")]
     pub(super) is_slow: bool,
 }
@@ -130,7 +130,7 @@ pub(super) struct Received {
     pub(super) notices: u64,
 }
 
-/// One member leads another, or follows it, in a term; or no longer does.
+/// Announces that a member leads or follows another in a term, or withdraws that announcement.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Notice {
     #[prost(uint64, tag = "1")]
@@ -167,10 +167,10 @@ pub(super) struct Greeting {
     /// With `members`: the descriptor of the sender's state.
     #[prost(bytes = "bytes", tag = "7")]
     pub(super) descriptor: Bytes,
-    /// With `members`, if the sender knows it.
+    /// With `members`: the group's origin, if the sender knows it.
     #[prost(message, optional, boxed, tag = "8")]
     pub(super) origin: Option<Box<Origin>>,
-    /// In the place of `members`, for a child that was renamed. A host that does not know H14 must not join it.
+    /// Replaces `members` for a renamed child, so that a release without H14 sees no invitation and does not join.
     #[prost(bytes = "bytes", tag = "9")]
     pub(super) renamed_members: Bytes,
 }

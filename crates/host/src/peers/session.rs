@@ -9,9 +9,10 @@ use oarlock_raftnode::transport::SnapshotDone;
 use super::beats::Timing;
 use super::links::Link;
 
-/// How often the pause between two hellos to a member doubles. A member that starts sends its own at once.
+/// The most times that the pause between two hellos to a member doubles. A member that starts sends its own hello at
+/// once.
 const MAX_DOUBLINGS: u32 = 6;
-/// The same while its host defers the invitation.
+/// The most doublings while the member's host defers the invitation.
 const DEFERRED_DOUBLINGS: u32 = 2;
 
 #[derive(Default)]
@@ -31,11 +32,11 @@ pub(super) struct Session {
     was_refused: bool,
     /// Whether a message of the node was dropped, and the node does not know yet.
     pub(super) has_dropped: bool,
-    /// The link's count of losses, as the node was last told.
+    /// The link's count of losses when the node was last told of one.
     losses: u64,
     /// The slot of a snapshot that is being taken for the member.
     pub(super) slot: Option<Arc<()>>,
-    /// When that was last used; without one, the time before which it gets none.
+    /// With a slot, when it was last used. Without one, the earliest time at which the member may get one.
     pub(super) slot_time: Option<Instant>,
     /// The snapshot that was sent in a row and has no outcome yet.
     pub(super) snapshot: Option<Box<SentSnapshot>>,
@@ -46,14 +47,15 @@ pub(super) struct Session {
 pub(super) struct Stance {
     pub(super) session: u64,
     pub(super) term: u64,
-    /// The id of the sender's link. Another one may lack the withdrawal.
+    /// The id of the sender's link. The stance holds only for that link, because a later link may never carry the
+    /// withdrawal.
     pub(super) link: u64,
 }
 
 #[derive(Clone, Copy)]
 struct LastGreeting {
     at: Instant,
-    /// The hellos before it without a handshake.
+    /// How many earlier hellos have led to no handshake.
     repeats: u32,
     /// The link's epoch at that time.
     epoch: u64,
@@ -64,7 +66,7 @@ struct LastGreeting {
 pub(super) struct Admitted {
     /// The value that rows of this session carry.
     pub(super) session: u64,
-    /// The start of the other member's host. The handshake holds for that one.
+    /// The start number of the other member's host. The handshake is valid only for that start.
     host_start: u64,
     pub(super) since: Instant,
 }
@@ -88,12 +90,13 @@ impl Session {
         self.last_greeting = Some(LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() });
     }
 
-    /// One side has refused the other, or the other member has stopped.
+    /// Ends the session, because one side has refused the other, or the other member has stopped.
     pub(super) fn refuse(&mut self) {
         self.admitted = None;
     }
 
-    /// The other member has refused this one. Returns whether that is news.
+    /// Records that the other member has refused this one. Returns whether this is the first refusal since the last
+    /// handshake.
     pub(super) fn note_refusal(&mut self) -> bool {
         self.refuse();
         !std::mem::replace(&mut self.was_refused, true)
@@ -112,13 +115,13 @@ impl Session {
         }
         let Some(last) = &mut self.last_greeting else { return Some(now) };
         if last.epoch != link.beats.epoch() {
-            // The members of a host that has started greet first.
+            // Wait, because the members of a host that has just started send their hellos first.
             *last = LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() };
         }
         Some(last.at + timing.retry() * (2 << last.repeats.min(MAX_DOUBLINGS)))
     }
 
-    /// Shortens the pause before the next hello, which would otherwise outlast what the member's host waits for.
+    /// Shortens the pause before the next hello, so that a deferred member starts soon after its host is ready for it.
     pub(super) fn hasten(&mut self) {
         self.last_greeting
             .iter_mut()
@@ -131,7 +134,7 @@ impl Session {
         self.needs_hello = false;
     }
 
-    /// Whether to tell the node that messages were lost, which the caller does.
+    /// Returns whether messages were lost since the last call. The caller must then tell the node.
     pub(super) fn take_loss(&mut self, link: Option<&Link>) -> bool {
         let losses = link.map_or(self.losses, |link| link.losses.load(Relaxed));
         std::mem::take(&mut self.has_dropped)

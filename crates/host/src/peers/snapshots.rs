@@ -25,10 +25,10 @@ const MAX_IN_ROW: u64 = 64 << 10;
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and then a file.
 const SLOTS: usize = 16;
-/// The same for a learner, so that voters find a slot: their groups are short of a copy.
+/// The lower limit for learners. It leaves slots for voters, whose groups are short of a copy.
 const LEARNER_SLOTS: usize = 12;
-/// A slot expires after so many election timeouts in which no snapshot is written, and its group then waits for so
-/// many. So state machines that hang or fail keep no others out.
+/// In election timeouts: how long a slot lasts while no snapshot is being written, and how long its group must then
+/// wait for another. So a state machine that hangs or fails does not block other groups.
 const SLOT_TIMEOUTS: (u32, u32) = (3, 10);
 
 impl Endpoint {
@@ -40,7 +40,7 @@ impl Endpoint {
             if session.slot.is_none()
                 && session.slot_time.is_none_or(|barred_until| barred_until <= now)
             {
-                // Counted after the clone, so that two at once cannot exceed the limit.
+                // Count after cloning, so that two concurrent callers cannot exceed the limit.
                 let (slot, most) = (
                     Arc::clone(&link.snapshot_slots),
                     if session.is_voter { SLOTS } else { LEARNER_SLOTS },
@@ -53,8 +53,8 @@ impl Endpoint {
         self.with_session(member, take) == Some(true)
     }
 
-    /// Lets a slot expire that is not used. Returns when to call this again.
-    pub(super) fn follow_slot(&self, session: &mut Session, now: Instant) -> Option<Instant> {
+    /// Releases the session's snapshot slot if it has been idle for too long. Returns when to call this again.
+    pub(super) fn expire_idle_slot(&self, session: &mut Session, now: Instant) -> Option<Instant> {
         let used = session.slot.as_ref().and(session.slot_time.as_mut())?;
         if !self.jobs.is_idle() {
             *used = now;

@@ -1,8 +1,8 @@
-//! Support between a leader and a follower, which stands in for their heartbeats (H7).
+//! Support: how a leader and a follower know that the other is alive, without Raft heartbeats (H7).
 //!
-//! Each of the two announces that it leads or follows the other in a term, and withdraws that when it no longer does.
-//! They support each other while both have announced the same term, and their hosts hear each other. Nothing is asked
-//! or granted, so no two messages can cross.
+//! Each member announces that it leads or follows the other in a term, and withdraws the notice when that ends. The two
+//! support each other while both have announced the same term, and their hosts hear each other. There are no requests
+//! or replies, so messages that cross cannot race.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,7 +14,8 @@ use super::row::Notice;
 use super::session::{Session, Stance};
 
 impl Endpoint {
-    /// Announces what has changed in the node's standing, and returns who supports it.
+    /// Announces changes of the node's term and leader to its peers. Returns which peers support the node, and which
+    /// are silent.
     pub(crate) fn support(&self, standing: &Standing<'_>) -> Liveness {
         let Standing { term, leader, configuration, .. } = *standing;
         let mut liveness = Liveness::default();
@@ -42,7 +43,7 @@ impl Endpoint {
                 liveness.supporters.push(member);
             }
         }
-        self.wakefulness.follow(standing, &liveness.silent);
+        self.wakefulness.update(standing, &liveness.silent);
         liveness
     }
 
@@ -52,7 +53,7 @@ impl Endpoint {
         Notice { group: self.group, from, to, session, term }
     }
 
-    /// The session with `member` is dropped.
+    /// Withdraws the notice to `member`, whose session is being dropped.
     pub(super) fn withdraw(&self, member: u64, session: &Session) {
         if let Some(link) = session.announced.and_then(|_| self.links.get(host_of(member))) {
             link.beats.announce(self.notice(member, None));

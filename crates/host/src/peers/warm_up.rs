@@ -1,7 +1,7 @@
 //! Wakes dormant members a few at a time: after the host's start, and when a link has changed (H26).
 //!
-//! An election costs each of the group's hosts some dozens of turns. If all groups held theirs at once, one with a
-//! caller would wait in line with them. So the next members are woken only as earlier ones find their leader.
+//! An election costs each of the group's hosts some dozens of turns. If all groups held elections at once, a group with
+//! a caller would queue behind them. So further members are woken only as earlier ones find their leader.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -12,15 +12,15 @@ use oarlock_raftnode::hosted::Standing;
 use super::endpoint::Endpoint;
 use super::router::{MAX_VISITS, Router};
 
-/// One tick fills at most this part of the window, so that the first turns of its members are spread out.
+/// Filling the window takes at least this many ticks, so that the first turns of its members are spread out.
 const TICKS_PER_WINDOW: usize = 16;
-/// A round begins anew at most so often. Otherwise a link that flaps would starve the last groups.
+/// The most times that a round restarts. Without a limit, a flapping link would starve the last groups.
 const MAX_RESTARTS: u8 = 4;
 
 /// Whether a member has a leader, as of its last pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leadership {
-    /// It has had no pass yet, or the hosts of too many voters are silent.
+    /// The member has had no pass yet, or the hosts of too many voters are silent.
     Dormant,
     Electing,
     Led,
@@ -30,7 +30,7 @@ enum Leadership {
 pub(super) struct Wakefulness(AtomicU8);
 
 impl Wakefulness {
-    pub(super) fn follow(&self, standing: &Standing<'_>, silent: &[u64]) {
+    pub(super) fn update(&self, standing: &Standing<'_>, silent: &[u64]) {
         let voters = standing.configuration.voters();
         let absent = silent.iter().filter(|id| voters.contains(id)).count();
         self.set(match standing.leader {
@@ -56,7 +56,7 @@ impl Wakefulness {
 }
 
 impl Endpoint {
-    /// Lets a dormant member go first, because somebody needs it.
+    /// Wakes a dormant member ahead of the warm-up, because a caller or a peer needs it.
     pub(crate) fn wake_if_dormant(&self) {
         if self.wakefulness.is_dormant() {
             self.wake();
@@ -72,7 +72,8 @@ pub(super) struct WarmUp {
     /// Whether another round is to follow, and how often this one has begun anew.
     is_due: bool,
     restarts: u8,
-    /// The members that were woken and have no leader yet, each with the time until which it is waited for.
+    /// The members that were woken and have no leader yet, each with the time at which it stops counting towards the
+    /// window.
     electing: Vec<(Weak<Endpoint>, Instant)>,
 }
 
@@ -89,7 +90,8 @@ impl Router {
         }
     }
 
-    /// Wakes dormant members while fewer than `window` of them are electing. Each counts at most `until` then.
+    /// Wakes dormant members while fewer than `window` of them are electing. A member woken now stops counting at
+    /// `until`.
     pub(crate) fn wake_dormant(&self, window: usize, now: Instant, until: Instant) {
         let mut warm_up = self.warm_up.lock();
         let WarmUp { next, is_due, electing, .. } = &mut *warm_up;

@@ -1,16 +1,16 @@
 //! The host's memory for caches and backlogs (H5).
 //!
-//! A group may hold as much as is free: the dynamic threshold of Choudhury and Hahne (*Dynamic queue length thresholds
-//! for shared-memory packet switches*, 1998). So the largest consumer is refused first. One greedy group gets half of a
-//! budget, `n` of them a share of `1 / (n + 1)` each. A cache shrinks when others grow, but the
-//! backlog of a state machine that hangs does not. So each group may hold a small backlog even if nothing is free.
+//! A group may hold as much memory as is still free: the dynamic threshold of Choudhury and Hahne (*Dynamic queue
+//! length thresholds for shared-memory packet switches*, 1998). So the largest consumer is refused first. One greedy
+//! group gets half of a budget, and `n` of them get `1 / (n + 1)` each. A cache shrinks when others grow, but the
+//! backlog of a hung state machine does not. So each group may hold a small backlog even if nothing is free.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use oarlock_raftnode::hosted::Memory;
 
-/// The backlog that a group may always hold, but at most this part of the budget. That is less than the one batch by
-/// which each group may exceed its share anyway.
+/// A group may always hold a backlog of `MIN_BACKLOG` bytes, or of the budget divided by `MIN_BACKLOG_DIVISOR` if that
+/// is less. This is less than the one batch by which each group may exceed its share anyway.
 const MIN_BACKLOG: u64 = 64 << 10;
 const MIN_BACKLOG_DIVISOR: u64 = 64;
 
@@ -26,7 +26,7 @@ impl Budgets {
         Self { limit, cache: AtomicU64::new(0), backlog: AtomicU64::new(0) }
     }
 
-    /// A group that held `before` now holds `now`. Returns what it may hold.
+    /// Records that a group's memory has changed from `before` to `now`. Returns how much the group may hold.
     pub(super) fn update(&self, before: Memory, now: Memory) -> Memory {
         let free = |total: &AtomicU64, limit: u64, change: u64| {
             let held =

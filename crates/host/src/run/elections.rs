@@ -1,4 +1,4 @@
-//! When a member without a leader campaigns, so that the death of a host causes no storm (H8).
+//! Decides when a member without a leader campaigns, so that the death of a host causes no election storm (H8).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,10 +13,12 @@ use super::replica::Replica;
 
 /// The most groups without callers that campaign at a time.
 const MAX_CAMPAIGNS: usize = 512;
-/// For so many election timeouts a voter without a majority waits between two queries about its removal. The first
-/// pauses are shorter, because the data of a removed member may keep other groups from this host (H9).
+/// How many election timeouts a voter without a majority waits between two queries about its removal, before jitter.
+/// The first pauses are shorter, because the data of a removed member may keep other groups from joining this host
+/// (H9).
 const QUERY_TIMEOUTS: u32 = 10;
-/// The rounds of a writer that an election may take: the one in progress and the vote's, here and on the voter (H20).
+/// How many rounds of a writer an election may take: the round in progress and the one that syncs the vote, both here
+/// and on the voter (H20).
 const ELECTION_ROUNDS: u32 = 4;
 
 /// The host's slots for campaigns.
@@ -25,15 +27,15 @@ pub(crate) struct Elections {
     slots: Mutex<Slots>,
     /// Whether the host hands its leaderships over, so that its members campaign last.
     pub(crate) is_draining: AtomicBool,
-    /// Until when a member takes this host's disk for slow (O51).
+    /// Until when this host's disk counts as slow, as reported by any member (O51).
     pub(crate) slow_until: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct Slots {
-    /// Until when each group keeps its slot, unless it finds a leader before.
+    /// When each group's slot expires. A group that finds a leader frees its slot earlier.
     taken: BTreeMap<u64, Instant>,
-    /// By the time at which their campaign was due, and by group.
+    /// The groups that wait for a slot, ordered by the time at which their campaign was due, and then by id.
     waiting: BTreeMap<(Instant, u64), Weak<Replica>>,
 }
 
@@ -70,7 +72,7 @@ impl Elections {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Prospect {
     Campaign,
-    /// It reaches no majority, or has no vote. It may have been removed.
+    /// Ask whether the member was removed, because it reaches no majority or is not a voter.
     Query,
 }
 
@@ -78,19 +80,19 @@ enum Prospect {
 #[derive(Default)]
 pub(super) struct Candidacy {
     next: Option<(Prospect, Instant)>,
-    /// The term when it was asked last.
+    /// The member's term at the last call of `must_campaign`.
     term: Option<u64>,
-    /// The time with which it waits for a slot.
+    /// The due time under which the member is queued for a slot.
     queued: Option<Instant>,
     has_slot: bool,
-    /// Whether it campaigns as soon as it reaches a majority.
+    /// Whether the member campaigns as soon as it reaches a majority.
     is_eager: bool,
-    /// The queries since it has had a leader.
+    /// The number of removal queries since the member last had a leader.
     queries: u32,
 }
 
 impl Candidacy {
-    /// When it needs a pass.
+    /// When the member needs its next pass; `None` while it waits for a slot, or plans no attempt.
     pub(super) fn due(&self) -> Option<Instant> {
         self.next.filter(|_| self.queued.is_none()).map(|(_, at)| at)
     }
@@ -153,7 +155,7 @@ impl Candidacy {
                 };
                 let rank =
                     voters.iter().filter(|id| !silent.contains(id) && is_before(**id)).count();
-                // A leader that lives is heard within two ticks.
+                // A live leader is heard within two ticks.
                 now + 2 * timing.tick + attempt / 2 * rank as u32
             }
         };
@@ -179,7 +181,7 @@ impl Candidacy {
         prospect == Prospect::Campaign
     }
 
-    /// Leaves the queue, with a slot that was granted there. If the election `is_over`, any slot is freed.
+    /// Leaves the queue, and frees a slot that was granted while waiting. If the election `is_over`, frees any slot.
     fn release(&mut self, replica: &Replica, is_over: bool) {
         let queued = self.queued.take();
         if queued.is_some() || is_over && self.has_slot {

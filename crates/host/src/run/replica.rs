@@ -23,18 +23,18 @@ use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 
-/// One tick of the host wakes groups until so many wait for a turn, and at least so many; for each worker.
+/// Per worker: a tick wakes groups until the first number of them are queued, but may always wake the second number.
 const WAKES: (usize, usize) = (256, 16);
 
-/// So many dormant members may be electing at a time, and so many while more groups than `BEHIND` wait for a turn; all
-/// for each worker.
+/// Per worker: how many dormant members may be electing at a time. The second number applies while more than `BEHIND`
+/// groups per worker are queued.
 const WARM_UP: (usize, usize) = (192, 8);
 const BEHIND: usize = 32;
 
 /// Longer than any host runs, and shorter than a node sleeps.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
-/// Whether a member takes a snapshot with this descriptor.
+/// Decides whether a member accepts a snapshot with this descriptor.
 pub(crate) type TakesSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;
 
 /// Replicas that are woken, and not yet queued, for each work.
@@ -44,10 +44,10 @@ thread_local! {
     static BATCH: RefCell<Option<Woken>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, which must not block, and queues what it wakes only afterwards. Queued one by one, each group would
-/// wake a thread, and get a sync or a bundle of its own.
+/// Runs `work`, which must not block, and queues the groups that it wakes only afterwards. If they were queued one by
+/// one, each group would wake a thread, and get a sync or a bundle of its own.
 pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
-    /// Queues also after a panic, since a replica that is woken and not queued would never run again.
+    /// Queues the replicas even after a panic, because a replica that is woken and not queued would never run again.
     struct Batch(Option<Woken>);
 
     impl Drop for Batch {
@@ -73,13 +73,14 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 pub(crate) struct Scheduler {
     pub(crate) mode: Mode,
     pub(crate) clock: Clock,
-    /// A deadline from here on is that of a node that sleeps, and gets no timer.
+    /// A deadline at or after this time means that the node is quiesced, and needs no timer.
     never: Instant,
     pub(crate) budgets: Budgets,
     workers: usize,
     pub(crate) elections: Elections,
     pub(crate) rounds: RoundTimer,
-    /// The groups whose removal or fork may need a step, so that no visit has to look at all.
+    /// The groups that may need a step of a removal or a fork, or a restart after a full disk. So a visit need not scan
+    /// all groups.
     pub(crate) unsettled: Mutex<BTreeSet<u64>>,
     /// The groups whose member here has to remove the one that it replaces.
     pub(crate) successors: Mutex<BTreeSet<u64>>,
@@ -110,8 +111,9 @@ impl Scheduler {
         &self.queues[work as usize]
     }
 
-    /// How many groups the host's own schedule may wake now. Under overload, ticks and other such passes come late, and
-    /// leave the threads to messages and callers: on time, they would make so much work that no group got done.
+    /// How many groups the host's timers and link changes may wake now. Under overload, ticks and similar passes are
+    /// delayed, which leaves the threads to messages and callers. On time, they would cause so much work that no group
+    /// made progress.
     pub(crate) fn spare_wakes(&self) -> usize {
         (WAKES.0 * self.workers).saturating_sub(self.waiting()).max(WAKES.1 * self.workers)
     }
@@ -145,7 +147,7 @@ impl Scheduler {
 pub(crate) struct Replica {
     pub(crate) group: GroupMember,
     pub(crate) endpoint: Arc<Endpoint>,
-    /// The commit index at its start.
+    /// The commit index when the member started.
     first_commit: u64,
     pub(super) scheduler: Arc<Scheduler>,
     takes_snapshot: TakesSnapshot,
@@ -158,8 +160,8 @@ pub(crate) struct Replica {
 
 #[derive(Default)]
 struct Timer {
-    /// When the next pass is due, and the deadline that the scheduler has for it. That may be earlier, because moving
-    /// it when it comes is cheaper than moving it in each pass.
+    /// `due` is the time of the next pass, and `armed` is the deadline in the scheduler's timers. `armed` may be
+    /// earlier, because moving a timer when it fires is cheaper than moving it in each pass.
     due: Option<Instant>,
     armed: Option<Instant>,
     /// When the endpoint's upkeep is due.
@@ -202,7 +204,7 @@ impl Replica {
         Arc::clone(&self.runtime) as _
     }
 
-    /// Queues the work that the node has had since it was built. Unless it `runs_at_once`, its first pass waits for the
+    /// Queues the work that has arrived since the node was built. Without `runs_at_once`, the first pass waits for the
     /// next wake.
     pub(crate) fn start(self: &Arc<Self>, node: Hosted, runs_at_once: bool) {
         let _ = self.node.set(node); // set here only
@@ -214,8 +216,8 @@ impl Replica {
         }
     }
 
-    /// Whether its `node` has yet to apply what was committed at its start. Until then, it may know earlier
-    /// members, or none.
+    /// Whether `node` has yet to apply the entries that were committed when it started. Until then, its member list may
+    /// be outdated or empty.
     pub(crate) fn is_replaying<R: Send + 'static>(&self, node: &NodeHandle<R>) -> bool {
         node.vitals().applied < self.first_commit
     }
@@ -280,7 +282,7 @@ impl Replica {
         self.end(Work::Pass);
     }
 
-    /// Does the endpoint's upkeep if it needs any, and sets the timer. The node needs its next pass when that is `due`.
+    /// Runs the endpoint's upkeep if needed, and sets the timer. `due` is when the node needs its next pass.
     fn schedule(self: &Arc<Self>, due: Instant) {
         let mut timer = self.timer.lock();
         let is_overdue = timer.upkeep.is_some_and(|at| at <= (self.scheduler.clock)());
@@ -294,7 +296,7 @@ impl Replica {
             .flatten()
             .fold(due, Instant::min);
         timer.due = Some(due).filter(|due| *due < self.scheduler.never);
-        // The timer of a node that sleeps is removed, since it would stay for long.
+        // The timer of a quiesced node is removed, because it would otherwise stay for a long time.
         if timer.due.is_none() || timer.armed.is_none_or(|armed| due < armed) {
             self.arm(&mut timer);
         }
@@ -310,7 +312,7 @@ impl Replica {
         }
     }
 
-    /// The scheduler has dropped the deadline `armed`, which has come. Returns whether a pass is due.
+    /// Handles the expired deadline `armed`, which the scheduler has already removed. Returns whether a pass is due.
     fn fire(self: &Arc<Self>, armed: Instant, now: Instant) -> bool {
         let mut timer = self.timer.lock();
         timer.armed.take_if(|it| *it == armed);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering::AcqRel};
 const WOKEN: u8 = 1;
 const RUNNING: u8 = 2;
 
-/// It is in its queue exactly while it is woken and not running.
+/// The state of one kind of a group's work. The work is queued exactly while it is woken and not running.
 #[derive(Debug)]
 pub(super) struct Turn(AtomicU8);
 
@@ -15,22 +15,22 @@ impl Turn {
         Self(AtomicU8::new(RUNNING))
     }
 
-    /// Returns whether the caller has to queue it.
+    /// Marks the work as woken. Returns whether the caller has to queue it.
     pub(super) fn wake(&self) -> bool {
         self.0.fetch_or(WOKEN, AcqRel) == 0
     }
 
-    /// As [`end`](Self::end), but only a later wake queues it.
+    /// Like [`end`](Self::end), but only a later wake queues the work.
     pub(super) fn postpone(&self) {
         self.0.swap(0, AcqRel);
     }
 
-    /// It was taken from its queue.
+    /// Marks the work as running, after it was taken from its queue.
     pub(super) fn begin(&self) {
         self.0.swap(RUNNING, AcqRel);
     }
 
-    /// Returns whether it was woken meanwhile, so that the caller has to queue it again.
+    /// Ends the turn. Returns whether the work was woken meanwhile, in which case the caller has to queue it again.
     pub(super) fn end(&self) -> bool {
         self.0.fetch_and(!RUNNING, AcqRel) & WOKEN != 0
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Turns hold a clone of the token of the period in which they began.
+/// Detects stuck workers. Each turn holds a clone of the token of the period in which it began.
 #[derive(Default)]
 pub(crate) struct Watchdog(Mutex<Periods>);
 
@@ -62,7 +62,8 @@ impl RoundTimer {
         }
     }
 
-    /// What a round takes now. A single long one says nothing about the next.
+    /// The usual duration of a round: the shorter of the last two, because a single slow round says nothing about the
+    /// next.
     pub(crate) fn usual(&self) -> Duration {
         let rounds = self.0.lock();
         rounds.last.min(rounds.previous)
