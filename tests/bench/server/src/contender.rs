@@ -96,7 +96,7 @@ impl Member {
         count: usize,
         [cert, key]: &[PathBuf; 2],
     ) -> Result<Vec<Self>> {
-        let ports = (0..count).map(|_| oarlock_tests::free_port().map_err(failed));
+        let ports = (0..count).map(|_| Ok(oarlock_tests::free_port()?));
         let mut ports = ports.collect::<Result<Vec<_>>>()?;
         Self::cluster_with(contender, dir, count, |flags| {
             flags.client_tls =
