@@ -64,6 +64,13 @@ impl Pipeline {
         self.durable_index
     }
 
+    /// As [`durable_index`](Self::durable_index), with the reported stages that a later one is about to overwrite. The
+    /// writer may have acknowledged their entries (O7).
+    pub(super) fn synced_index(&self) -> u64 {
+        let synced = self.in_flight.iter().filter(|stage| stage.number <= self.reported);
+        synced.filter_map(|stage| Some(stage.last_entry?.0)).fold(self.durable_index, u64::max)
+    }
+
     pub(super) const fn durable_term(&self) -> u64 {
         self.durable_term
     }

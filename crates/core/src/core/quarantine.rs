@@ -54,7 +54,7 @@ impl Core {
             return;
         }
         let (certain, last_index) =
-            (remembered.must_reach(self.raw.raft.term), self.durable_index());
+            (remembered.must_reach(self.raw.raft.term), self.pipeline.synced_index());
         if self.is_driven() && last_index < certain {
             self.note_lost_entries(certain, last_index, has_same_history);
         }

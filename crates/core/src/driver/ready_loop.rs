@@ -142,7 +142,7 @@ fn take_writers_ack(driver: &mut impl Driver, effects: &mut Effects) -> Option<M
         && now.role.is_none()
         && !core.installing()
         && !core.gone().contains(&to);
-    if is_plain { after_persist.messages.drain(..).next_back() } else { None }
+    if is_plain { after_persist.messages.drain(..).max_by_key(|it| it.index) } else { None }
 }
 
 fn hand_to_apply(driver: &mut impl Driver, entries: Vec<Entry>) {

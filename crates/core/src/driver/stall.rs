@@ -19,8 +19,7 @@ pub struct WriteLatency {
     pending: Option<(u64, Instant)>,
     /// The same for the last entry, which is measured next.
     newest: Option<(u64, Instant)>,
-    /// How long the last two entries took, the later one first.
-    last: [Duration; 2],
+    last: Duration,
 }
 
 impl WriteLatency {
@@ -29,7 +28,7 @@ impl WriteLatency {
     pub fn follow(&mut self, now: Instant, durable: u64, last_index: u64) -> Option<Duration> {
         let ended = self.pending.take_if(|(index, _)| *index <= durable);
         let took = ended.map(|(_, since)| now.saturating_duration_since(since));
-        self.last = took.map_or(self.last, |took| [took, self.last[0]]);
+        self.last = took.unwrap_or(self.last);
         self.newest.take_if(|(index, _)| *index != last_index);
         if durable < last_index {
             self.pending.get_or_insert(*self.newest.get_or_insert((last_index, now)));
@@ -44,12 +43,7 @@ impl WriteLatency {
 
     /// How long the last entry took, or the present one if that is longer.
     pub fn latest(&self, now: Instant) -> Duration {
-        self.last[0].max(self.waiting(now))
-    }
-
-    /// The shorter time of the last two entries, which a single delay does not raise.
-    pub fn sustained(&self) -> Duration {
-        self.last[0].min(self.last[1])
+        self.last.max(self.waiting(now))
     }
 }
 

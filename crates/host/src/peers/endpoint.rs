@@ -197,8 +197,12 @@ impl Endpoint {
     /// The session for a row to `member`. Without one, the row counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
         let admitted = self.admitted(member);
-        if admitted.is_none() {
-            self.with_session(member, |it| (it.needs_hello, it.has_dropped) = (true, true));
+        let note_loss = |session: &mut Session| {
+            session.has_dropped = true;
+            !std::mem::replace(&mut session.needs_hello, true)
+        };
+        if admitted.is_none() && self.with_session(member, note_loss) == Some(true) {
+            self.wake(); // the writer sends too, and no pass follows that
         }
         admitted
     }

@@ -1,5 +1,7 @@
 //! What a write costs among busy groups, and what these still notice (H25); the order after a restart (H26).
 
+use std::collections::BTreeMap;
+
 use oarlock_host::{Error, NodeHandle, host_of};
 
 use crate::fleet::{Fleet, PATIENCE, STEP};
@@ -109,13 +111,25 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
     let (mut fleet, leaders) = asleep(1);
     let followers = followers(&fleet, &leaders[0]);
     write(&mut fleet, &leaders, 2);
-    let written = leaders[0].propose(encode(ORIGINAL, 7));
-    fleet.processes[&host_of(leaders[0].id())].pass();
-    fleet.worker_pause = Some(u32::MAX);
-    fleet.steps(TIMEOUT - TICK);
-    fleet.worker_pause = None;
+    // Two entries wait for the followers, which then acknowledge them one after the other.
+    let (leader, mut paused) = (host_of(leaders[0].id()), BTreeMap::new());
+    let first = leaders[0].propose(encode(ORIGINAL, 7));
+    fleet.processes[&leader].pass();
+    fleet.network.step(fleet.now, |_| true);
+    fleet.processes.values().for_each(|it| _ = it.pass());
+    let last = leaders[0].propose(encode(ORIGINAL, 7));
+    fleet.processes[&leader].pass();
+    fleet.processes.values_mut().for_each(|it| _ = it.write());
+    paused.extend(
+        HOSTS.iter().filter(|it| **it != leader).flat_map(|it| fleet.processes.remove_entry(it)),
+    );
+    fleet.steps(TIMEOUT - 2 * TICK);
+    paused.values_mut().for_each(|it| _ = it.sync());
+    fleet.step();
+    assert!(first.is_ready() && !last.is_ready());
+    fleet.processes.append(&mut paused);
     fleet.steps(TIMEOUT);
-    let index = written.wait().expect("all have it").index;
+    let index = last.wait().expect("all have it").index;
     assert!(followers.iter().all(|it| it.vitals().applied == index), "(H25)");
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Ack {
 impl Ack {
     /// The entries are durable. Call it before their report is queued, on which the node may reset the index.
     pub(super) fn note_durable(&self, shared: &NodeState) {
-        shared.acknowledged_by_writer.store(self.index, Ordering::SeqCst);
+        shared.acknowledged_by_writer.fetch_max(self.index, Ordering::SeqCst);
     }
 
     /// Call it after the report of the write is queued (O16).

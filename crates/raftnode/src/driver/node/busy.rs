@@ -49,7 +49,7 @@ impl Node {
     /// pass, and the answers to its heartbeats would cause the next pass.
     fn allowed_intervals(&self) -> u32 {
         let (config, usual) = (&self.shared.config, self.max_intervals());
-        let patience = self.disks.sustained_round_trip() * PATIENCE_FACTOR;
+        let patience = self.disks.sustained_round_trip(self.now, PATIENCE_FACTOR) * PATIENCE_FACTOR;
         if patience <= config.heartbeat_interval * usual {
             return usual;
         }

@@ -18,6 +18,8 @@ pub(super) struct DiskWatch {
     pub(super) is_stalled: bool,
     own: WriteLatency,
     fastest_voter: WriteLatency,
+    /// The last two round trips that did not overlap, and when the later one ended.
+    round_trips: Option<([Duration; 2], Instant)>,
     trailing: Trailing,
     /// While the disk trails: the best successor when an entry was last acknowledged first.
     faster: Option<u64>,
@@ -33,9 +35,24 @@ impl DiskWatch {
         self.fastest_voter.latest(now)
     }
 
-    /// As long as the last two round trips have both taken; zero on a follower.
-    pub(super) fn sustained_round_trip(&self) -> Duration {
-        self.fastest_voter.sustained()
+    /// The shorter of the last two round trips, which a single delay does not raise. Zero if no entry was acknowledged
+    /// for `factor` times as long.
+    pub(super) fn sustained_round_trip(&self, now: Instant, factor: u32) -> Duration {
+        let sustained = self.round_trips.map(|([one, other], ended)| (one.min(other), ended));
+        sustained
+            .filter(|(took, ended)| now <= *ended + *took * factor)
+            .unzip()
+            .0
+            .unwrap_or_default()
+    }
+
+    fn note_round_trip(&mut self, now: Instant, took: Duration) {
+        match self.round_trips {
+            Some((_, ended)) if now < ended + took => {}
+            last => {
+                self.round_trips = Some(([took, last.map_or(Duration::ZERO, |it| it.0[0])], now))
+            }
+        }
     }
 }
 
@@ -44,12 +61,15 @@ impl Node {
     pub(super) fn measure_disks(&mut self, now: Instant) {
         let (core, disks) = (&self.core, &mut self.disks);
         let Some(matched) = core.best_matched() else {
-            (disks.own, disks.fastest_voter, disks.trailing) = Default::default();
+            (disks.own, disks.fastest_voter, disks.round_trips, disks.trailing) =
+                Default::default();
             return;
         };
-        let is_answered = disks.fastest_voter.follow(now, matched, core.log_bounds().1).is_some();
-        if is_answered && disks.trailing.is_suspect() {
-            disks.faster = core.successor();
+        if let Some(took) = disks.fastest_voter.follow(now, matched, core.log_bounds().1) {
+            disks.note_round_trip(now, took);
+            if disks.trailing.is_suspect() {
+                disks.faster = core.successor();
+            }
         }
         if let Some(took) = disks.own.follow(now, core.durable_index(), core.log_bounds().1) {
             let (fastest, timeout) = (disks.round_trip(now), self.shared.config.election_timeout());
