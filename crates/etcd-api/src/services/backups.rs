@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::PathBuf,
     sync::{Arc, Weak},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -35,6 +36,13 @@ const MAX_MARGIN_BYTES: u64 = 128 << 20;
 /// The free space is checked whenever this many bytes were written.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
+/// The file is synced whenever this many bytes were written. Left to itself, the system would write gigabytes at once,
+/// and a sync of the log would wait for them.
+const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
+
+/// The file is freed in steps of this size, with at least this pause, for the same reason (W9).
+const FREE_STEP: (u64, Duration) = (2 << 20, Duration::from_millis(2));
+
 /// The file's name between its creation and its unlinking. A crash in between leaves an empty file, which the next
 /// backup removes.
 const NAME: &str = "backup.tmp";
@@ -57,7 +65,7 @@ pub(crate) struct BackupSlot(Mutex<State>);
 enum State {
     Writing,
     Sending {
-        file: Arc<File>,
+        file: Arc<Unnamed>,
         since: Instant,
     },
     /// The client read nothing, and another one wanted a backup.
@@ -131,7 +139,7 @@ impl Backups {
     }
 
     /// A new file without a name.
-    fn file(&self) -> io::Result<File> {
+    fn file(&self) -> io::Result<Unnamed> {
         let path = self.0.dir.join(NAME);
         let _one_at_a_time = self.0.slots.lock();
         match fs::remove_file(&path) {
@@ -141,7 +149,7 @@ impl Backups {
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(&path)?;
-        Ok(file)
+        Ok(Unnamed(file))
     }
 }
 
@@ -164,14 +172,36 @@ impl BackupSlot {
             _ => return Err(BackupFailure::GivenUp),
         };
         let mut bytes = vec![0; len];
-        file.read_exact_at(&mut bytes, offset)?;
+        file.0.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
+    }
+}
+
+/// A file without a name, whose space is given back gradually when it is dropped.
+#[derive(Debug)]
+struct Unnamed(File);
+
+impl Drop for Unnamed {
+    fn drop(&mut self) {
+        let (step, pause) = FREE_STEP;
+        let len = self.0.metadata().map_or(0, |it| it.len());
+        let Some(Ok(file)) = (len > step).then(|| self.0.try_clone()) else { return };
+        let free = move || -> io::Result<()> {
+            for steps_left in (0..len / step).rev() {
+                let begun = Instant::now();
+                file.set_len(steps_left * step)?;
+                thread::sleep(begun.elapsed().max(pause));
+            }
+            Ok(())
+        };
+        // After any error the file is closed, which frees the rest.
+        drop(thread::Builder::new().name("oarlock-free".into()).spawn(free));
     }
 }
 
 /// A file whose writes fail when the disk is nearly full, or the client has gone.
 struct GuardedFile<W> {
-    file: File,
+    file: Unnamed,
     written: u64,
     /// The value of `written` from which the free space is checked again.
     next_check: u64,
@@ -185,32 +215,35 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
         }
         let end = self.written + bytes.len() as u64;
         if end > self.next_check {
-            let disk = rustix::fs::fstatvfs(&self.file)?;
+            let disk = rustix::fs::fstatvfs(&self.file.0)?;
             let needed = end.min(MAX_MARGIN_BYTES) + bytes.len() as u64 + CHECK_INTERVAL_BYTES;
             if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             self.next_check = end + CHECK_INTERVAL_BYTES;
         }
-        let written = self.file.write(bytes)?;
+        if end / SYNC_INTERVAL_BYTES > self.written / SYNC_INTERVAL_BYTES {
+            self.file.0.sync_data()?;
+        }
+        let written = self.file.0.write(bytes)?;
         self.written += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        self.file.0.flush()
     }
 }
 
 impl<W> Read for GuardedFile<W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read(buffer)
+        self.file.0.read(buffer)
     }
 }
 
 impl<W> Seek for GuardedFile<W> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.file.seek(to)
+        self.file.0.seek(to)
     }
 }
 

@@ -13,6 +13,8 @@ const PIECE: usize = 128 << 10;
 const VISITS_PER_PIECE: usize = 1000;
 /// Versions that are put into order at once: 16 bytes for each, and as much again while they are gathered.
 const SORTED_PER_PASS: usize = 1 << 20;
+/// A store with more keys sorts more at once, because each pass scans all of them.
+const MAX_PASSES: usize = 4;
 
 /// Versions that were read, as etcd stores them.
 #[derive(Debug, Default)]
@@ -43,7 +45,7 @@ impl Piece {
 /// The versions in a backup: every change after the compacted revision, and before that the last version of each key.
 ///
 /// The store orders changes by revision, but older versions only by key. So the older versions are sorted here, in
-/// passes. Each pass scans all keys, and sorts a bounded number of versions.
+/// passes. Each pass scans all keys, and sorts a part of the versions.
 #[derive(Debug)]
 pub(super) struct Versions {
     revision: i64,
@@ -91,7 +93,7 @@ impl Versions {
             first_change: store.first_change,
             end: store.table.keys.end(),
             first_event,
-            sorted: SORTED_PER_PASS,
+            sorted: SORTED_PER_PASS.max((store.table.keys.end() as usize).div_ceil(MAX_PASSES)),
             last_sorted: None,
             last: (0, 0),
             position: if store.compacted < 0 {
