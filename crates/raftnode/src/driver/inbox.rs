@@ -306,9 +306,9 @@ impl Inbox {
         }
     }
 
-    /// Whether the inbox seems to be empty, without taking the lock.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.queued.load(Ordering::Relaxed) == 0
+    #[cfg(test)]
+    pub(crate) fn has_reports(&self) -> bool {
+        !self.queues.lock().control.is_empty()
     }
 
     /// Waits while more keeps arriving every few microseconds: what is taken together becomes one message, one write

@@ -67,7 +67,6 @@ pub use requests::results::Results;
 
 pub(crate) mod runtime;
 mod snapshots;
-mod spin;
 
 mod state;
 pub use state::answers::{Question, Reply};

@@ -97,8 +97,6 @@ pub(crate) struct NodeState {
     pub(crate) begins_with_restore: AtomicBool,
     /// A write in progress on the node thread, for the thread that watches it.
     pub(crate) inline_write: InlineWrite,
-    /// Whether the node thread of a sole member writes the log itself.
-    pub(crate) writes_inline: AtomicBool,
     pub(crate) transport: OnceLock<Arc<dyn Transport>>,
     pub(crate) links: Links,
     /// The peer URLs in this member's configuration; empty if the owner names none.
@@ -222,7 +220,6 @@ impl NodeState {
             apply_steps: CachePadded::default(),
             begins_with_restore: AtomicBool::new(false),
             inline_write: InlineWrite::default(),
-            writes_inline: AtomicBool::new(!is_hosted),
             transport: OnceLock::new(),
             links: Links::default(),
             configured_urls: Vec::new(),

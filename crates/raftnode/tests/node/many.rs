@@ -49,18 +49,17 @@ fn propose(cluster: &TestCluster, id: u64, lines: &[&str]) -> Arc<Collected> {
 }
 
 #[test]
-fn each_of_many_proposals_has_one_result_and_they_arrive_together() {
+fn each_of_many_proposals_has_one_result() {
     let cluster = TestCluster::new(3, config());
     let [leader, follower, _] = cluster.ids()[..] else { panic!("three members") };
     cluster.elect(leader);
     for id in [leader, follower] {
         let before = cluster.nodes[&id].journal.lines.lock().len();
-        let (results, batches) = propose(&cluster, id, &["line"; 1000]).wait(1000);
+        let (results, _) = propose(&cluster, id, &["line"; 1000]).wait(1000);
         for (place, (number, result)) in results.iter().enumerate() {
             let lines = result.as_ref().map(|applied| applied.output);
             assert_eq!((*number, lines), (place as u64, Ok(before + place + 1)));
         }
-        assert!(batches < 200, "{batches} deliveries of 1000 results");
         cluster.settle(before + 1000);
     }
 }

@@ -23,8 +23,7 @@ use super::comparison::FingerprintRequest;
 use super::steps::{End, Work};
 use crate::driver::inbox::input::Control;
 use crate::driver::requests::backup::BackupRequest;
-use crate::driver::requests::waiters::{ResultBatcher, Waiters};
-use crate::driver::spin::Spin;
+use crate::driver::requests::waiters::Waiters;
 use crate::driver::state::NodeState;
 
 /// No further job is added to a batch that has so many entries, or so many bytes (O34).
@@ -93,11 +92,7 @@ pub struct ApplyQueue<R> {
     pub(super) next_job: Option<ApplyJob>,
     pub(super) shared: Arc<NodeState>,
     pub(super) waiters: Arc<Waiters<R>>,
-    pub(super) answers: ResultBatcher<R>,
-    pub(super) spin: Spin,
-    /// How many entries the last job held.
-    pub(super) last_count: usize,
-    /// How many of these entries were pulled as commands.
+    /// How many entries of the last job were pulled as commands.
     pub(super) commands: u64,
     pub(super) stop: Arc<AtomicBool>,
     /// Tells the job that writes a snapshot to hurry.
@@ -196,7 +191,6 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     fn open(&mut self) -> Apply<'_, R> {
         self.open = true;
-        self.answers.begin();
         Apply { queue: self }
     }
 
@@ -215,28 +209,19 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if std::mem::take(&mut self.gave_backup) {
             return true;
         }
-        let sleep = || match timeout {
-            None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(Duration::ZERO) => self.jobs.try_recv().map_err(|error| match error {
+        let job = match (self.next_job.take(), timeout) {
+            (Some(job), _) => Ok(job),
+            (None, None) => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            (None, Some(Duration::ZERO)) => self.jobs.try_recv().map_err(|error| match error {
                 TryRecvError::Empty => RecvTimeoutError::Timeout,
                 TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
             }),
-            Some(timeout) => self.jobs.recv_timeout(timeout),
-        };
-        let job = if let Some(job) = self.next_job.take() {
-            Ok(job)
-        } else if timeout != Some(Duration::ZERO)
-            && self.shared.writes_inline.load(Ordering::Relaxed)
-        {
-            self.spin.wait(self.last_count, || self.jobs.try_recv().ok().map(Ok), sleep)
-        } else {
-            sleep()
+            (None, Some(timeout)) => self.jobs.recv_timeout(timeout),
         };
         match job {
             Ok(ApplyJob::Entries(mut entries)) => {
                 let bytes = self.merge(&mut entries);
                 let count = entries.len() as u64;
-                self.last_count = entries.len();
                 self.work = Work::Entries { rest: entries.into_iter(), bytes, count };
                 self.commands = 0;
             }
@@ -307,9 +292,6 @@ impl<R> ApplyQueue<R> {
                 shared.keeps_own_data,
             ),
             shared,
-            answers: ResultBatcher::new(Arc::clone(&waiters)),
-            spin: Spin::new(),
-            last_count: 0,
             commands: 0,
             waiters,
             stop,
@@ -342,7 +324,6 @@ impl<R> ApplyQueue<R> {
 
     /// Ends the node with this error.
     pub(crate) fn fail(&mut self, error: Arc<NodeError>) {
-        self.answers.flush();
         if !std::mem::replace(&mut self.ended, true) {
             self.shared.inbox.control(Control::Failed(error));
         }
@@ -396,12 +377,10 @@ impl<R: Send + 'static> Apply<'_, R> {
 
     /// Returns a command's result to its proposer, if that is waiting on this node. A proposer that is never answered
     /// learns at its deadline that the outcome is unknown.
-    ///
-    /// Answers in quick succession are delivered together, at the latest by [`done`](Self::done).
     pub fn answer(&mut self, command: &Command, output: R) {
         self.applied_one();
         let Command { index, term, id, .. } = *command;
-        self.queue.answers.give(id, Applied { index, term, output });
+        self.queue.waiters.answer(id, Applied { index, term, output });
     }
 
     /// Returns the results of several commands in one delivery.
@@ -410,7 +389,7 @@ impl<R: Send + 'static> Apply<'_, R> {
             self.applied_one();
             (id, Applied { index, term, output })
         });
-        self.queue.answers.give_now(answers);
+        self.queue.waiters.answer_all(answers);
     }
 
     /// The data of the commands among the next `entries`, duplicates included. `None` for less than two entries.
@@ -436,7 +415,6 @@ impl<R: Send + 'static> Apply<'_, R> {
     /// Declares every step applied: reads may see it, and the log need not keep it. If not every step was pulled, this
     /// ends the node.
     pub fn done(self) {
-        self.queue.answers.flush();
         if let Err(error) = self.queue.finish() {
             self.queue.fail(Arc::new(error));
         }

@@ -54,7 +54,6 @@ impl<S: StateMachine> ApplyLoop<S> {
         if (0..TURN_BATCHES).all(|_| self.batch(ApplyQueue::try_recv)) {
             self.queue.shared.runtime.wake(Work::Apply);
         } else {
-            self.queue.answers.drop_spare();
             self.machine.trim();
         }
         !self.queue.ended

@@ -61,7 +61,7 @@ mod tests {
     impl Transport for Spy {
         fn send(&self, _: Vec<Envelope>) {
             let hello = Hello::decode(PeerHandler::new(Arc::clone(&self.0), None).hello(2));
-            self.1.lock().push((!self.0.inbox.is_empty(), hello.expect("a hello").last_index));
+            self.1.lock().push((self.0.inbox.has_reports(), hello.expect("a hello").last_index));
         }
 
         fn send_snapshot(&self, _: SnapshotEnvelope, _: Box<dyn Read + Send>, _: SnapshotDone) {}

@@ -89,6 +89,8 @@ impl WriteJob {
 pub(crate) struct Writer {
     store: Box<dyn LogStore>,
     shared: Arc<NodeState>,
+    /// Whether it runs on the node thread of a sole member, which then waits for the disk.
+    is_alone: bool,
 }
 
 /// Jobs that were appended to the log, and wait for its sync.
@@ -129,15 +131,11 @@ impl Reports {
 impl Writer {
     pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> Self {
         shared.log_bytes.store(store.size(), Ordering::Relaxed);
-        Self { store, shared }
+        Self { store, is_alone: !shared.is_hosted, shared }
     }
 
-    fn is_alone(&self) -> bool {
-        self.shared.writes_inline.load(Ordering::Relaxed)
-    }
-
-    fn stop_being_alone(&self) {
-        self.shared.writes_inline.store(false, Ordering::Relaxed);
+    fn stop_being_alone(&mut self) {
+        self.is_alone = false;
         self.shared.inline_write.stop_watching();
     }
 
@@ -298,7 +296,7 @@ impl WriterHandle {
     /// Runs a job, and returns its reports; or queues it for the thread, which reports through the inbox.
     pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Reports, LogError> {
         match self {
-            Self::Inline(writer) if !writer.is_alone() => writer.run([job]),
+            Self::Inline(writer) if !writer.is_alone => writer.run([job]),
             Self::Inline(writer) => {
                 let shared = Arc::clone(&writer.shared);
                 shared.inline_write.begins(); // a disk that hangs now hangs the node thread
@@ -326,7 +324,7 @@ impl WriterHandle {
 
     /// Whether the writer runs on the node thread of a sole member.
     pub(crate) fn is_inline(&self) -> bool {
-        matches!(self, Self::Inline(writer) if writer.is_alone())
+        matches!(self, Self::Inline(writer) if writer.is_alone)
     }
 
     /// Makes sure that the node's loop never waits for a disk from now on (O12).
@@ -348,7 +346,7 @@ impl WriterHandle {
         if !matches!(self, Self::Inline(_)) {
             return Ok(());
         }
-        let Self::Inline(writer) = std::mem::replace(self, Self::Gone) else { return Ok(()) };
+        let Self::Inline(mut writer) = std::mem::replace(self, Self::Gone) else { return Ok(()) };
         let (jobs, queue) = channel();
         let (finished, done) = channel();
         writer.stop_being_alone();

@@ -16,7 +16,8 @@ use crate::driver::requests::waiters::Waiter;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes
-    /// one lock and one wake-up for all proposals, and results that become known together are delivered together.
+    /// one lock and one wake-up for all proposals. The results of a state machine that
+    /// [applies in batches](crate::StateMachine::applies_in_batches) are delivered together.
     ///
     /// Each proposal is independent, like one from [`propose`](Self::propose), with the same deadline and the same
     /// errors: some may fail while others succeed. Each has exactly one result, which is delivered to `results` with

@@ -13,7 +13,6 @@ use crate::driver::inbox::input::{Control, Data};
 use crate::driver::inbox::{Bursts, EventLoop};
 use crate::driver::panicked;
 use crate::driver::requests::waiters::WaiterTable;
-use crate::driver::spin::Spin;
 use crate::driver::state::NodeState;
 
 /// The node with the state of its loop. The thread that holds the lock runs the iteration.
@@ -31,8 +30,6 @@ pub(super) struct Arrivals {
     control: VecDeque<Control>,
     data: VecDeque<Data>,
     bursts: Bursts,
-    /// The number of items in `data` in the last iteration.
-    done: usize,
 }
 
 impl Arrivals {
@@ -50,14 +47,12 @@ impl Node {
         if shared.config.shared_passes {
             shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
         }
-        let (mut state, mut spin) = (state.lock(), Spin::new());
+        let mut state = state.lock();
         let mut wake = state.guarded(|node, _| node.poll());
         while let Some(until) = wake {
             let inbox = &shared.inbox;
             if state.node.as_ref().is_some_and(|node| node.threads.writer.is_inline()) {
-                // No caller-runs, because an iteration may wait for the disk.
-                let poll = || (!inbox.is_empty()).then_some(());
-                spin.wait(state.arrivals.done, poll, || inbox.sleep(until));
+                inbox.sleep(until); // no caller-runs, because an iteration may wait for the disk
             } else {
                 MutexGuard::unlocked(&mut state, || inbox.park(until));
             }
@@ -71,9 +66,8 @@ impl Node {
 
     /// One iteration: handles everything in the inbox, and the work that is due.
     pub(super) fn iterate(&mut self, arrivals: &mut Arrivals) -> Result<(), NodeError> {
-        let Arrivals { control, data, bursts, done } = arrivals;
+        let Arrivals { control, data, bursts } = arrivals;
         self.now = self.shared.inbox.take(bursts, control, data);
-        *done = data.len();
         self.core.set_time(self.now.saturating_duration_since(self.started));
         for control in control.drain(..) {
             self.on_control(control)?;

@@ -93,9 +93,6 @@ impl Node {
     /// Ends proposals whose deadline has passed, a bounded number per turn of the loop, so that ticks do not wait for
     /// very many of them (O12).
     fn expire_proposals(&mut self, now: Instant) {
-        if self.unapplied > 0 {
-            self.waiters.deliver_overdue(now); // first, so that what has an answer does not expire
-        }
         let expired = self.waiters.expired(now);
         if expired.is_empty() {
             return;

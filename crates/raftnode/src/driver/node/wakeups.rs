@@ -32,14 +32,11 @@ impl Node {
     /// Whether no work waits for the applied index or for the end of all writes, and a tick will wake this thread.
     fn can_defer_routine(&self) -> bool {
         let has_waiters = !self.reads.is_empty() || self.conditions.len() > 0;
-        // On a sole member, the report keeps this thread spinning for the next caller.
-        let spins = self.threads.writer.is_inline();
         let is_ending = self.leaving.is_some() || self.removed_until.is_some();
         !(has_waiters
             || is_ending
             || self.is_apply_full()
             || self.core.installing()
-            || spins
             || self.ticker.is_inert()
             || self.sleep.is_asleep
             || self.waiters.is_timed())

@@ -37,10 +37,10 @@ impl<R> Drop for Numbered<R> {
     }
 }
 
+pub(crate) type NumberedResult<R> = (Numbered<R>, Result<Applied<R>, ProposeError>);
+
 /// Delivers results. Those for the same [`Results`] in a row are delivered together.
-pub(crate) fn deliver<R>(
-    results: impl IntoIterator<Item = (Numbered<R>, Result<Applied<R>, ProposeError>)>,
-) {
+pub(crate) fn deliver<R>(results: impl IntoIterator<Item = NumberedResult<R>>) {
     let results = results.into_iter();
     let mut batch = Vec::with_capacity(results.size_hint().0);
     let mut receiver: Option<Arc<dyn Results<R>>> = None;

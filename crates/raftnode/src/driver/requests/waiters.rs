@@ -12,15 +12,12 @@ use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vit
 use oarlock_membership::{Cluster, ProposalId};
 use parking_lot::Mutex;
 
-use super::results::{Numbered, deliver};
+use super::results::{Numbered, NumberedResult, deliver};
 use super::timing::Timing;
 use crate::waiter::Resolver;
 
 /// The number of outdated deadlines that may be kept, in addition to one for each waiting proposal.
 const STALE_DEADLINES: usize = 1024;
-
-/// After this time the node thread delivers the answers that the apply thread is holding back.
-const TAKE_OVER_AFTER: Duration = Duration::from_millis(1);
 
 /// The number of deadlines that are handled at once. Very many may pass at the same time, and ticks must not wait for
 /// all.
@@ -35,7 +32,6 @@ pub(crate) struct Waiters<R> {
     origin: u64,
     incarnation: u64,
     table: CachePadded<Mutex<ProposalTable<R>>>,
-    buffered: CachePadded<Mutex<BufferedResults<R>>>,
     /// Nanoseconds from `epoch` to the next deadline, or to an earlier time; `u64::MAX` for none. Written with the
     /// table's lock held, and read without it.
     earliest: CachePadded<AtomicU64>,
@@ -111,106 +107,12 @@ impl<R> Waiter<R> {
     }
 }
 
-/// The apply thread's answers, delivered several at a time.
-///
-/// Delivered one by one, each would wake a caller that takes the processor from the apply thread and proposes again,
-/// alone: batches would stay small, and each would cost a sync. So answers are held back for a moment. If the next
-/// entry takes long to apply, the node thread delivers them instead, before any deadline passes: see
-/// [`WaiterTable::deliver_overdue`].
-#[derive(Debug)]
-pub(crate) struct ResultBatcher<R> {
-    waiters: Arc<Waiters<R>>,
-    /// Always empty between calls; kept for its capacity.
-    spare: Vec<(u64, Applied<R>)>,
-    /// The same. Without it, a slow machine would allocate more, because it delivers fewer answers at a time.
-    found: Vec<Answer<R>>,
-}
-
-/// A result, and the caller that waits for it.
-type Answer<R> = (Resolver<Applied<R>, ProposeError>, Applied<R>);
-
-/// Answers that are held back, and a time before the first one was added.
-#[derive(Debug)]
-struct BufferedResults<R> {
-    answers: Vec<(u64, Applied<R>)>,
-    since: Instant,
-}
-
-impl<R> ResultBatcher<R> {
-    /// The largest number of answers that are held back.
-    const MAX_BUFFERED: usize = 256;
-    /// The approximate time for which they are held back while more arrive. At most twice as long.
-    const LONGEST: Duration = Duration::from_micros(100);
-
-    pub(crate) const fn new(waiters: Arc<Waiters<R>>) -> Self {
-        Self { waiters, spare: Vec::new(), found: Vec::new() }
-    }
-
-    /// A batch is about to be applied.
-    pub(crate) fn begin(&mut self) {
-        self.waiters.buffered.lock().since = Instant::now();
-    }
-
-    /// Answers a proposal, if it is one of this node's.
-    pub(crate) fn give(&mut self, id: ProposalId, applied: Applied<R>) {
-        if !self.waiters.is_own(id) {
-            return;
-        }
-        let mut buffered = self.waiters.buffered.lock();
-        buffered.answers.push((id.sequence, applied));
-        let count = buffered.answers.len();
-        // Look at the clock only after 1, 2, 4, ... answers: that may cost as much as applying an entry.
-        let due = count >= Self::MAX_BUFFERED
-            || count.is_power_of_two() && buffered.since.elapsed() > Self::LONGEST;
-        drop(buffered);
-        if due {
-            self.flush();
-            self.begin();
-        }
-    }
-
-    /// Answers those of the proposals that are this node's, without holding any back.
-    pub(crate) fn give_now(&self, answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
-        let own = answers.filter(|(id, _)| self.waiters.is_own(*id));
-        let mut answers = own.map(|(id, applied)| (id.sequence, applied)).collect();
-        self.waiters.applied(&mut answers, &mut Vec::new());
-    }
-
-    /// Delivers everything that is held back.
-    pub(crate) fn flush(&mut self) {
-        std::mem::swap(&mut self.waiters.buffered.lock().answers, &mut self.spare);
-        if !self.spare.is_empty() {
-            self.waiters.applied(&mut self.spare, &mut self.found);
-        }
-    }
-
-    /// Keeps only one buffer, in the place where [`WaiterTable::trim`] finds it.
-    pub(crate) fn drop_spare(&mut self) {
-        self.found = Vec::new();
-        if self.spare.capacity() == 0 {
-            return;
-        }
-        let (spare, mut buffered) = (std::mem::take(&mut self.spare), self.waiters.buffered.lock());
-        if buffered.answers.capacity() == 0 {
-            buffered.answers = spare;
-        }
-    }
-}
-
-impl<R> Drop for ResultBatcher<R> {
-    fn drop(&mut self) {
-        self.flush();
-    }
-}
-
 /// The node thread's view of the waiters, without the type of the answers.
 pub(crate) trait WaiterTable: Send + Sync + 'static {
     /// Ends a proposal without a result. Returns whether a caller was still registered for it.
     fn refuse(&self, id: ProposalId, error: ProposeError) -> bool;
     /// Answers a change of members.
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>);
-    /// Delivers answers that the apply thread has been holding back for too long.
-    fn deliver_overdue(&self, now: Instant);
     /// Proposals whose deadline has passed, each returned once, to be refused. If there are very many, only some of
     /// them; the next deadline is then one that has passed.
     fn expired(&self, now: Instant) -> Vec<ProposalId>;
@@ -243,10 +145,6 @@ impl<R> Waiters<R> {
             origin,
             incarnation,
             table: CachePadded::new(Mutex::new(table)),
-            buffered: CachePadded::new(Mutex::new(BufferedResults {
-                answers: Vec::new(),
-                since: Instant::now(),
-            })),
             earliest: CachePadded::new(AtomicU64::new(u64::MAX)),
             epoch: Instant::now(),
             timing: None,
@@ -297,32 +195,28 @@ impl<R> Waiters<R> {
         refused
     }
 
-    /// Answers proposals with their results, if their callers still wait. `found` is an empty buffer.
-    fn applied(&self, answers: &mut Vec<(u64, Applied<R>)>, found: &mut Vec<Answer<R>>) {
-        if let Some(timing) = &self.timing {
-            for (sequence, applied) in answers.iter() {
-                let proposed =
-                    self.table.lock().waiting.get(sequence).and_then(|waiting| waiting.proposed);
-                if let Some(proposed) = proposed {
-                    timing.report(applied.index, proposed);
-                }
-            }
+    /// Answers a proposal with its result, if its caller waits on this node.
+    pub(crate) fn answer(&self, id: ProposalId, applied: Applied<R>) {
+        deliver(self.resolve(id, applied));
+    }
+
+    /// The same for several. Results for the same [`Results`](super::results::Results) are delivered together.
+    pub(crate) fn answer_all(&self, answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
+        deliver(answers.filter_map(|(id, applied)| self.resolve(id, applied)));
+    }
+
+    /// Wakes a single caller. Returns the result instead if its proposal is one of many.
+    fn resolve(&self, id: ProposalId, applied: Applied<R>) -> Option<NumberedResult<R>> {
+        let PendingProposal { proposed, waiter, .. } = self.take_pending(id)?;
+        if let Some((timing, proposed)) = self.timing.as_ref().zip(proposed) {
+            timing.report(applied.index, proposed);
         }
-        // Wake callers only after the lock is released, since they will want it next.
-        let mut numbered = Vec::new();
-        let mut table = self.table.lock();
-        for (sequence, applied) in answers.drain(..) {
-            match table.take(sequence) {
-                Some(Waiter::Apply(resolver)) => found.push((resolver, applied)),
-                Some(Waiter::Numbered(one)) => numbered.push((one, Ok(applied))),
-                Some(Waiter::Members(_)) | None => {}
-            }
+        match waiter {
+            Waiter::Apply(resolver) => resolver.resolve(Ok(applied)),
+            Waiter::Numbered(one) => return Some((one, Ok(applied))),
+            Waiter::Members(_) => {}
         }
-        drop(table);
-        deliver(numbered);
-        for (resolver, applied) in found.drain(..) {
-            resolver.resolve(Ok(applied));
-        }
+        None
     }
 
     /// Whether a caller still wants the result of a proposal. If its [`Pending`](crate::Pending) was dropped, this
@@ -344,6 +238,10 @@ impl<R> Waiters<R> {
     }
 
     pub(crate) fn take(&self, id: ProposalId) -> Option<Waiter<R>> {
+        self.take_pending(id).map(|pending| pending.waiter)
+    }
+
+    fn take_pending(&self, id: ProposalId) -> Option<PendingProposal<R>> {
         if self.is_own(id) { self.table.lock().take(id.sequence) } else { None }
     }
 
@@ -362,10 +260,8 @@ impl<R> ProposalTable<R> {
         self.deadlines.push(Reverse((deadline, sequence)));
     }
 
-    fn take(&mut self, sequence: u64) -> Option<Waiter<R>> {
-        let PendingProposal { bytes, waiter, .. } = self.waiting.remove(&sequence)?;
-        self.bytes -= bytes;
-        Some(waiter)
+    fn take(&mut self, sequence: u64) -> Option<PendingProposal<R>> {
+        self.waiting.remove(&sequence).inspect(|pending| self.bytes -= pending.bytes)
     }
 }
 
@@ -378,18 +274,6 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         if let Some(Waiter::Members(resolver)) = self.take(id) {
             resolver.resolve(result);
         }
-    }
-
-    fn deliver_overdue(&self, now: Instant) {
-        let mut buffered = self.buffered.lock();
-        if buffered.answers.is_empty()
-            || now.saturating_duration_since(buffered.since) < TAKE_OVER_AFTER
-        {
-            return;
-        }
-        let mut answers = std::mem::take(&mut buffered.answers);
-        drop(buffered);
-        self.applied(&mut answers, &mut Vec::new());
     }
 
     fn expired(&self, now: Instant) -> Vec<ProposalId> {
@@ -441,7 +325,6 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
     }
 
     fn trim(&self) {
-        self.buffered.lock().answers.shrink_to_fit();
         let mut table = self.table.lock();
         if table.waiting.is_empty() {
             (table.waiting, table.deadlines) = Default::default();
@@ -473,6 +356,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::requests::results::Results;
     use crate::waiter::pending;
 
     const MAX_BYTES: usize = 9;
@@ -484,27 +368,41 @@ mod tests {
 
     #[test]
     fn a_proposal_is_answered_once() {
-        let waiters = Arc::new(waiters());
+        let waiters = waiters();
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
-        let mut answers = ResultBatcher::new(Arc::clone(&waiters));
-        answers.give(ID, applied);
-        drop(answers);
+        waiters.answer(ID, applied);
         waiters.refuse(ID, ProposeError::NoLeader);
         assert_eq!(answer.wait(), Ok(applied));
         assert_eq!(waiters.len(), 0);
     }
 
     #[test]
+    fn the_results_of_a_batch_are_delivered_together() {
+        struct Counts(Mutex<Vec<usize>>);
+        impl Results<()> for Counts {
+            fn take(&self, results: Vec<(u64, Result<Applied<()>, ProposeError>)>) {
+                self.0.lock().push(results.len());
+            }
+        }
+        let (waiters, counts) = (waiters(), Arc::new(Counts(Mutex::default())));
+        let ids = || (0..3).map(|sequence| ProposalId { sequence, ..ID });
+        for id in ids() {
+            let one = Numbered { number: id.sequence, results: Some(Arc::clone(&counts) as _) };
+            waiters.register(id, Instant::now(), (1, MAX_BYTES), Waiter::Numbered(one));
+        }
+        waiters.answer_all(ids().map(|id| (id, Applied { index: 5, term: 2, output: () })));
+        assert_eq!(*counts.0.lock(), [3]);
+    }
+
+    #[test]
     fn the_same_number_of_another_member_or_start_is_another_proposal() {
-        let waiters = Arc::new(waiters());
+        let waiters = waiters();
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
         let applied = Applied { index: 5, term: 2, output: "a" };
-        let mut answers = ResultBatcher::new(Arc::clone(&waiters));
-        answers.give(ProposalId { origin: 2, ..ID }, applied);
-        answers.flush();
+        waiters.answer(ProposalId { origin: 2, ..ID }, applied);
         waiters.refuse(ProposalId { incarnation: 2, ..ID }, ProposeError::NoLeader);
         assert!(!answer.is_ready());
     }
