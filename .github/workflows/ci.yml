@@ -72,7 +72,7 @@ jobs:
       - run: cargo check --locked --workspace
 
   macos:
-    name: builds and tests its log on macOS
+    name: builds on Apple silicon, and tests its log there
     runs-on: macos-26
     timeout-minutes: 45
     steps:

@@ -37,6 +37,8 @@ jobs:
     name: prove ${{ matrix.part }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    env:
+      OARLOCK_REQUIRE: all # a part that cannot find its program fails
     strategy:
       fail-fast: false
       matrix:
@@ -52,8 +54,10 @@ jobs:
         name: etcd 3.5.30 (with Ubuntu's older one, the comparisons of users and of procedures are skipped)
         working-directory: ${{ runner.temp }}
         run: |
-          curl --fail --location --output etcd.tar.gz https://github.com/etcd-io/etcd/releases/download/v3.5.30/etcd-v3.5.30-linux-amd64.tar.gz
-          tar --extract --gzip --file etcd.tar.gz
+          release=https://github.com/etcd-io/etcd/releases/download/v3.5.30
+          curl --fail --location --remote-name-all "$release/etcd-v3.5.30-linux-amd64.tar.gz" "$release/SHA256SUMS"
+          sha256sum --check --ignore-missing SHA256SUMS
+          tar --extract --gzip --file etcd-v3.5.30-linux-amd64.tar.gz
           echo "$PWD/etcd-v3.5.30-linux-amd64" >> "$GITHUB_PATH"
       - if: matrix.part == 'patroni'
         run: sudo apt-get install --yes patroni postgresql
@@ -64,6 +68,16 @@ jobs:
       - if: matrix.part == 'prometheus'
         run: sudo apt-get install --yes prometheus
       - run: cargo xtask prove ${{ matrix.part }}
+
+  benchmarks:
+    name: the benchmarks compile
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: cargo check --locked --workspace --manifest-path tests/bench/Cargo.toml
 
   advisories:
     runs-on: ubuntu-24.04

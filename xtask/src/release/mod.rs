@@ -22,16 +22,10 @@ docs/releasing.md has the steps of a release.";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
-    let cargo_publish = || {
-        let mut cargo = sh::cargo(&root);
-        cargo.args(["publish", "--registry=crates-io"]);
-        cargo
-    };
+    let registry = publish::Registry { name: "crates-io", cargo: &|| sh::cargo(&root) };
     match args {
         [arg] if arg == "--dry-run" => dry_run(&root),
-        [arg] if arg == "--publish" => {
-            publish::workspace(&root, &cargo_publish, &publish::SystemClock)
-        }
+        [arg] if arg == "--publish" => publish::workspace(&root, &registry, &publish::SystemClock),
         _ => Err(USAGE.to_owned()),
     }
 }

@@ -3,6 +3,7 @@
 //! The registry is the only record of the progress, so a failed or interrupted run is simply started again.
 //! `cargo publish --workspace` cannot do this: it stops at a version that is published already, and at a rate limit.
 
+mod checksum;
 #[cfg(test)]
 mod stand_in;
 #[cfg(test)]
@@ -58,11 +59,18 @@ enum Outcome {
     Failed,
 }
 
-/// Publishes what the registry lacks of the workspace at `root`. `cargo_publish` returns a `cargo publish` that names
-/// the registry.
+/// Where the crates go.
+pub(super) struct Registry<'a> {
+    /// Its name in cargo's configuration.
+    pub(super) name: &'a str,
+    /// Returns a `cargo` that runs in the workspace.
+    pub(super) cargo: &'a dyn Fn() -> Command,
+}
+
+/// Publishes what the registry lacks of the workspace at `root`.
 pub(super) fn workspace(
     root: &Path,
-    cargo_publish: &dyn Fn() -> Command,
+    registry: &Registry<'_>,
     clock: &dyn Clock,
 ) -> Result<(), String> {
     let packages = packages::published(root)?;
@@ -70,7 +78,7 @@ pub(super) fn workspace(
     for (package, number) in packages.iter().zip(1..) {
         let Package { name, version, .. } = package;
         println!("step: {name} {version}, {number} of {}", packages.len());
-        publish(package, cargo_publish, clock).map_err(|reason| {
+        publish(root, package, registry, clock).map_err(|reason| {
             format!(
                 "the release stopped at {name} {version}: {reason}\n\
                  Run this command again to resume. It skips the crates that are published."
@@ -104,22 +112,32 @@ fn check_tag(root: &Path, packages: &[Package]) -> Result<(), String> {
 
 /// Returns once the registry's index shows `package`.
 fn publish(
+    root: &Path,
     package: &Package,
-    cargo_publish: &dyn Fn() -> Command,
+    registry: &Registry<'_>,
     clock: &dyn Clock,
 ) -> Result<(), String> {
+    let mut failure = "";
     for attempt in 1..=ATTEMPTS {
-        let mut cargo = cargo_publish();
+        let mut cargo = (registry.cargo)();
+        cargo.args(["publish", "--registry", registry.name]);
         cargo.args(["--locked", "--color=never", "--package", &package.name]);
         let (reason, until) = match run(&mut cargo)? {
             Outcome::Published => return Ok(()),
             Outcome::AlreadyPublished => {
+                checksum::check(root, package, registry)?;
                 println!("skipped: {} {} is published already", package.name, package.version);
                 return Ok(());
             }
             Outcome::Failed => return Err("`cargo publish` failed, as shown above".to_owned()),
-            Outcome::NotIndexed => ("index", None),
-            Outcome::RateLimited { until } => ("rate limit", until),
+            Outcome::NotIndexed => {
+                failure = "the registry's index does not show it";
+                ("index", None)
+            }
+            Outcome::RateLimited { until } => {
+                failure = "the registry's rate limit, which may last a day, still holds";
+                ("rate limit", until)
+            }
         };
         let left = until.and_then(|until| until.duration_since(clock.now()).ok());
         let wait = left.map_or(DEFAULT_WAIT, |left| left + MARGIN);
@@ -131,7 +149,7 @@ fn publish(
             clock.sleep(wait);
         }
     }
-    Err(format!("the registry's index does not show it after {ATTEMPTS} attempts"))
+    Err(format!("{failure} after {ATTEMPTS} attempts"))
 }
 
 /// Runs `cargo publish`, and shows its messages as they come.

@@ -1,11 +1,11 @@
 //! A sparse registry on the loopback interface, with a simulated clock. It refuses uploads in the words of crates.io.
 
 use super::Clock;
+use super::checksum::sha256;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +18,7 @@ const START: Duration = Duration::from_secs(1_734_012_000);
 #[derive(Clone, Copy)]
 pub(super) enum Fault {
     Refuse,
+    DailyLimit,
     RateLimitUntil {
         minute: u64,
     },
@@ -136,6 +137,10 @@ impl State {
                 error("400 Bad Request", "crate version `0.1.0` is already uploaded")
             }
             Some(Fault::Refuse) => error("503 Service Unavailable", "down for maintenance"),
+            Some(Fault::DailyLimit) => error(
+                "429 Too Many Requests",
+                "You have published too many versions of this crate in the last 24 hours",
+            ),
             Some(Fault::RateLimitUntil { minute }) if self.elapsed < minutes(minute) => {
                 let detail = format!(
                     "You have published too many new crates in a short period of time. Please try again after \
@@ -185,13 +190,4 @@ fn ok(json: &Value) -> Response {
 
 fn error(status: &'static str, detail: &str) -> Response {
     (status, json!({ "errors": [{ "detail": detail }] }).to_string().into_bytes())
-}
-
-fn sha256(bytes: &[u8]) -> String {
-    let mut command = Command::new("sha256sum");
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sha256sum");
-    child.stdin.take().expect("piped above").write_all(bytes).expect("sha256sum reads");
-    let output = child.wait_with_output().expect("sha256sum ends");
-    String::from_utf8_lossy(&output.stdout[..64]).into_owned()
 }

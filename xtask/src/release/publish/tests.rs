@@ -77,12 +77,8 @@ impl Release {
     }
 
     fn publish(&self) -> Result<(), String> {
-        let cargo_publish = || {
-            let mut cargo = self.cargo();
-            cargo.args(["publish", "--registry=stand-in"]);
-            cargo
-        };
-        workspace(self.sources.root(), &cargo_publish, &self.registry)
+        let registry = Registry { name: "stand-in", cargo: &|| self.cargo() };
+        workspace(self.sources.root(), &registry, &self.registry)
     }
 
     /// The uploads since the last call.
@@ -118,6 +114,25 @@ fn a_rate_limit_is_waited_out_until_the_time_that_the_registry_names() {
     release.publish().expect("both limits end");
     assert_eq!(release.uploads(), ["check 200", "base 429", "base 200", "apex 429", "apex 200"]);
     assert_eq!(release.registry.state().elapsed, minutes(20) + MARGIN);
+}
+
+#[test]
+fn another_crate_of_the_same_name_and_version_is_not_taken_for_ours() {
+    let mut release = Release::new("publish-foreign", &[("base", String::new())]);
+    release.publish().expect("somebody else is first");
+    release.sources = release.sources.with("crates/base/src/lib.rs", "// ours\n");
+    release.commit();
+    release.git(&["tag", "--no-sign", "--force", "v0.1.0"]);
+    let error = release.publish().expect_err("the tarballs differ");
+    assert!(error.contains("cargo owner --list base"), "{error}");
+    assert_eq!(release.uploads(), ["base 200"]);
+}
+
+#[test]
+fn a_rate_limit_without_a_date_is_named_as_the_cause() {
+    let release = Release::of_one("publish-daily", Fault::DailyLimit);
+    let error = release.publish().expect_err("it does not end");
+    assert!(error.contains("rate limit"), "{error}");
 }
 
 #[test]
