@@ -1,8 +1,8 @@
 //! Three members of a replicated counter in one process, over a network and disks in memory. A client repeats
 //! its requests while leaders are killed, and each request counts once.
 //!
-//! Run it with `cargo run -p oarlock-raftnode --example counter`. For a real service, use `WalStore` instead of
-//! `MemStore`, and `TcpTransport` instead of `MemNetwork`, as the README does.
+//! Run it with `cargo run -p oarlock-raftnode --example counter`. A real member has a log on disk and TCP
+//! connections, and starts with `NodeSetup::start`, as in the README and in `counter_tls`.
 #![allow(clippy::print_stdout, reason = "an example shows what came of it")]
 
 use std::error::Error;

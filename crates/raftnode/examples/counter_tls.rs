@@ -5,15 +5,12 @@
 #![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
-use std::net::TcpListener;
 use std::path::Path;
-use std::sync::Arc;
+use std::{process, thread};
 
-use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::transport::TcpOptions;
 use oarlock_raftnode::transport::tls::{Authority, Request, Tls, TlsOptions};
-use oarlock_raftnode::transport::{TcpOptions, TcpTransport};
-use oarlock_raftnode::{Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle};
+use oarlock_raftnode::{NodeHandle, NodeSetup, StartMode};
 
 #[path = "counter.rs"]
 #[allow(dead_code, reason = "this example has members of its own")]
@@ -21,49 +18,42 @@ pub(crate) mod counter;
 use counter::Counter;
 
 /// Writes a member's certificate and key to `dir`, and loads them.
-fn certificates(name: &str, authority: &Authority, dir: &Path) -> Result<Tls, Box<dyn Error>> {
+fn certificates(
+    name: &str,
+    host: &str,
+    authority: &Authority,
+    dir: &Path,
+) -> Result<Tls, Box<dyn Error>> {
     let [ca, cert, key] =
         ["ca.pem", &format!("{name}.pem"), &format!("{name}.key")].map(|file| dir.join(file));
     authority.write_ca(&ca)?;
-    authority.issue(&Request::new(["127.0.0.1"]).common_name(name))?.write(&cert, &key)?;
+    authority.issue(&Request::new([host]).common_name(name))?.write(&cert, &key)?;
     // The files are read again when they change, so a certificate can be renewed without a restart.
     Ok(Tls::load(TlsOptions::new(cert, key).trusted_ca(ca))?)
 }
 
-fn start(
-    id: u64,
-    cluster: &Cluster,
-    listener: TcpListener,
-    tls: Tls,
-) -> Result<NodeHandle<u64>, Box<dyn Error>> {
-    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
-    let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster: cluster.clone() })?;
-    let options = TcpOptions::new().tls(tls);
-    let transport = Arc::new(TcpTransport::new(recovered.identity(), vec![listener], options)?);
-    let node = NodeBuilder::new(Config::new(), recovered, Box::new(log), Arc::new(snapshots));
-    Ok(node.start(Counter::default(), |handler| {
-        transport.start(handler)?;
-        Ok(transport)
-    })?)
+/// On Linux each run has a loopback address of its own, so that several runs do not compete for the ports.
+fn host() -> String {
+    let [_, b, c, d] = process::id().to_be_bytes();
+    if cfg!(target_os = "linux") { format!("127.{}.{c}.{d}", b + 1) } else { "127.0.0.1".into() }
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
-    let dir = tempfile::tempdir()?;
+    let (dir, host) = (tempfile::tempdir()?, host());
     let authority = Authority::new("the counters' CA")?;
-    let names = ["a", "b", "c"];
-    let listeners = names.map(|_| TcpListener::bind("127.0.0.1:0"));
-    let mut members = Vec::new();
-    for (name, listener) in names.into_iter().zip(listeners) {
-        let listener = listener?;
-        let url = format!("https://{}", listener.local_addr()?);
-        members.push((name, url, listener));
+    let peers = [7021, 7022, 7023].map(|port| format!("https://{host}:{port}"));
+    // The first start blocks until all members answer. So each gets a thread, in place of its own process.
+    let mut starts = Vec::new();
+    for (name, url) in ["a", "b", "c"].into_iter().zip(&peers) {
+        let options = TcpOptions::new().tls(certificates(name, &host, &authority, dir.path())?);
+        let setup = NodeSetup::new(dir.path().join(name), url).transport(options);
+        let peers = peers.clone();
+        starts
+            .push(thread::spawn(move || setup.start(&peers, StartMode::Plain, Counter::default())));
     }
-    let urls: Vec<_> = members.iter().map(|(name, url, _)| (*name, [url.clone()])).collect();
-    let cluster = Cluster::from_initial("counters", &urls)?;
     let mut nodes = Vec::new();
-    for (name, _, listener) in members {
-        let id = cluster.member_by_name(name).ok_or("it is listed")?.id;
-        nodes.push(start(id, &cluster, listener, certificates(name, &authority, dir.path())?)?);
+    for start in starts {
+        nodes.push(start.join().map_err(|_| "a start has panicked")??);
     }
 
     let add = |node: &NodeHandle<u64>, step: u64| node.propose(step.to_be_bytes().to_vec()).wait();

@@ -17,10 +17,10 @@ impl Service for Counter {
 }
 
 fn main() -> Result<(), Error> {
-    let (url_a, url_b) = ("http://127.0.0.1:7001", "http://127.0.0.1:7002");
-    let a = Node::<Counter>::at("data/a", url_a).found(&[url_a]).wait()?; // or restarts
-    a.invite(url_b).wait()?;
-    let b = Node::<Counter>::at("data/b", url_b).join(&[url_a]).wait()?; // or restarts
+    let peers = ["http://127.0.0.1:7001", "http://127.0.0.1:7002"];
+    let a = Node::<Counter>::at("data/a", peers[0]).start(&peers);
+    let b = Node::<Counter>::at("data/b", peers[1]).start(&peers);
+    let (a, b) = (a.wait()?, b.wait()?); // a new cluster needs all of its members
     let sum = a.propose(42).wait()?; // on disk, and applied exactly once
     assert_eq!(b.read(|counter| counter.0).wait()?, sum); // linearizable
     println!("the counter is at {sum}");

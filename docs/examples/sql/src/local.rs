@@ -40,20 +40,20 @@ impl LocalCluster {
         Client::new(members.into_iter().map(|member| self.address(member)).collect())
     }
 
-    /// Starts members 0, 1 and 2, which found a cluster unless they have data.
-    pub fn found(&mut self, flags: &[&str]) -> Result<(), Failure> {
-        let urls = [0, 1, 2].map(|member| self.peer_url(member)).join(",");
-        let flags = [&["--found", &urls, "--token", "local"], flags].concat();
-        (0..3).try_for_each(|member| self.start(member, &flags))
+    /// Starts members 0, 1 and 2, which bootstrap a cluster unless they have data.
+    pub fn start_three(&mut self, flags: &[&str]) -> Result<(), Failure> {
+        (0..3).try_for_each(|member| self.start(member, flags))
     }
 
     pub fn start(&mut self, member: u16, flags: &[&str]) -> Result<(), Failure> {
+        let peers = Vec::from_iter((0..=member.max(2)).map(|member| self.peer_url(member)));
         self.kill(member);
         fs::create_dir_all(&self.dir)?;
         let child = Command::new(&self.program)
             .arg("serve")
             .arg(self.files(member).0)
             .args(["--peer", &self.peer_url(member), "--listen", &self.address(member).to_string()])
+            .args(["--peers", &peers.join(",")])
             .args(flags)
             .stderr(File::create(self.output(member))?)
             .spawn()?;
@@ -64,7 +64,7 @@ impl LocalCluster {
     /// Adds a member through member 0, starts it, and waits until it is a voter.
     pub fn join(&mut self, member: u16) -> Result<(), Failure> {
         self.client([0]).call(&Call::Add { peer_url: self.peer_url(member) })?;
-        self.start(member, &["--join", &self.peer_url(0)])?;
+        self.start(member, &[])?;
         let mut client = self.client([member]);
         wait_for("the promotion", || {
             let status = client.status()?;

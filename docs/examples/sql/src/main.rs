@@ -1,4 +1,4 @@
-//! The command line: a member, its rescue, and a client.
+//! The command line: a member, and a client.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -6,19 +6,17 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::process::ExitCode;
 use std::{env, iter, thread};
 
-use oarlock_raftnode::{Config, NodeEnd};
+use oarlock_raftnode::{Config, NodeEnd, StartMode};
 use oarlock_sql::client::Client;
 use oarlock_sql::copy::Files;
-use oarlock_sql::member::{self, Options, Origin};
+use oarlock_sql::member::{self, Options};
 use oarlock_sql::protocol::Call;
 use oarlock_sql::sql::{Answer, Statement};
 use oarlock_sql::{Failure, server};
 
 const USAGE: &str = "usage:
-  oarlock-sql serve DIR --peer URL --listen ADDRESS
-      [--found URL,... --token TEXT [--backup FILE] | --join URL,...]
+  oarlock-sql serve DIR --peer URL --listen ADDRESS --peers URL,... [--backup FILE | --rescue true]
       [--compact-every ENTRIES] [--sync-each-entry true]
-  oarlock-sql rescue DIR
   oarlock-sql ADDRESS,... execute SQL... | query SQL | add URL | remove URL | backup FILE | compact | status";
 
 fn main() -> ExitCode {
@@ -26,7 +24,6 @@ fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let result = match &args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", dir, flags @ ..] => options(dir, flags).and_then(serve),
-        ["rescue", dir] => member::rescue(&Files(dir.into())),
         [members, command @ ..] if members.contains(':') => call(members, command),
         _ => Err(USAGE.into()),
     };
@@ -43,7 +40,7 @@ fn serve(options: Options) -> Result<(), Failure> {
         TcpListener::bind(&options.listen).map_err(|error| format!("--listen: {error}"))?;
     let serving = node.clone();
     thread::spawn(move || server::serve(&listener, &serving, options.files));
-    match node.wait_end() {
+    match node.until_end().wait()? {
         NodeEnd::Failed(error) => Err(error.into()),
         _ => Ok(()),
     }
@@ -52,21 +49,15 @@ fn serve(options: Options) -> Result<(), Failure> {
 fn options(dir: &str, flags: &[&str]) -> Result<Options, Failure> {
     let (pairs, []) = flags.as_chunks() else { return Err(USAGE.into()) };
     let mut flags: BTreeMap<_, _> = pairs.iter().map(|&[name, value]| (name, value)).collect();
-    let list = |urls: &str| urls.split(',').map(String::from).collect();
-    let origin = match flags.remove("--found") {
-        Some(urls) => Some(Origin::Found {
-            peer_urls: list(urls),
-            token: flags.remove("--token").ok_or("--found needs --token")?.into(),
-            backup: flags.remove("--backup").map(Into::into),
-        }),
-        None => flags.remove("--join").map(|urls| Origin::Join { peer_urls: list(urls) }),
-    };
+    let rescues = flags.remove("--rescue").map_or(Ok(false), str::parse)?;
     let entries = flags.remove("--compact-every").map_or(Ok(10_000), str::parse)?;
     let options = Options {
         files: Files(dir.into()),
         peer_url: flags.remove("--peer").ok_or(USAGE)?.into(),
         listen: flags.remove("--listen").ok_or(USAGE)?.into(),
-        origin,
+        peers: flags.remove("--peers").ok_or(USAGE)?.split(',').map(String::from).collect(),
+        mode: if rescues { StartMode::Rescue } else { StartMode::Plain },
+        backup: if rescues { None } else { flags.remove("--backup").map(Into::into) },
         // A member that misses more than the log keeps needs a copy of the whole database. So keep much.
         config: Config::new()
             .snapshot_count(entries)

@@ -1,12 +1,11 @@
 //! Clusters of real processes.
 
 use std::net::Ipv4Addr;
-use std::process::{self, Command};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
-use std::{fs, thread};
+use std::{fs, process, thread};
 
-use oarlock_raftnode::StateMachine;
+use oarlock_raftnode::{StateMachine, levels};
 use oarlock_sql::Failure;
 use oarlock_sql::client::Client;
 use oarlock_sql::local::{LocalCluster, wait_for};
@@ -36,9 +35,16 @@ fn unstarted() -> Result<(TempDir, LocalCluster)> {
 
 fn with_counter(flags: &[&str]) -> Result<(TempDir, LocalCluster)> {
     let (dir, mut cluster) = unstarted()?;
-    cluster.found(flags)?;
+    cluster.start_three(flags)?;
     cluster.client(0..3).execute(["CREATE TABLE counter AS SELECT 0 AS n".into()])??;
-    (0..3).try_for_each(|member| counter(&cluster, member).map(drop))?;
+    for member in 0..3 {
+        counter(&cluster, member)?;
+        // Below this level, which a new cluster reaches by itself, a compaction copies the database.
+        wait_for("the library level", || {
+            let level = cluster.client([member]).status()?["levels"]["now"]["library"].as_u64();
+            Ok((level.ok_or("no level")? >= levels::BARE_HEADS.into()).then_some(()))
+        })?;
+    }
     Ok((dir, cluster))
 }
 
@@ -121,13 +127,13 @@ fn a_backup_founds_a_new_cluster_unless_it_is_damaged() -> Result {
 
     let (_dir, mut new) = unstarted()?;
     fs::write(&cut, &fs::read(&backup)?[..3 * 4096])?;
-    new.found(&["--backup", cut.to_str().unwrap()])?;
+    new.start_three(&["--backup", cut.to_str().unwrap()])?;
     for member in 0..3 {
         assert!(new.failure(member)?.contains("unusable backup"));
     }
     // The second round is a restart, which must not go back to the backup.
     for expected in [2, 3] {
-        new.found(&["--backup", backup.to_str().unwrap()])?;
+        new.start_three(&["--backup", backup.to_str().unwrap()])?;
         assert_eq!(add_one(&mut new.client(0..3))?, expected);
         for member in 0..3 {
             assert_eq!(counter(&new, member)?, expected);
@@ -154,10 +160,29 @@ fn old_or_lost_data_is_refused_with_both_indexes_and_the_member_can_be_replaced(
         assert!(output.contains(&format!("ends at entry {applied},")), "{output}");
         assert!(output.contains(&format!("durable up to entry {head}:")), "{output}");
     }
-    assert!(!Command::new(PROGRAM).arg("rescue").arg(files.0).output()?.status.success());
+    // A member whose database is lost is the wrong one to rescue.
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.start(2, &["--rescue", "true"])?;
+    assert!(cluster.failure(2)?.contains("ends at entry 0,"));
+    (0..2).try_for_each(|member| cluster.start(member, &[]))?;
     cluster.remove(2)?;
     cluster.join(2)?;
     assert_eq!(counter(&cluster, 2)?, 1);
+    Ok(())
+}
+
+#[test]
+fn a_wiped_member_bootstraps_no_second_cluster_and_a_healthy_one_is_not_rescued() -> Result {
+    let (_dir, mut cluster) = with_counter(&[])?;
+    cluster.start(2, &["--rescue", "true"])?;
+    assert!(cluster.failure(2)?.contains("majority"));
+    fs::remove_dir_all(cluster.files(2).0)?;
+    cluster.start(2, &[])?;
+    let output = cluster.failure(2)?;
+    assert!(output.contains("remove"), "{output}");
+    cluster.remove(2)?;
+    cluster.start(2, &[])?;
+    assert_eq!(add_one(&mut cluster.client([2]))?, 1);
     Ok(())
 }
 
@@ -168,9 +193,7 @@ fn a_rescued_member_keeps_its_rows_and_takes_new_members() -> Result {
     compact(&cluster)?;
     add_one(&mut client)?;
     (0..3).for_each(|member| cluster.kill(member));
-    let rescue = Command::new(PROGRAM).arg("rescue").arg(cluster.files(0).0).output()?;
-    assert!(rescue.status.success(), "{rescue:?}");
-    cluster.start(0, &[])?;
+    cluster.start(0, &["--rescue", "true"])?;
     assert_eq!(add_one(&mut client)?, 2);
     cluster.join(3)?;
     assert_eq!(add_one(&mut cluster.client([3]))?, 3);

@@ -157,7 +157,7 @@ fn sync_time(cluster: &LocalCluster) -> Result<Duration, Failure> {
 
 fn restart(cluster: &mut LocalCluster, flags: &[&str]) -> Result<(), Failure> {
     (0..3).for_each(|member| cluster.kill(member));
-    cluster.found(flags)?;
+    cluster.start_three(flags)?;
     catch_up(cluster)
 }
 
