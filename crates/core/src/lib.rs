@@ -47,6 +47,7 @@ pub use report::subscription::{NodeEvent, Subscription};
 mod log_view;
 pub use log_view::{Fetch, LogView, SnapshotWish};
 
+#[doc(hidden)]
 pub mod driver;
 
 #[doc(hidden)]

@@ -2,15 +2,17 @@
 //!
 //! # Where to start
 //!
-//! [`StateMachine`] is what you implement, and [`Config`] what you tune. `NodeSetup` starts a node on disk and TCP, and
-//! [`NodeBuilder`] starts one on any [`LogStore`] that [`bootstrap::boot`] has prepared. You then hold a
-//! [`NodeHandle`]. [`core`] is the ready loop itself, for simulators and for drivers of your own.
+//! Implement [`StateMachine`], and start each member with `NodeSetup::start`. You then hold a [`NodeHandle`], whose
+//! page begins with the ten methods that every user needs. [`Config`] has the settings.
+//!
+//! The modules are for further subjects. [`status`] and [`error`] have what a node reports. To replace the log or the
+//! transport, prepare a log with [`bootstrap`], and start the node with [`NodeBuilder`].
 //!
 //! # Threads and callbacks
 //!
 //! [`NodeHandle`] can be used from any thread; its methods do not block, except those that say so. [`StateMachine`] is
-//! called on the apply thread, and each method of [`Observer`] on the thread that its documentation names. Queries are
-//! answered on the transport's threads.
+//! called on the apply thread, and each method of [`status::Observer`] on the thread that its documentation
+//! names. Queries are answered on the transport's threads.
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
@@ -28,12 +30,10 @@ pub use {
 };
 
 mod driver;
-#[cfg(feature = "metrics")]
-pub use driver::Metrics;
-pub use driver::{Apply, ApplyQueue, Backup, NodeBuilder, NodeHandle, Question, Reply, Results};
+pub use driver::{Backup, NodeBuilder, NodeHandle};
 
 mod waiter;
-pub use waiter::{Abandoned, Pending};
+pub use waiter::Pending;
 
 pub mod sessions;
 
@@ -47,29 +47,78 @@ pub use {
 
 // The crates below, by name: a glob would also publish the seams between them.
 
-pub use oarlock_core::driver::apply::{Command, Step};
 pub use oarlock_core::{
-    Applied, ApplyError, AskError, Busy, ChangeMembersError, Committed, Comparison, Config,
-    ConfigError, Difference, Fetch, Fingerprint, HeldBack, LevelError, LevelStatus, LinkStatus,
-    LogView, NoObserver, NodeEnd, NodeError, NodeEvent, Observer, PeerState, PeerStatus,
-    ProposalTimes, ProposeError, Quarantine, ReadError, RefusalStatus, RestoreError, Role,
-    SnapshotView, SnapshotWish, Stalled, StartError, StateMachine, Stats, Status, Subscription,
-    TransferError, Unknown, Vitals, WaitError, WriteMode, raft_logger,
+    Applied, ApplyError, Committed, Config, NodeEnd, ProposeError, ReadError, RestoreError,
+    SnapshotView, StateMachine,
 };
-pub use oarlock_logstore::convert;
-pub use oarlock_logstore::{
-    HeaderError, LogBatch, LogError, LogReader, LogState, LogStore, SnapshotError, SnapshotId,
-    SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, Space, encoding,
-};
-#[cfg(feature = "testing")]
-pub use oarlock_logstore::{MemSnapshots, MemStore};
-#[cfg(feature = "wal")]
-pub use oarlock_logstore::{SnapshotFiles, WalOptions, WalStore, WalStoreError, WalView};
+pub use oarlock_logstore::SnapshotId;
 pub use oarlock_membership::Levels;
-pub use oarlock_wire::{
-    AttributeUpdate, ComparisonStep, Payload, SnapshotHead, SnapshotHeadError, Verdict, Window,
-    WindowError, levels,
+pub use oarlock_wire::levels;
+
+// Earlier releases had these names at the root, so they stay there.
+#[doc(hidden)]
+pub use {
+    self::core::{Fetch, LogView, SnapshotWish},
+    apply::*,
+    error::*,
+    requests::*,
+    status::*,
+    storage::*,
+    wire::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError},
 };
+
+/// Why a request or a start has failed. The errors of proposals and reads are at the crate's root.
+pub mod error {
+    pub use oarlock_core::{
+        AskError, Busy, ChangeMembersError, ConfigError, HeldBack, LevelError, NodeError,
+        StartError, TransferError, Unknown, WaitError,
+    };
+
+    pub use crate::waiter::Abandoned;
+}
+
+/// What a node reports about itself: its status, events, counters and metrics.
+pub mod status {
+    pub use oarlock_core::{
+        Comparison, Difference, LevelStatus, LinkStatus, NoObserver, NodeEvent, Observer,
+        PeerState, PeerStatus, ProposalTimes, Quarantine, RefusalStatus, Role, Stalled, Stats,
+        Status, Subscription, Vitals, raft_logger,
+    };
+
+    #[cfg(feature = "metrics")]
+    pub use crate::driver::Metrics;
+}
+
+/// Where a node keeps its log and its snapshots: the traits for a store of your own, and the stores of this crate.
+pub mod storage {
+    pub use oarlock_core::WriteMode;
+    pub use oarlock_logstore::{
+        HeaderError, LogBatch, LogError, LogReader, LogState, LogStore, SnapshotError,
+        SnapshotMark, SnapshotSink, SnapshotSource, SnapshotStore, Space, convert, encoding,
+    };
+    #[cfg(feature = "testing")]
+    pub use oarlock_logstore::{MemSnapshots, MemStore};
+    #[cfg(feature = "wal")]
+    pub use oarlock_logstore::{SnapshotFiles, WalOptions, WalStore, WalStoreError, WalView};
+    pub use oarlock_wire::{SnapshotHead, SnapshotHeadError};
+}
+
+/// An apply loop of your own, in place of a [`StateMachine`], and the fingerprint of a state.
+pub mod apply {
+    pub use oarlock_core::Fingerprint;
+    pub use oarlock_core::driver::apply::{Command, Step};
+
+    pub use crate::driver::{Apply, ApplyQueue};
+}
+
+/// The receiving ends of [`NodeHandle::ask_leader`] and [`NodeHandle::propose_many`].
+pub mod requests {
+    pub use crate::driver::{Question, Reply, Results};
+}
+
+#[cfg(feature = "metrics")]
+#[doc(hidden)]
+pub use driver::MetricsPage;
 
 /// Prepares a log so that a node can start from it.
 ///
@@ -80,16 +129,19 @@ pub use oarlock_wire::{
 /// Before a member bootstraps with an empty log, let a [`Survey`](bootstrap::Survey) ask its peers whether it has run
 /// before.
 pub mod bootstrap {
-    pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
+    #[cfg(feature = "wal")]
     #[doc(hidden)]
-    pub use oarlock_core::bootstrap::stored_verdict;
+    pub use oarlock_admission::setup::NoState;
+    pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
     pub use oarlock_core::bootstrap::{
         Admission, Answer, Boot, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
-        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot, boot_or_restart,
-        check_not_bootstrapped, check_welcome, forget_promises, found_from_backup,
-        found_from_state, is_initialised, plan_standalone, plan_standalone_with_data,
-        record_own_data, record_verdict,
+        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot, boot_or_restart, check_welcome,
+        forget_promises, found_from_backup, found_from_state, is_initialised, plan_standalone,
+        plan_standalone_with_data, record_own_data, record_verdict,
     };
+    #[doc(hidden)]
+    #[expect(deprecated, reason = "it is released")]
+    pub use oarlock_core::bootstrap::{check_not_bootstrapped, stored_verdict};
     pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
 }
 
@@ -121,11 +173,17 @@ pub mod hosted {
 /// [`Core`](core::Core) owns raft-rs's `RawNode`. It takes everything that arrives, and returns the work to do as
 /// [`Effects`](core::Effects), in stages whose order a driver must keep. The same calls in the same order, with the
 /// same seed, give the same results.
+///
+/// The node's own loop around these calls is private. So a loop of your own has to schedule ticks, snapshots and
+/// compactions itself, check its peers' handshakes, raise the levels, and drop repeated proposals before it applies
+/// them. The example `own_core` shows a small one.
 pub mod core {
+    #[doc(hidden)]
+    pub use oarlock_core::should_wait_wal_sync;
     pub use oarlock_core::{
-        AfterPersist, ApplyStage, Core, Effects, Event, Held, MembersApplied, Now, Persist,
-        ReadsConfirmed, Restore, RoleChange, StepError, must_persist_before_apply, prune_messages,
-        should_wait_wal_sync,
+        AfterPersist, ApplyStage, Core, Effects, Event, Fetch, Held, LogView, MembersApplied, Now,
+        Persist, ReadsConfirmed, Restore, RoleChange, SnapshotWish, StepError,
+        must_persist_before_apply, prune_messages,
     };
 }
 
@@ -139,9 +197,10 @@ pub mod core {
 /// node's present state, because raft-rs panics on some that are not.
 pub mod wire {
     pub use oarlock_wire::{
-        Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
-        MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,
-        WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer,
+        Abilities, AnswerFrame, AttributeUpdate, ComparisonStep, Forward, ForwardKind,
+        ForwardRefusal, ForwardReply, Hello, Inbound, MAX_ENTRIES, MAX_HEAD, Payload,
+        QuestionFrame, QuestionId, Refused, Route, Unanswered, Verdict, View, Way, Window,
+        WindowError, WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer,
         encode_forward, encode_forward_reply, encode_question, encode_snapshot, promise, route,
         set_promise, validate,
     };

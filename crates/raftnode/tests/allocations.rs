@@ -86,7 +86,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
         })
         .expect("it starts");
     node.campaign();
-    node.wait_leader(PATIENCE).expect("it leads");
+    node.until_leader(PATIENCE).wait().expect("it leads");
     node
 }
 

@@ -38,6 +38,7 @@
 //! `docs/wal-format.md` in the repository describes the format.
 
 #![warn(missing_debug_implementations)]
+#![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
 mod commit;
 pub use commit::Ticket;

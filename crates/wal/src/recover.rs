@@ -78,10 +78,12 @@ impl Recovery {
     pub(crate) fn log(&self, dir: &Path) {
         let dir = dir.display();
         if let Some(torn) = &self.torn {
-            let TornTail { segment, offset, bytes, .. } = torn;
+            let TornTail { segment, offset, bytes, set_aside } = torn;
+            let to =
+                set_aside.first().map(|it| format!(" to {}", it.display())).unwrap_or_default();
             log::warn!(
                 "a crash tore the end of the log in {dir}: {bytes} bytes from {segment}, offset {offset} were cut \
-                 off and copied; none of them is known to have been durable"
+                 off and copied{to}; none of them is known to have been durable"
             );
         }
         for (segment, offset) in &self.damaged_headers {
@@ -131,15 +133,15 @@ pub(crate) fn repair(
     report: &mut Recovery,
 ) -> Result<bool, Error> {
     let Scan { torn_bytes, ready, ends, end, proven, .. } = scan;
-    let torn: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
-    let torn = |segment: &Segment| torn.contains(&segment.id);
-    let first = ready.iter().position(|segment| torn(segment)).unwrap_or(ready.len());
+    let torn_ids: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
+    let is_torn = |segment: &Segment| torn_ids.contains(&segment.id);
+    let first = ready.iter().position(|segment| is_torn(segment)).unwrap_or(ready.len());
     // Segments that hold pieces of the tail are removed, but only after all pieces have durable copies.
-    let keep = ready.iter().rposition(|segment| torn(segment)).map_or(0, |last| last + 1);
+    let keep = ready.iter().rposition(|segment| is_torn(segment)).map_or(0, |last| last + 1);
     let mut reclaimable = Reclaimable { vfs, dir, ready, keep, surveyed, spares, sync };
-    if let Some(torn) = &mut report.torn {
+    if let Some(tail) = &mut report.torn {
         for part in &*torn_bytes {
-            torn.set_aside.push(reclaimable.retry_with_space(|| set_aside(vfs, dir, part, sync))?);
+            tail.set_aside.push(reclaimable.retry_with_space(|| set_aside(vfs, dir, part, sync))?);
         }
         // The scan must not hold a removed file open, or its space is not freed.
         torn_bytes.retain(|part| reclaimable.ready.iter().all(|ready| ready.id != part.segment.id));
@@ -163,7 +165,7 @@ pub(crate) fn repair(
             Ordering::Greater => FRAMES_START,
         };
         let unproven = if sync { at.saturating_sub(from) } else { 0 };
-        if unproven > 0 || torn(segment) {
+        if unproven > 0 || is_torn(segment) {
             let durable = Some(*end).filter(|all| sync && all.lsn.segment() == segment.id);
             reclaimable.retry_with_space(|| segment.replace(dir, *at, durable, sync))?;
             report.rewritten += u64::from(unproven);

@@ -13,9 +13,9 @@ pub use peer::{
 };
 
 mod proposal;
-#[doc(hidden)]
-pub use proposal::{APPLICATION, framed_len, put_framed};
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};
+#[doc(hidden)]
+pub use {peer::Framer, proposal::APPLICATION};
 
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};

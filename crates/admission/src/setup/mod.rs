@@ -31,6 +31,7 @@ mod repair;
 pub use repair::{DataDir, Repair, SET_ASIDE};
 
 mod replay;
+pub use replay::NoState;
 
 mod rescue;
 pub use rescue::{RescueNeed, Survivor};

@@ -83,8 +83,8 @@ fn outgoing_voters(
 }
 
 /// Lets a replay find the members without the application's state.
-#[derive(Default)]
-pub(super) struct NoState {
+#[derive(Debug, Default)]
+pub struct NoState {
     /// The members before the first entry.
     first: Option<Cluster>,
     /// All that have been voters since.

@@ -286,18 +286,8 @@ impl Founder {
 ///
 /// # Errors
 /// [`Unwelcome`].
-///
-/// ```no_run
-/// use oarlock_raftnode::{bootstrap::{Boot, ask_members, check_not_bootstrapped}, membership::Cluster};
-/// # use std::time::Duration;
-/// let list = [("a", ["http://10.0.0.1:2380"]), ("b", ["http://10.0.0.2:2380"])];
-/// let cluster = Cluster::from_initial("token", &list)?;
-/// let id = cluster.member_by_name("a").expect("listed").id;
-/// let others: Vec<_> = cluster.members().filter(|m| m.id != id).map(|m| m.peer_urls.clone()).collect();
-/// check_not_bootstrapped(id, &cluster, &ask_members(&others, Duration::from_secs(1)))?;
-/// let how = Boot::New { id, cluster };
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+#[doc(hidden)]
+#[deprecated(note = "use `Survey`, or `Admission` if you ask the peers yourself")]
 pub fn check_not_bootstrapped(
     id: u64,
     cluster: &Cluster,

@@ -30,6 +30,7 @@ mod metadata;
 pub use metadata::{Metadata, MetadataError};
 
 mod admission;
+#[expect(deprecated, reason = "it is released")]
 pub use admission::{Admission, Answer, Decision, check_not_bootstrapped};
 
 mod welcome;

@@ -223,12 +223,8 @@ pub fn must_persist_before_apply(committed: &[Entry], durable_index: u64) -> boo
 /// of etcd 3.4.21 and 3.5.5). Exists for comparison, and to show that this never happens with raft 0.7.
 #[must_use]
 pub fn should_wait_wal_sync(entries: &[Entry], committed: &[Entry]) -> bool {
-    match (committed.last(), entries.first()) {
-        (Some(committed), Some(unstable)) => {
-            (committed.term, committed.index) >= (unstable.term, unstable.index)
-        }
-        _ => false,
-    }
+    let ends = committed.last().zip(entries.first());
+    ends.is_some_and(|(last, first)| (last.term, last.index) >= (first.term, first.index))
 }
 
 fn mark_of(snapshot: &Snapshot) -> SnapshotMark {

@@ -93,7 +93,7 @@ pub fn replay<S: StateMachine>(
             let index = entry.index;
             let action = applier.take(entry, |it| Ok::<_, NodeError>(it.apply_to(&mut core)))?;
             let cluster = &applier.members().cluster;
-            machine.follow_level(cluster.levels().machine);
+            machine.set_level(cluster.levels().machine);
             let step = match action {
                 Action::Command(command) => Step::Command(command),
                 Action::Members { changed: true } => Step::Members(Arc::clone(cluster)),

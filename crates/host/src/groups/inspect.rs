@@ -1,16 +1,15 @@
 //! Reads from the log of a stopped member what a rescue has to know. It writes nothing.
 
 use std::collections::BTreeSet;
-use std::io::Read;
 
 use oarlock_grouplog::GroupStore;
 use oarlock_host_core::letters::{Condition, Report, Voters};
 use oarlock_host_core::members::{GroupMember, replaced_by};
-use oarlock_raftnode::bootstrap::{Standalone, plan_standalone_with_data, replay, stored_verdict};
-use oarlock_raftnode::membership::{Cluster, Member, UncommittedTail};
-use oarlock_raftnode::{
-    ApplyError, Committed, LogStore, RestoreError, SnapshotId, SnapshotView, StateMachine,
+use oarlock_raftnode::bootstrap::{
+    NoState, Standalone, plan_standalone_with_data, replay, stored_verdict,
 };
+use oarlock_raftnode::membership::{Cluster, Member, UncommittedTail};
+use oarlock_raftnode::{ApplyError, LogStore};
 
 use super::hold::mark_of;
 use super::survivors::RESCUE;
@@ -23,8 +22,9 @@ impl<M: Machines> Claim<M> {
         let group = GroupMember { id: self.id, member: store.member() };
         let (snapshots, mode) =
             (self.groups.settings.snapshots.store(group), self.groups.engine.scheduler.mode);
-        let committed =
-            mode.with_ids(|| replay(store, &*snapshots, NoState, UncommittedTail::Discard))?;
+        let committed = mode.with_ids(|| {
+            replay(store, &*snapshots, NoState::default(), UncommittedTail::Discard)
+        })?;
         let (commit, last_index) = (committed.commit_index, committed.last_index);
         // The stored commit index may lag, so the voters at either end of the tail may be those in force.
         let ends =
@@ -76,33 +76,5 @@ pub(super) fn describe(
         removed: cluster.removed().iter().copied().collect(),
         joining: cluster.learners().filter(rejoins).map(|it| it.id).collect(),
         ..Report::default()
-    }
-}
-
-/// Lets a replay find the members without the group's state.
-struct NoState;
-
-impl StateMachine for NoState {
-    type Output = ();
-
-    fn apply(&mut self, _: &Committed<'_>) -> Result<(), ApplyError> {
-        Ok(())
-    }
-
-    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        Err("a replay takes no snapshot".into())
-    }
-
-    fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
-        Ok(())
-    }
-
-    /// So no snapshot is restored, which has no content if the group keeps its own data.
-    fn applied_index(&self) -> u64 {
-        u64::MAX
-    }
-
-    fn max_level(&self) -> u32 {
-        u32::MAX
     }
 }

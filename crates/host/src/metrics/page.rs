@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use oarlock_raftnode::MetricsPage;
 use oarlock_raftnode::prometheus::core::Collector;
-use oarlock_raftnode::prometheus::{
-    Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, exponential_buckets,
-};
-use oarlock_raftnode::transport::{self, PeerStats};
+use oarlock_raftnode::prometheus::{Histogram, HistogramOpts, exponential_buckets};
 
 use crate::HostStatus;
 use crate::meters::{Counts, NODE_COUNTERS};
@@ -47,166 +45,80 @@ pub(super) fn sync_histogram(labels: &Labels) -> Histogram {
 
 /// Every metric, also one that has no series now.
 pub(super) fn page(reading: &Reading, labels: &Labels) -> Vec<Box<dyn Collector>> {
-    let mut page = Page { labels, metrics: vec![Box::new(reading.syncs.clone())] };
-    page.host(reading);
-    page.nodes(reading);
+    let mut page = MetricsPage { labels, metrics: vec![Box::new(reading.syncs.clone())] };
+    host(&mut page, reading);
+    nodes(&mut page, reading);
     page.network(&reading.status.transport);
     page.metrics
 }
 
-struct Page<'a> {
-    labels: &'a Labels,
-    metrics: Vec<Box<dyn Collector>>,
+/// The metrics that only a host has.
+fn host(page: &mut MetricsPage<'_>, Reading { status, has_failed, .. }: &Reading) {
+    for (name, help, value) in [
+        ("groups", "Groups with a member here.", status.groups),
+        ("groups_leading", "Groups that this host leads.", status.leading),
+        ("groups_leaderless", "Groups that run and know no leader.", status.leaderless),
+        ("groups_asleep", "Groups that get no ticks.", status.asleep),
+        ("groups_down", "Groups whose member here has ended or did not start.", status.down.len()),
+        (
+            "groups_short_of_copies",
+            "Groups with a voter that is out of service.",
+            status.short_of_copies.len(),
+        ),
+        ("removals", "Removed members whose data is not destroyed yet.", status.removals),
+        ("linked_hosts", "Other hosts that answer.", status.linked.len()),
+        ("stuck_threads", "Threads that a state machine or a job holds.", status.stuck_threads),
+        ("failed", "1 once the host has stopped its groups for a fault.", (*has_failed).into()),
+    ] {
+        page.gauges(&format!("oarlock_host_{name}"), help, [], [([], value as u64)]);
+    }
+    for (name, help, value) in [
+        ("cache_bytes", "Memory of the caches of entries.", status.memory.cache),
+        ("backlog_bytes", "Memory of proposals and entries that wait.", status.memory.backlog),
+        ("log_live_bytes", "Bytes of the entries that are not compacted.", status.log.live_bytes),
+    ] {
+        page.gauges(&format!("oarlock_host_{name}"), help, [], [([], value)]);
+    }
+    for (name, help, value) in [
+        ("deferrals", "Times that a new member was not accepted.", status.deferrals),
+        ("passes", "Passes of all nodes.", status.passes),
+        ("rows_sent", "Messages to other hosts.", status.rows_sent),
+        ("bundles_sent", "The envelopes that carried them.", status.bundles_sent),
+    ] {
+        page.counters(&format!("oarlock_host_{name}_total"), help, [], [([], value)]);
+    }
 }
 
-impl Page<'_> {
-    /// The metrics that only a host has.
-    fn host(&mut self, Reading { status, has_failed, .. }: &Reading) {
-        for (name, help, value) in [
-            ("groups", "Groups with a member here.", status.groups),
-            ("groups_leading", "Groups that this host leads.", status.leading),
-            ("groups_leaderless", "Groups that run and know no leader.", status.leaderless),
-            ("groups_asleep", "Groups that get no ticks.", status.asleep),
-            (
-                "groups_down",
-                "Groups whose member here has ended or did not start.",
-                status.down.len(),
-            ),
-            (
-                "groups_short_of_copies",
-                "Groups with a voter that is out of service.",
-                status.short_of_copies.len(),
-            ),
-            ("removals", "Removed members whose data is not destroyed yet.", status.removals),
-            ("linked_hosts", "Other hosts that answer.", status.linked.len()),
-            ("stuck_threads", "Threads that a state machine or a job holds.", status.stuck_threads),
-            ("failed", "1 once the host has stopped its groups for a fault.", (*has_failed).into()),
-        ] {
-            self.gauges(&format!("oarlock_host_{name}"), help, [], [([], value as u64)]);
-        }
-        for (name, help, value) in [
-            ("cache_bytes", "Memory of the caches of entries.", status.memory.cache),
-            ("backlog_bytes", "Memory of proposals and entries that wait.", status.memory.backlog),
-            (
-                "log_live_bytes",
-                "Bytes of the entries that are not compacted.",
-                status.log.live_bytes,
-            ),
-        ] {
-            self.gauges(&format!("oarlock_host_{name}"), help, [], [([], value)]);
-        }
-        for (name, help, value) in [
-            ("deferrals", "Times that a new member was not accepted.", status.deferrals),
-            ("passes", "Passes of all nodes.", status.passes),
-            ("rows_sent", "Messages to other hosts.", status.rows_sent),
-            ("bundles_sent", "The envelopes that carried them.", status.bundles_sent),
-        ] {
-            self.counters(&format!("oarlock_host_{name}_total"), help, [], [([], value)]);
-        }
+fn nodes(
+    page: &mut MetricsPage<'_>,
+    Reading { status, nodes, log_bytes, has_failed, .. }: &Reading,
+) {
+    for ((name, help, _), value) in NODE_COUNTERS.into_iter().zip(nodes.counts) {
+        page.counters(name, help, [], [([], value)]);
     }
-
-    fn nodes(&mut self, Reading { status, nodes, log_bytes, has_failed, .. }: &Reading) {
-        for ((name, help, _), value) in NODE_COUNTERS.into_iter().zip(nodes.counts) {
-            self.counters(name, help, [], [([], value)]);
-        }
-        let help = "Syncs of the log: fewer than writes means that writers share them.";
-        self.counters("oarlock_log_syncs_total", help, [], [([], status.syncs)]);
-        let are_led = status.leaderless == 0 && !has_failed;
-        for (name, help, value) in [
-            ("etcd_server_has_leader", "Whether or not a leader exists.", are_led.into()),
-            (
-                "etcd_server_proposals_pending",
-                "Proposals that wait for their result.",
-                nodes.pending,
-            ),
-            ("oarlock_log_bytes", "Bytes of the log on disk.", *log_bytes),
-        ] {
-            self.gauges(name, help, [], [([], value)]);
-        }
-        let help = "The version of oarlock that runs, as a label.";
-        let version = [env!("CARGO_PKG_VERSION").to_owned()];
-        self.gauges("oarlock_build_info", help, ["version"], [(version, 1)]);
-        self.gauges(
-            "oarlock_follower_stuck_seconds",
-            "For how long a follower has answered this leader and taken no entries.",
-            ["To"],
-            nodes.stuck.iter().map(|(host, seconds)| (hex((*host).into()), *seconds)),
-        );
-        self.gauges(
+    let help = "Syncs of the log: fewer than writes means that writers share them.";
+    page.counters("oarlock_log_syncs_total", help, [], [([], status.syncs)]);
+    let are_led = status.leaderless == 0 && !has_failed;
+    for (name, help, value) in [
+        ("etcd_server_has_leader", "Whether or not a leader exists.", are_led.into()),
+        ("etcd_server_proposals_pending", "Proposals that wait for their result.", nodes.pending),
+        ("oarlock_log_bytes", "Bytes of the log on disk.", *log_bytes),
+    ] {
+        page.gauges(name, help, [], [([], value)]);
+    }
+    page.build_info();
+    page.gauges(
+        "oarlock_follower_stuck_seconds",
+        "For how long a follower has answered this leader and taken no entries.",
+        ["To"],
+        nodes.stuck.iter().map(|(host, seconds)| (hex((*host).into()), *seconds)),
+    );
+    page.gauges(
             "oarlock_state_differs",
             "1 for each member whose state is not that of the majority; member 0 if there is no majority.",
             ["Member"],
             nodes.differing.iter().map(|host| (hex((*host).into()), 1)),
         );
-    }
-
-    fn network(&mut self, stats: &transport::Stats) {
-        let mut by_peer = |name: &str, help: &str, label: &str, count: fn(&PeerStats) -> u64| {
-            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
-            self.counters(name, help, [label], counts);
-        };
-        let help = "Bytes sent to peers.";
-        by_peer("etcd_network_peer_sent_bytes_total", help, "To", |it| it.sent_bytes);
-        let help = "Bytes received from peers.";
-        by_peer("etcd_network_peer_received_bytes_total", help, "From", |it| it.received_bytes);
-        by_peer("etcd_network_peer_sent_failures_total", "Messages dropped.", "To", |it| {
-            it.dropped
-        });
-        let help = "Times that a peer refused this member; the node's status says why.";
-        by_peer("oarlock_network_peer_refused_total", help, "By", |it| {
-            it.refused_us.values().sum()
-        });
-        let help = "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.";
-        by_peer("oarlock_network_peer_too_large_total", help, "To", |it| it.too_large);
-        let help = "Snapshots that peers accepted.";
-        by_peer("etcd_network_snapshot_send_success", help, "To", |it| it.snapshots_sent);
-        let help = "Snapshots that did not arrive.";
-        by_peer("etcd_network_snapshot_send_failures", help, "To", |it| it.snapshots_failed);
-        let help = "Snapshots accepted.";
-        by_peer("etcd_network_snapshot_receive_success", help, "From", |it| it.snapshots_received);
-        let help = "Snapshots refused, or not completed.";
-        by_peer("etcd_network_snapshot_receive_failures", help, "From", |it| it.snapshots_refused);
-
-        for (name, help, label, counts) in [
-            ("refused", "Handshakes, snapshots and queries refused.", "reason", &stats.refused),
-            ("faults", "Connections ended for what they sent.", "fault", &stats.faults),
-        ] {
-            let counts = counts.iter().map(|(kind, count)| ([(*kind).to_owned()], *count));
-            self.counters(&format!("oarlock_network_{name}_total"), help, [label], counts);
-        }
-    }
-
-    fn gauges<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        series: impl IntoIterator<Item = ([String; N], u64)>,
-    ) {
-        let gauges = IntGaugeVec::new(self.options(name, help), &labels).expect(VALID);
-        for (labels, value) in series {
-            gauges.with_label_values(&labels).set(value.try_into().unwrap_or(i64::MAX));
-        }
-        self.metrics.push(Box::new(gauges));
-    }
-
-    fn counters<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        series: impl IntoIterator<Item = ([String; N], u64)>,
-    ) {
-        let counters = IntCounterVec::new(self.options(name, help), &labels).expect(VALID);
-        for (labels, value) in series {
-            counters.with_label_values(&labels).inc_by(value);
-        }
-        self.metrics.push(Box::new(counters));
-    }
-
-    fn options(&self, name: &str, help: &str) -> Opts {
-        Opts::new(name, help).const_labels(self.labels.clone())
-    }
 }
 
 /// A host's id as the value of a label.

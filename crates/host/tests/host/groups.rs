@@ -224,12 +224,12 @@ fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
     });
     wait_until("host 1 leads", || {
         nodes[0].campaign();
-        nodes[0].wait_leader(PATIENCE / 60).is_some()
+        nodes[0].until_leader(PATIENCE / 60).wait().is_ok()
     });
     assert_eq!(append(&hosts[1], 1, 5), 1, "a forwarded proposal");
     wait_until("a commit notice is deferred", || {
         let index = nodes[0].propose(vec![0; 8]).wait().expect("it leads").index;
-        !nodes[2].wait_applied(index, PATIENCE / 300)
+        nodes[2].until_applied(index, PATIENCE / 300).wait().is_err()
     });
     nodes[2].read_index().wait().expect("a read does not wait for a heartbeat");
     assert_eq!(sites.lists(3).commands(1), sites.lists(1).commands(1));

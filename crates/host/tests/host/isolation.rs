@@ -49,7 +49,7 @@ fn a_panic_ends_only_its_group() {
     let hosts = sites.found(1..=2, |it| it);
     sites.lists(1).set(1, Quirk::PanicsInApply, true);
     append(&hosts[1], 1, 5);
-    let end = hosts[0].group(1).expect("it is listed").wait_end();
+    let end = hosts[0].group(1).expect("it is listed").until_end().wait().expect("it ends");
     assert!(matches!(end.error(), Some(NodeError::Panicked { .. })), "{end:?}");
     append(&hosts[0], 2, 5);
     assert_eq!(hosts[0].status().down, [1]);

@@ -80,7 +80,9 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     append(&host, 1, 5);
     assert!(matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 })));
     parent.propose(split(2)).wait().expect_err("it cannot be applied (H9)");
-    let NodeEnd::Failed(error) = parent.wait_end() else { panic!("it has failed") };
+    let NodeEnd::Failed(error) = parent.until_end().wait().expect("it ends") else {
+        panic!("it has failed")
+    };
     let NodeError::Apply { source, .. } = &*error else { panic!("{error:?}") };
     assert!(matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 })));
     assert_eq!(append(&host, 2, 8), 2);

@@ -385,32 +385,13 @@ impl NodeBuilder {
         applied: u64,
         host: Option<Arc<dyn Runtime>>,
     ) -> Result<PreparedNode, StartError> {
-        let Self {
-            config,
-            keeps_own_data,
-            profile,
-            recovered,
-            store,
-            snapshots,
-            observer,
-            queries,
-            answerer,
-            machine_level,
-            attributes,
-            configured_urls,
-            url_overrides,
-            data_dir,
-            ends_at_lost_entries,
-        } = self;
+        let Self { config, keeps_own_data, profile, recovered, store, snapshots, .. } = self;
         config.validate()?;
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
         let allowed =
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
-        let gate = admission::level_gate(
-            admission::supported_levels(machine_level),
-            &allowed,
-            &recovered,
-        )?;
+        let reads = admission::supported_levels(self.machine_level);
+        let gate = admission::level_gate(reads, &allowed, &recovered)?;
         // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
         // new proposals.
         if !recovered.is_of(&store.state()?) {
@@ -420,11 +401,12 @@ impl NodeBuilder {
         config.validate_log(store.max_batch())?;
         recovered.check_applied(applied)?;
         recovered.check_max_learners()?;
+        let Self { observer, attributes, data_dir, queries, answerer, .. } = self;
         let mut shared =
             NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
         (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
-        (shared.configured_urls, shared.url_overrides) = (configured_urls, url_overrides);
-        shared.ends_at_lost_entries = ends_at_lost_entries;
+        (shared.configured_urls, shared.url_overrides) = (self.configured_urls, self.url_overrides);
+        shared.ends_at_lost_entries = self.ends_at_lost_entries;
         if !shared.is_hosted {
             shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
             let listed = recovered.identity().urls;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use oarlock_core::Busy;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::inbox::input::{Control, Data};
@@ -88,16 +89,17 @@ impl Queues {
         !self.data.is_empty()
     }
 
+    const fn refusal(&self) -> InboxError {
+        if self.closed { InboxError::Closed } else { InboxError::Full }
+    }
+
     /// Adds something from a peer, if there is room.
     fn message(&mut self, data: Data) -> Result<(), InboxError> {
-        if self.closed {
-            return Err(InboxError::Closed);
-        }
         let bytes = data.bytes();
         // A message of any size is accepted when no other waits. Otherwise it would be repeated for ever.
         let large = self.message_bytes + bytes > MAX_MESSAGE_BYTES && self.messages > 0;
-        if self.messages >= MAX_MESSAGES || large {
-            return Err(InboxError::Full);
+        if self.closed || self.messages >= MAX_MESSAGES || large {
+            return Err(self.refusal());
         }
         self.messages += 1;
         self.message_bytes += bytes;
@@ -149,25 +151,27 @@ pub(crate) enum InboxError {
     Closed,
 }
 
+impl InboxError {
+    /// The error for a caller, from the two variants of its type.
+    pub(crate) fn into_error<E>(self, busy: fn(Busy) -> E, stopped: E) -> E {
+        if self == Self::Full { busy(Busy::Requests) } else { stopped }
+    }
+}
+
 impl Inbox {
-    pub(crate) fn new(max_requests: usize) -> Self {
-        let (queues, arrived) = (Mutex::default(), Condvar::new());
+    /// A node without threads has a `host`.
+    pub(crate) fn new(max_requests: usize, host: Option<Arc<dyn Runtime>>) -> Self {
         Self {
-            queues,
-            arrived,
+            queues: Mutex::default(),
+            arrived: Condvar::new(),
             queued: AtomicUsize::new(0),
             lowest_urgency: AtomicU8::new(Urgency::Routine as u8),
             late_ack: AtomicU64::new(0),
             max_requests,
             event_loop: OnceLock::new(),
-            runtime: Arc::new(OwnThreads),
-            takes_turns: false,
+            takes_turns: host.is_some(),
+            runtime: host.unwrap_or_else(|| Arc::new(OwnThreads)),
         }
-    }
-
-    /// The inbox of a node without threads.
-    pub(crate) fn hosted(max_requests: usize, runtime: Arc<dyn Runtime>) -> Self {
-        Self { runtime, takes_turns: true, ..Self::new(max_requests) }
     }
 
     /// Adds a report. Dropped, with any resolver in it, once the node thread has ended.
@@ -208,17 +212,13 @@ impl Inbox {
     /// Adds something from a peer or a caller, if there is room.
     pub(crate) fn data(&self, data: Data) -> Result<(), InboxError> {
         let mut queues = self.queues.lock();
-        if data.is_request() {
-            if queues.closed {
-                return Err(InboxError::Closed);
-            }
-            if queues.requests >= self.max_requests {
-                return Err(InboxError::Full);
-            }
+        if !data.is_request() {
+            queues.message(data)?;
+        } else if queues.closed || queues.requests >= self.max_requests {
+            return Err(queues.refusal());
+        } else {
             queues.requests += 1;
             queues.data.push_back(data);
-        } else {
-            queues.message(data)?;
         }
         self.arrived_if(true, queues);
         Ok(())
@@ -248,7 +248,7 @@ impl Inbox {
         queues.data.extend(requests.by_ref().take(free_slots));
         let taken = queues.data.len() - before;
         queues.requests += taken;
-        let reason = if queues.closed { InboxError::Closed } else { InboxError::Full };
+        let reason = queues.refusal();
         self.arrived_if(taken > 0, queues);
         (requests.collect(), reason)
     }
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn requests_are_bounded_and_take_no_room_from_messages() {
-        let inbox = Inbox::new(2);
+        let inbox = Inbox::new(2, None);
         assert_eq!([inbox.data(read()), inbox.data(read())], [Ok(()), Ok(())]);
         assert_eq!(inbox.data(Data::Campaign), Err(InboxError::Full));
         assert_eq!(inbox.data(message(1)), Ok(()));
@@ -399,7 +399,7 @@ mod tests {
 
     #[test]
     fn messages_are_bounded_in_number_and_in_bytes() {
-        let inbox = Inbox::new(2);
+        let inbox = Inbox::new(2, None);
         for _ in 0..MAX_MESSAGES {
             assert_eq!(inbox.data(message(1)), Ok(()));
         }
@@ -414,7 +414,7 @@ mod tests {
     /// An entry may be larger than the limit for all messages. If it were never accepted, the node could not continue.
     #[test]
     fn a_message_of_any_size_is_taken_when_no_other_waits() {
-        let inbox = Inbox::new(2);
+        let inbox = Inbox::new(2, None);
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES + 1)), Ok(()), "not even alone");
         assert_eq!(inbox.data(message(1)), Err(InboxError::Full));
         assert_eq!(empty(&inbox), (0, 1));
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn a_turn_leaves_the_rest_in_order_and_within_the_limits() {
-        let inbox = Inbox::hosted(1, Arc::new(OwnThreads));
+        let inbox = Inbox::new(1, Some(Arc::new(OwnThreads)));
         for data in [message(TURN_BYTES / 2), message(TURN_BYTES / 2), message(1), read()] {
             inbox.data(data).expect("there is room");
         }
@@ -461,7 +461,7 @@ mod tests {
     #[test]
     fn a_deferred_report_wakes_a_node_without_threads_when_it_begins_to_wait() {
         let runtime = Arc::<Reentrant>::default();
-        let inbox = Arc::new(Inbox::hosted(1, Arc::clone(&runtime) as _));
+        let inbox = Arc::new(Inbox::new(1, Some(Arc::clone(&runtime) as _)));
         runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
         inbox.wake_from(Urgency::Prompt);
         inbox.reports([Control::Applied { index: 1, bytes: 0 }], Urgency::Routine);
@@ -473,7 +473,7 @@ mod tests {
     #[test]
     fn only_an_acknowledgement_of_the_settled_entry_wakes_nobody() {
         let runtime = Arc::<Reentrant>::default();
-        let inbox = Arc::new(Inbox::hosted(1, Arc::clone(&runtime) as _));
+        let inbox = Arc::new(Inbox::new(1, Some(Arc::clone(&runtime) as _)));
         runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
         let wakes = |kind, index, reject| {
             let mut message = Box::new(Message { index, reject, ..Message::default() });
@@ -493,7 +493,7 @@ mod tests {
 
     #[test]
     fn a_closed_inbox_takes_nothing() {
-        let inbox = Inbox::new(2);
+        let inbox = Inbox::new(2, None);
         inbox.data(read()).expect("there is room");
         assert_eq!(inbox.close().len(), 1);
         assert_eq!(inbox.data(read()), Err(InboxError::Closed));
@@ -518,7 +518,7 @@ mod tests {
     /// On a busy machine each wait for more arrivals yields the processor for milliseconds.
     #[test]
     fn the_answers_of_two_followers_are_no_company() {
-        let (inbox, mut bursts) = (Inbox::new(2), Bursts::default());
+        let (inbox, mut bursts) = (Inbox::new(2, None), Bursts::default());
         for _ in 0..Bursts::SINGLE_ARRIVALS_LIMIT {
             inbox.data(read()).expect("there is room");
             inbox.messages([2, 3].map(|from| Data::Message { from, message: Box::default() }));
@@ -530,7 +530,7 @@ mod tests {
     /// Otherwise a lease that ended while the node thread slept, before the read arrived, would answer the read.
     #[test]
     fn nothing_arrives_after_the_time_at_which_it_was_taken() {
-        let inbox = Arc::new(Inbox::new(8));
+        let inbox = Arc::new(Inbox::new(8, None));
         let caller = {
             let inbox = Arc::clone(&inbox);
             std::thread::spawn(move || {

@@ -24,8 +24,9 @@
 //! while the node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of
 //! this iteration.
 //!
-//! A [node without threads](crate::hosted) runs the same code. Its owner runs the parts of `oarlock-node`, `-writer`
-//! and `-apply`; the next five are jobs; and it has none of the last four.
+//! A [node without threads](crate::hosted) runs the same code. Its owner does the work of `oarlock-node`, `-writer`
+//! and `-apply`. That of `-reader`, `-answers`, `-compare`, `-snapshot` and `-purge` becomes jobs. Such a node has no
+//! `-welcome`, `-search`, `-watch` or `-probe`.
 //!
 //! Each folder imports only from earlier ones:
 //!
@@ -50,11 +51,11 @@ pub use builder::NodeBuilder;
 mod disk;
 
 mod handle;
-#[cfg(feature = "metrics")]
-pub use handle::Metrics;
 pub use handle::NodeHandle;
 #[cfg(feature = "wal")]
 pub(crate) use handle::WeakHandle;
+#[cfg(feature = "metrics")]
+pub use handle::{Metrics, MetricsPage};
 
 pub(crate) mod hosted;
 mod inbox;

@@ -1,27 +1,20 @@
 //! The node thread: passes everything that arrives to the core, and carries out the effects.
 //!
 //! The stages of a Ready are in `ready_loop`, and the loop around them in `event_loop`. `control`, `data` and `events`
-//! handle the three kinds of input.
+//! handle the three kinds of input. Each group of fields has a type in the module that is named after it.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
-use oarlock_core::driver::HistoryState;
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
-use oarlock_core::driver::ready_loop::Driver;
-use oarlock_core::driver::snapshot::Compactor;
 use oarlock_core::driver::stall::ApplyWatch;
 use oarlock_core::driver::ticker::Ticker;
-use oarlock_core::{
-    Busy, Config, Core, Held, NodeEnd, NodeError, ProposeError, Role, Status, Vitals,
-};
+use oarlock_core::{Busy, Config, Core, Held, NodeError, ProposeError, Role, Status};
 use oarlock_membership::Member;
 use oarlock_transport::Transport;
-use oarlock_wire::Forward;
-use oarlock_wire::levels::Rises;
+use oarlock_wire::Framer;
 
 use super::apply::handoff::ApplyJob;
 use super::apply::jobs::ApplyJobs;
@@ -29,25 +22,24 @@ use super::disk::reader::Reader;
 use super::disk::writer::{WriteJob, WriterHandle};
 use super::inbox::Urgency;
 use super::peers::outbox::Outbox;
-use super::requests::backup::BackupRequest;
-use super::requests::conditions::ConditionWaiters;
-use super::requests::framer::Framer;
-use super::requests::reads::{Reads, Transfers};
 use super::requests::waiters::WaiterTable;
 use super::runtime::Work;
-use super::snapshots::SnapshotRequests;
 use super::state::NodeState;
 use super::state::watchdog::Watcher;
 
+mod backlog;
 mod busy;
+mod callers;
 mod compaction;
 mod comparison;
 mod conditions;
 mod control;
 mod data;
+mod ending;
 mod event_loop;
 mod events;
 mod hosted;
+mod last_published;
 mod levels;
 mod own_urls;
 mod peer_discovery;
@@ -61,11 +53,6 @@ mod wakeups;
 pub(super) use hosted::HostedLoop;
 use publish::Publisher;
 use timers::EARLY_ELECTION;
-
-/// A follower's log may grow by this many times [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) beyond
-/// the applied index, which is a gigabyte by default. A state machine that is further behind is permanently too slow,
-/// and a snapshot helps it more. The follower then accepts no entries until half of that is applied.
-const UNAPPLIED_LOG: u64 = 16;
 
 /// The other threads of the node.
 pub(super) struct Threads {
@@ -83,75 +70,41 @@ pub(super) struct Threads {
 pub(super) struct Node {
     core: Core,
     shared: Arc<NodeState>,
+    /// This thread's copy of the settings that may change.
+    settings: Config,
+    threads: Threads,
+    backlog: backlog::Backlog,
+    last_published: last_published::LastPublished,
+    ending: ending::Ending,
+
     waiters: Arc<dyn WaiterTable>,
+    /// Always empty between two batches from the inbox; kept for its capacity.
+    proposals: Framer,
+    callers: callers::Callers,
+    /// When to send or expire the waiting questions next.
+    next_questions: Instant,
+
     out: Outbox,
     held: Held,
     delayed_ack: wakeups::DelayedAck,
-    threads: Threads,
-    reads: Reads,
-    transfers: Transfers,
-    conditions: ConditionWaiters,
-    backups: Vec<Arc<BackupRequest>>,
-    /// This thread's copy of the settings that may change.
-    settings: Config,
-    compactor: Compactor,
-    /// Whether to try a compaction. One that other members hold back is tried again at each tick.
-    is_compaction_due: bool,
-    /// Requests about members that wait for a library level, with that level and their deadlines.
-    awaiting_level: Vec<(Forward, u32, Instant)>,
-    /// The term in which this node leads and the leader, as subscribers were told last.
-    leadership: (Option<u64>, u64),
-
-    /// Writes in flight: number, when it was submitted, bytes.
-    writes: VecDeque<(u64, Instant, u64)>,
-    unsynced: u64,
-    /// When the read of entries to apply was submitted, if one is in flight.
-    reading: Option<Instant>,
-    /// Always empty between two batches from the inbox; kept for its capacity.
-    proposals: Framer,
-    /// The size of the entries that were given to the apply loop and are not applied yet.
-    unapplied: u64,
-    /// The runtime's limit for `unsynced`, and for `unapplied`.
-    backlog_budget: u64,
-    /// Whether the apply loop has a snapshot that is not restored yet.
-    restoring: bool,
+    peer_discovery: PeerDiscovery,
+    /// When a refused message was logged last.
+    refused_logged: Option<Instant>,
 
     started: Instant,
     /// When the present iteration began. Reading the clock costs as much as a small step.
     now: Instant,
     ticker: Ticker,
+    /// Until when the node tries to shorten its first election.
+    early_election: Option<Instant>,
     sleep: sleep::Sleep,
     flow: busy::Flow,
+
     disks: stalls::DiskWatch,
     apply_watch: ApplyWatch,
-    early_election: Option<Instant>,
-    /// Followers that need a newer snapshot than the present ones.
-    snapshot_requests: SnapshotRequests,
-    far_behind: bool,
+    compaction: compaction::Compaction,
+    comparisons: comparison::Comparisons,
     publisher: Publisher,
-    own_urls_compared: bool,
-    /// When this node, if it leads then, begins the next comparison of states.
-    next_comparison: Instant,
-    /// Set while the disk is nearly full.
-    full_disk_compaction: Option<compaction::FullDiskCompaction>,
-    fingerprint: Option<comparison::OwnFingerprint>,
-    /// When to send or expire the waiting questions next.
-    next_questions: Instant,
-    /// Set while the node stops with a transfer of leadership: stop when that is done, or at this time.
-    leaving: Option<Instant>,
-    /// Set when this member was removed: end when everything is sent, or at this time.
-    removed_until: Option<Instant>,
-    refused_logged: Option<Instant>,
-    ending: Option<NodeEnd>,
-    /// The values that were published last.
-    last_published: Option<(Vitals, u64, bool, HistoryState)>,
-    peer_discovery: PeerDiscovery,
-    /// The published entries that raise the levels.
-    rises: Rises,
-    /// The published data directory ids whose entries are not applied.
-    unapplied_births: Vec<(u64, u64)>,
-    /// The core's counts when they were last added to the counters.
-    counted: (u64, u64, u64),
 }
 
 impl Node {
@@ -171,69 +124,48 @@ impl Node {
         let (own, transport) = (shared.id, Arc::clone(out.transport()));
         out.peers.add(own, &*transport, contacts.into_iter());
         let mut node = Self {
-            reads: Reads::new(shared.config.max_waiting_proposals),
-            transfers: Transfers::new(shared.config.max_waiting_proposals),
-            conditions: ConditionWaiters::default(),
-            backups: Vec::new(),
             settings: shared.config.clone(),
-            compactor: Compactor::new(shared.config.clone(), &core, shared.keeps_own_data),
-            is_compaction_due: false,
-            awaiting_level: Vec::new(),
-            leadership: (None, 0),
+            backlog: backlog::Backlog::default(),
+            last_published: last_published::LastPublished::new(&core),
+            ending: ending::Ending::default(),
+            proposals: Framer::default(),
+            callers: callers::Callers::new(shared.config.max_waiting_proposals),
+            next_questions: now,
             held: Held::default(),
             delayed_ack: wakeups::DelayedAck::default(),
-            proposals: Framer::default(),
-            writes: VecDeque::new(),
-            unsynced: 0,
-            reading: None,
-            unapplied: 0,
-            backlog_budget: u64::MAX,
-            restoring: false,
+            peer_discovery: PeerDiscovery::default(),
+            refused_logged: None,
             started: now,
             now,
             ticker: Ticker::new(interval, now),
+            early_election: shorten.then_some(now + EARLY_ELECTION),
             sleep: sleep::Sleep::default(),
             flow: busy::Flow::default(),
             disks: stalls::DiskWatch::default(),
             apply_watch: ApplyWatch::new(now),
-            early_election: shorten.then_some(now + EARLY_ELECTION),
-            snapshot_requests: SnapshotRequests::default(),
-            far_behind: false,
+            compaction: compaction::Compaction::new(&shared, &core),
+            comparisons: comparison::Comparisons::new(&shared),
             publisher: Publisher::new(now),
-            own_urls_compared: false,
-            next_comparison: shared.after(shared.config.comparison_interval),
-            full_disk_compaction: None,
-            fingerprint: None,
-            next_questions: now,
-            leaving: None,
-            removed_until: None,
-            refused_logged: None,
-            ending: None,
-            last_published: None,
-            peer_discovery: PeerDiscovery::default(),
-            rises: core.rises().clone(),
-            unapplied_births: Vec::new(),
-            counted: (0, 0, 0),
             core,
             shared,
             waiters,
             out,
             threads,
         };
-        node.follow_members();
+        node.publish_members();
         node
     }
 
     /// The work that follows one or more ticks.
     pub(super) fn after_ticks(&mut self) {
-        if !self.writes.is_empty() {
+        if self.backlog.is_writing() {
             self.shared.runtime.wake(Work::Write);
         }
         self.flow.awaits_tick = false;
         self.publish_counters();
         self.raise_levels();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
-        self.is_compaction_due = true;
+        self.compaction.request();
         let peers = self.shared.connected(&self.out.peers.ids().collect());
         self.shared.subscribers.update(|now| now.peers = peers);
     }
@@ -267,8 +199,8 @@ impl Node {
     }
 
     fn answer_reads(&mut self) {
-        self.reads.note_leadership(self.core.leads_in(), self.core.vitals().leader); // O31
-        let answered = self.reads.answer(self.applied());
+        self.callers.reads.note_leadership(self.core.leads_in(), self.core.vitals().leader); // O31
+        let answered = self.callers.reads.answer(self.applied());
         self.shared.counters.reads.add(answered);
     }
 
@@ -279,31 +211,15 @@ impl Node {
     }
 
     fn backpressure(&mut self) -> Option<Busy> {
-        let leads = self.core.vitals().role == Role::Leader;
-        if self.is_apply_full() && (leads || self.is_far_behind()) {
+        let Self { core, backlog, settings, compaction, .. } = self;
+        let unapplied_log = || compaction.compactor.bytes_after(core.applied());
+        let leads = core.vitals().role == Role::Leader;
+        if backlog.is_apply_full(settings)
+            && (leads || backlog.is_far_behind(unapplied_log(), settings))
+        {
             return Some(Busy::ApplyLag);
         }
-        self.is_sync_behind().then_some(Busy::Unsynced)
-    }
-
-    fn is_sync_behind(&self) -> bool {
-        self.unsynced > self.settings.max_unsynced_bytes.min(self.backlog_budget)
-    }
-
-    /// Whether this follower's log has too many entries that its state machine has not applied. Until then, entries are
-    /// written although they cannot be applied yet. If they were dropped, the leader would send them again and again
-    /// (B2).
-    fn is_far_behind(&mut self) -> bool {
-        let most = self.settings.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
-        let most = if self.far_behind { most / 2 } else { most };
-        self.far_behind = self.compactor.bytes_after(self.core.applied()) > most;
-        self.far_behind
-    }
-
-    /// Whether to drop all messages of peers. Even a message without entries leads to a persist stage, and these pile
-    /// up while the disk hangs.
-    fn is_flooded(&self) -> bool {
-        self.unsynced / 2 > self.settings.max_unsynced_bytes
+        backlog.is_sync_behind(settings).then_some(Busy::Unsynced)
     }
 
     pub(super) fn unsent_proposal_error(&self) -> ProposeError {

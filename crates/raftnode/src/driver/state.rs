@@ -178,10 +178,7 @@ impl NodeState {
         attributes: Option<Attributes>,
         host: Option<Arc<dyn Runtime>>,
     ) -> Self {
-        let inbox = match &host {
-            Some(host) => Inbox::hosted(config.max_waiting_proposals, Arc::clone(host)),
-            None => Inbox::new(config.max_waiting_proposals),
-        };
+        let inbox = Inbox::new(config.max_waiting_proposals, host.clone());
         let is_hosted = host.is_some();
         let runtime = host.unwrap_or_else(|| Arc::new(OwnThreads));
         let mut vitals = Vitals::default();
@@ -339,24 +336,9 @@ impl NodeState {
         pending
     }
 
-    /// Waits until the node has ended.
-    pub(crate) fn wait_end(&self) -> NodeEnd {
-        let mut published = self.published.lock();
-        loop {
-            if let Some(end) = &published.end {
-                return end.clone();
-            }
-            self.ended.wait(&mut published);
-        }
-    }
-
     /// Sleeps for this long, or until the node has ended.
     fn pause_unless_ended(&self, pause: Duration) {
-        self.ended.wait_while_for(
-            &mut self.published.lock(),
-            |published| published.end.is_none(),
-            pause,
-        );
+        self.ended.wait_while_for(&mut self.published.lock(), |it| it.end.is_none(), pause);
     }
 
     /// The name of a member for log lines: its name and id, if they are known.
@@ -392,10 +374,10 @@ impl NodeState {
     /// Waits until `found` returns a value for the published state, or until the timeout.
     pub(crate) fn wait<T>(
         &self,
-        timeout: Option<Duration>,
+        timeout: Duration,
         mut found: impl FnMut(&Published) -> Option<T>,
     ) -> Option<T> {
-        let deadline = timeout.map(after);
+        let deadline = after(timeout);
         if self.is_hosted && self.vitals().leader == 0 {
             self.runtime.wake(Work::Pass); // its owner may wait for a reason to run it (H26)
         }
@@ -404,13 +386,8 @@ impl NodeState {
             if let Some(found) = found(&published) {
                 return Some(found);
             }
-            match deadline {
-                None => self.changed.wait(&mut published),
-                Some(deadline) => {
-                    if self.changed.wait_until(&mut published, deadline).timed_out() {
-                        return found(&published);
-                    }
-                }
+            if self.changed.wait_until(&mut published, deadline).timed_out() {
+                return found(&published);
             }
         }
     }

@@ -72,6 +72,8 @@ fn result<O, T>(applied: Applied<Outcome<O>>, extract: Extract<O, T>) -> Result<
     }
 }
 
+/// # Sessions
+///
 /// For a node whose state machine has [`Sessions`](super::Sessions).
 impl<O: Send + 'static> NodeHandle<Outcome<O>> {
     /// Opens a session. After an error, open another one: a session that is never used is forgotten in time.

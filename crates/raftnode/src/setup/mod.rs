@@ -37,18 +37,20 @@ type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>
 
 /// Starts a member with its log in a directory, and TCP connections to the others.
 ///
-/// [`start`](Self::start) is the same call on every machine, and decides by itself whether to bootstrap a cluster or to
-/// join one. With [`found`](Self::found), which bootstraps, and [`join`](Self::join), you decide. If the directory
-/// already holds a member, all three restart that member, so a program can make the same call at every start. All three
-/// methods block.
+/// Call [`start`](Self::start) with the same list on every machine, at every start. It restarts the member if the
+/// directory holds one, and otherwise decides whether to bootstrap a cluster or to join one. The call blocks, and a new
+/// cluster needs all members of the list, so start them together.
 ///
 /// ```no_run
-/// # use oarlock_raftnode::{NodeSetup, SetupError, StateMachine};
+/// # use oarlock_raftnode::{NodeSetup, SetupError, StartMode, StateMachine};
 /// # fn start<M: StateMachine + Default>() -> Result<(), SetupError> {
-/// let founders = ["http://10.0.0.1:7001", "http://10.0.0.2:7001", "http://10.0.0.3:7001"];
-/// let node = NodeSetup::new("data", founders[0]).found(&founders, M::default())?;
+/// let peers = ["http://10.0.0.1:7001", "http://10.0.0.2:7001", "http://10.0.0.3:7001"];
+/// let node = NodeSetup::new("data", peers[0]).start(&peers, StartMode::Plain, M::default())?;
 /// # Ok(()) }
 /// ```
+///
+/// To replace a member that has lost its directory, remove it with [`NodeHandle::change_members`], and start it again
+/// with an empty directory. With [`StartMode::Replace`] on all members, that happens by itself.
 ///
 /// For another log or transport, or several URLs, use [`bootstrap`](crate::bootstrap) and [`NodeBuilder`].
 #[must_use]
@@ -211,6 +213,9 @@ impl NodeSetup {
     /// holds a member, restarts that member instead. All founders need the same list, in any order, which includes
     /// their own URL.
     ///
+    /// Prefer [`start`](Self::start). If a founder has lost its directory, and cannot reach the other members, this
+    /// call bootstraps a second cluster.
+    ///
     /// # Errors
     /// [`SetupError`], also if the other members know that this one has run before, and so has lost its directory.
     pub fn found<M: StateMachine>(
@@ -244,7 +249,7 @@ impl NodeSetup {
         self.enter(&checked_urls(members)?, machine, |_, applicant, others| applicant.join(others))
     }
 
-    /// Restarts the member, unless it is not of the cluster of these `peers`, or begins as the others tell `ask`.
+    /// With data, checks the `peers` and restarts. Without, `ask` chooses whether to join or to bootstrap.
     fn enter<M: StateMachine>(
         self,
         peers: &[String],
@@ -340,8 +345,7 @@ impl NodeSetup {
     }
 
     /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
-    /// of the backup](crate::Backup::machine_level). Restart the member with [`found`](Self::found) or
-    /// [`join`](Self::join).
+    /// of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
     ///
     /// # Errors
     /// [`SetupError`], also if the directory holds a member.

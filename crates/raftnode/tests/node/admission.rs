@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_raftnode::bootstrap::{Boot, BootError, Unwelcome, boot, check_not_bootstrapped};
+use oarlock_raftnode::bootstrap::{Admission, Answer, Boot, BootError, Unwelcome, boot};
 use oarlock_raftnode::membership::{Change, ChangeEntry, Cluster, Member};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType, HardState};
 use oarlock_raftnode::transport::QUERY_MEMBERS;
@@ -170,7 +170,8 @@ fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
         [id, JOINER].iter().all(is_known).then_some(report)
     });
     assert_eq!(
-        check_not_bootstrapped(id, &cluster.cluster, &[None, Some(report.clone())]),
+        Admission::found(id, &cluster.cluster)
+            .decide(&[Answer::Silent, Answer::Member(report.clone())]),
         Err(Unwelcome::AlreadyBootstrapped { id })
     );
     let again = Boot::Join { id: JOINER, cluster: report };
@@ -229,7 +230,8 @@ fn nobody_goes_on_in_the_place_of_another() {
     let theirs = &cluster.cluster.member(leader).expect("a founder").peer_urls;
     let builder = NodeBuilder::new(config(), recovered, log, Arc::new(node.snapshots.clone()))
         .peer_urls(theirs);
-    let end = cluster.start(identity, builder, &Journal::default()).wait_end();
+    let end =
+        cluster.start(identity, builder, &Journal::default()).until_end().wait().expect("it ends");
     let reason = end.error().map(ToString::to_string).unwrap_or_default();
     assert!(reason.contains("it claims the peer URLs of member"), "{end}");
 }

@@ -102,7 +102,7 @@ fn start<const N: usize>(config: &Config) -> [(NodeHandle<()>, Arc<Commits>); N]
         });
         (node.expect("it starts"), commits)
     });
-    nodes[0].0.wait_leader(support::PATIENCE).expect("a leader");
+    nodes[0].0.until_leader(support::PATIENCE).wait().expect("a leader");
     nodes[0].0.propose("first").wait().expect("a lone entry waits for no other");
     for (_, commits) in &nodes {
         wait_for("the first commit", || (commits.done.lock().len() == 1).then_some(()));
@@ -138,7 +138,7 @@ fn a_batch_that_fails_has_no_outputs() {
     let [(node, _)] = start(&config());
     let outcome = node.propose("fill the disk").wait();
     assert!(matches!(outcome, Err(ProposeError::OutcomeUnknown(_))), "{outcome:?}");
-    assert!(matches!(node.wait_end(), NodeEnd::Failed(_)));
+    assert!(matches!(node.until_end().wait().expect("it ends"), NodeEnd::Failed(_)));
 }
 
 /// The entries in each commit, after `groups` of `len` proposals with `bytes` each have piled up behind a slow one.

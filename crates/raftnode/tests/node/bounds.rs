@@ -138,6 +138,7 @@ fn requests_end_by_their_deadlines_without_a_majority() {
 
 /// The node thread itself hangs in a sync. No call waits much longer than its timeout.
 #[test]
+#[expect(deprecated, reason = "tests released methods")]
 fn a_node_thread_that_hangs_holds_up_no_call() {
     let config: Config = config()
         .write_mode(WriteMode::Auto)

@@ -174,7 +174,7 @@ fn lone(config: Config) -> NodeHandle<()> {
     let node = NodeBuilder::new(config, recovered, Box::new(store), snapshots)
         .start(Register::default(), |_| Ok(transport))
         .expect("it starts");
-    node.wait_leader(PATIENCE).expect("it leads");
+    node.until_leader(PATIENCE).wait().expect("it leads");
     node
 }
 

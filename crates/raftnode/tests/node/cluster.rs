@@ -171,7 +171,10 @@ fn members_are_added_promoted_and_removed() {
     );
 
     cluster.handle(first).change_members(Change::Remove(JOINER)).wait().expect("removed");
-    assert!(matches!(cluster.handle(JOINER).wait_end(), NodeEnd::Removed));
+    assert!(matches!(
+        cluster.handle(JOINER).until_end().wait().expect("it ends"),
+        NodeEnd::Removed
+    ));
     cluster.nodes.remove(&JOINER);
     cluster.handle(first).propose("alone again").wait().expect("a majority of one");
 }
@@ -182,7 +185,7 @@ fn a_leader_removes_itself_and_the_others_go_on() {
     let first = cluster.leader();
     cluster.handle(first).propose("before").wait().expect("applied");
     cluster.handle(first).change_members(Change::Remove(first)).wait().expect("removed");
-    assert!(matches!(cluster.handle(first).wait_end(), NodeEnd::Removed));
+    assert!(matches!(cluster.handle(first).until_end().wait().expect("it ends"), NodeEnd::Removed));
     cluster.nodes.remove(&first);
     let second = cluster.leader();
     cluster.handle(second).propose("after").wait().expect("two of two");
@@ -274,6 +277,7 @@ fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
 }
 
 #[test]
+#[expect(deprecated, reason = "tests released methods")]
 fn a_second_stop_returns_at_once() {
     let cluster = TestCluster::new(1, config());
     let handle = cluster.handle(cluster.leader()).clone();
@@ -298,7 +302,7 @@ fn a_failed_sync_ends_the_node_with_a_typed_error() {
         let lost = lost.expect("it resolves");
         // With three members the others may commit the entry, and the failing member may still learn that.
         assert!(count == 3 || lost.is_err(), "acknowledged without a sync");
-        let end = cluster.handle(leader).wait_end();
+        let end = cluster.handle(leader).until_end().wait().expect("it ends");
         assert!(matches!(end.error(), Some(NodeError::Log(_))), "{end:?}");
     }
 }
@@ -308,12 +312,12 @@ fn a_state_machine_that_fails_or_panics_ends_the_node_only() {
     let cluster = TestCluster::new(1, config());
     let error = cluster.handle(cluster.leader()).propose("break").wait().expect_err("it broke");
     assert!(!error.is_definite());
-    let end = cluster.handle(cluster.ids()[0]).wait_end();
+    let end = cluster.handle(cluster.ids()[0]).until_end().wait().expect("it ends");
     assert!(matches!(end.error(), Some(NodeError::Apply { .. })), "{end:?}");
 
     let cluster = TestCluster::new(1, config());
     cluster.handle(cluster.leader()).propose("panic").wait().expect_err("it panicked");
-    let end = cluster.handle(cluster.ids()[0]).wait_end();
+    let end = cluster.handle(cluster.ids()[0]).until_end().wait().expect("it ends");
     assert!(
         matches!(end.error(), Some(NodeError::Panicked { thread: "oarlock-apply", .. })),
         "{end:?}"
@@ -436,6 +440,7 @@ fn paused_is_cut_off_and_resumed_is_back() {
 }
 
 #[test]
+#[expect(deprecated, reason = "tests released methods")]
 fn with_an_inert_ticker_time_passes_only_by_request() {
     let cluster = TestCluster::new(1, config().heartbeat_interval(Duration::ZERO));
     let id = cluster.ids()[0];
@@ -504,7 +509,10 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     cluster.handle(leader).propose("before").wait().expect("applied");
     cluster.settle(1); // otherwise a peer may report the removal before the survivor has this line
     cluster.handle(leader).change_members(Change::Remove(survivor)).wait().expect("removed");
-    assert!(matches!(cluster.handle(survivor).wait_end(), NodeEnd::Removed));
+    assert!(matches!(
+        cluster.handle(survivor).until_end().wait().expect("it ends"),
+        NodeEnd::Removed
+    ));
     for id in cluster.ids() {
         cluster.stop(id);
     }
@@ -598,7 +606,7 @@ fn members_are_replaced_jointly() {
     assert!(members.member(new.id).is_some() && members.is_removed(old));
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.is_empty() && status.voters.contains(&new.id), "{status:?}");
-    assert!(matches!(cluster.handle(old).wait_end(), NodeEnd::Removed));
+    assert!(matches!(cluster.handle(old).until_end().wait().expect("it ends"), NodeEnd::Removed));
     cluster.stop(old);
     cluster.settle(1);
 
@@ -612,7 +620,10 @@ fn members_are_replaced_jointly() {
     cluster.handle(leader).leave_joint().wait().expect("it can be left");
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.is_empty() && status.voters.contains(&0x88), "{status:?}");
-    assert!(matches!(cluster.handle(new.id).wait_end(), NodeEnd::Removed));
+    assert!(matches!(
+        cluster.handle(new.id).until_end().wait().expect("it ends"),
+        NodeEnd::Removed
+    ));
     cluster.stop(new.id);
     assert_eq!(cluster.settle(2), ["before", "joint"]);
 }
@@ -643,7 +654,10 @@ fn a_node_that_has_ended_says_how_it_was_then() {
     let handle = cluster.handle(id).clone();
     let before = handle.status();
     let applied = handle.propose("later").wait().expect("applied").index;
-    assert!(handle.wait_applied(applied, support::PATIENCE)); // the answer leaves before the index is reported
+    handle
+        .until_applied(applied, support::PATIENCE)
+        .wait()
+        .expect("it is reported after the answer");
 
     cluster.stop(id);
     let after = handle.status();
@@ -654,6 +668,7 @@ fn a_node_that_has_ended_says_how_it_was_then() {
 
 /// Callers pass `Duration::MAX` to wait without a bound.
 #[test]
+#[expect(deprecated, reason = "tests released methods")]
 fn an_endless_patience_is_no_panic() {
     let endless = Duration::MAX;
     let mut cluster = TestCluster::new(1, config().request_timeout(endless).stop_timeout(endless));

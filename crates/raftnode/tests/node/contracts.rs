@@ -231,7 +231,7 @@ fn what_is_applied_was_published_as_committed() {
         .start(machine.clone(), |_| Ok(transport))
         .expect("it starts");
     assert!(machine.0.set(node.clone()).is_ok());
-    node.wait_leader(PATIENCE).expect("it leads");
+    node.until_leader(PATIENCE).wait().expect("it leads");
     for n in 0..50 {
         let applied = node.propose(format!("{n}")).wait().expect("applied");
         assert!(applied.output, "{} was applied before it was published", applied.index);

@@ -33,6 +33,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> Duration {
 }
 
 #[test]
+#[expect(deprecated, reason = "tests released methods")]
 fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
     let (cluster, leader) = without_ticks();
     let (node, gate) = (cluster.handle(leader), &cluster.nodes[&leader].journal.gate);

@@ -150,7 +150,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
     };
     let answer = pending.wait().expect("applied");
     assert_eq!((answer.output.as_str(), answer.index), ("answered", applied));
-    assert!(lone.node.wait_applied(applied, Duration::from_secs(5)));
+    assert!(lone.node.until_applied(applied, Duration::from_secs(5)).wait().is_ok());
     // A read waits for `done` as well.
     let (two, read) = (lone.node.propose("two"), lone.node.read_index());
     wait_for("the read to be answered", || {
@@ -399,7 +399,7 @@ fn a_loop_that_leaves_its_work_or_fails_ends_the_node() {
     for (name, leave, expected) in cases {
         let Lone { node, queue, .. } = start(config(), disk(), 0);
         leave(queue);
-        let end = node.wait_end();
+        let end = node.until_end().wait().expect("it ends");
         assert!(end.error().is_some_and(expected), "{name}: {end:?}");
     }
 }
@@ -458,19 +458,19 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
             Ok(transport)
         })
         .expect("it starts");
-    assert!(node.wait_leader(PATIENCE).is_some());
+    assert!(node.until_leader(PATIENCE).wait().is_ok());
     let early = node.read_index().wait();
     assert_eq!(early, Err(ReadError::TimedOut), "the loop has not even begun");
     let waits = node.read_index();
     let mut seen = Seen::default();
     let mut apply = queue.recv().expect("how it begins");
-    assert!(!node.wait_applied(1, Duration::ZERO), "nothing is in the state");
+    assert!(node.until_applied(1, Duration::ZERO).wait().is_err(), "nothing is in the state");
     assert!(matches!(apply.step(), Some(Step::Snapshot { .. })));
     assert!(!waits.is_ready());
     while apply.step().is_some() {}
     apply.done();
     let index = waits.wait().expect("it is restored");
-    assert!(node.wait_applied(index, PATIENCE));
+    assert!(node.until_applied(index, PATIENCE).wait().is_ok());
     stop_while_pulling(&node, queue, &mut seen);
 }
 

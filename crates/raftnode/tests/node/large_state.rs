@@ -82,7 +82,7 @@ impl Running {
     fn founder(network: &MemNetwork, config: Config) -> Self {
         let how = Boot::New { id: 1, cluster: support::founders(1) };
         let founder = Self::start(network, &how, config.small_state_bytes(0));
-        founder.node.wait_leader(PATIENCE).expect("it leads");
+        founder.node.until_leader(PATIENCE).wait().expect("it leads");
         founder
     }
 
@@ -170,7 +170,7 @@ fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
     drop(closed);
     // The next snapshot begins only when the first one has ended.
     let index = founder.node.propose("later").wait().expect("applied").index;
-    assert!(learner.node.wait_applied(index, PATIENCE));
+    assert!(learner.node.until_applied(index, PATIENCE).wait().is_ok());
     learner.node.compact_log(index, PATIENCE).wait().expect("compacted");
     let stats = learner.node.stats();
     assert_eq!(

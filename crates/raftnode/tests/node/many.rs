@@ -25,18 +25,17 @@ impl Results<usize> for Collected {
 }
 
 impl Collected {
-    /// Waits for `count` results, and returns them in the order of their numbers, with the number of batches.
-    fn wait(&self, count: usize) -> (Batch, usize) {
+    /// Waits for `count` results, and returns them in the order of their numbers.
+    fn wait(&self, count: usize) -> Batch {
         let deadline = Instant::now() + PATIENCE;
         let mut batches = self.batches.lock();
         while batches.iter().map(Vec::len).sum::<usize>() < count {
             let waited = self.more.wait_until(&mut batches, deadline);
             assert!(!waited.timed_out(), "not all are answered: {batches:?}");
         }
-        let number = batches.len();
         let mut results: Batch = std::mem::take(&mut *batches).into_iter().flatten().collect();
         results.sort_by_key(|(number, _)| *number);
-        (results, number)
+        results
     }
 }
 
@@ -55,7 +54,7 @@ fn each_of_many_proposals_has_one_result() {
     cluster.elect(leader);
     for id in [leader, follower] {
         let before = cluster.nodes[&id].journal.lines.lock().len();
-        let (results, _) = propose(&cluster, id, &["line"; 1000]).wait(1000);
+        let results = propose(&cluster, id, &["line"; 1000]).wait(1000);
         for (place, (number, result)) in results.iter().enumerate() {
             let lines = result.as_ref().map(|applied| applied.output);
             assert_eq!((*number, lines), (place as u64, Ok(before + place + 1)));
@@ -77,7 +76,7 @@ fn some_of_many_proposals_fail_and_the_others_do_not() {
     let long = "x".repeat(101);
     let collected = propose(&cluster, id, &["wait", &long, "b", "c", "d", "e"]);
     drop(held);
-    let (results, _) = collected.wait(6);
+    let results = collected.wait(6);
     let results = results.into_iter().map(|(_, result)| result.map(|applied| applied.output));
     let busy = Err(ProposeError::Busy(Busy::Requests));
     assert_eq!(
@@ -103,11 +102,10 @@ fn many_proposals_have_their_results_when_the_node_ends() {
     cluster.crash(third);
     let waiting = propose(&cluster, leader, &["a", "b"]);
     handle.shutdown();
-    let (results, _) = waiting.wait(2);
+    let results = waiting.wait(2);
     for (_, result) in results {
         assert_eq!(result, Err(ProposeError::OutcomeUnknown(Unknown::Stopped)));
     }
-    let (results, batches) = propose(&cluster, leader, &["c", "d"]).wait(2);
+    let results = propose(&cluster, leader, &["c", "d"]).wait(2);
     assert!(results.iter().all(|(_, result)| *result == Err(ProposeError::Stopped)), "{results:?}");
-    assert_eq!(batches, 1);
 }

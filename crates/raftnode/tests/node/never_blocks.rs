@@ -122,7 +122,7 @@ fn start(config: &Config, never_blocks: bool) -> Vec<(NodeHandle<()>, Arc<Calls>
         (node.expect("it starts"), calls)
     };
     let nodes: Vec<_> = cluster.members().map(start).collect();
-    nodes[0].0.wait_leader(PATIENCE).expect("a leader");
+    nodes[0].0.until_leader(PATIENCE).wait().expect("a leader");
     nodes
 }
 

@@ -249,7 +249,7 @@ fn a_panic_of_raft_ends_the_node_with_the_reason() {
     }
     *disk.unreadable.lock() = true;
     cluster.restart(away); // it needs entries that are not in memory
-    let end = cluster.handle(leader).wait_end();
+    let end = cluster.handle(leader).until_end().wait().expect("it ends");
     let log = matches!(end.error(), Some(NodeError::Log(LogError::Corrupt { .. })));
     assert!(log, "{end:?}");
     let stopped = cluster.handle(leader).propose("too late").wait().expect_err("it has ended");
@@ -263,7 +263,7 @@ fn a_panic_on_the_node_thread_ends_the_node_with_its_message() {
     let id = cluster.leader();
     let (_, watcher) = watch(&mut cluster, id);
     *watcher.panics.lock() = true;
-    let end = cluster.handle(id).wait_end();
+    let end = cluster.handle(id).until_end().wait().expect("it ends");
     match end.error() {
         Some(NodeError::Panicked { thread, message }) => {
             assert_eq!((*thread, message.as_str()), ("oarlock-node", "a bug of the observer"));

@@ -33,7 +33,7 @@ pub(crate) fn warn_of_unknown(
     }
     let (moved, node) = (moved.to_vec(), node.clone());
     let warn = move || {
-        let is_applied = node.wait_applied(commit, Duration::from_secs(600));
+        let is_applied = node.until_applied(commit, Duration::from_secs(600)).wait().is_ok();
         let cluster = node.cluster();
         let unknown = unknown(&moved, &cluster);
         if is_applied && !unknown.is_empty() {

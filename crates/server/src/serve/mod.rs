@@ -230,7 +230,8 @@ async fn serve<O: Owner>(
 /// Resolves when the node has ended, with the failure if that was the cause.
 fn end_of(node: NodeHandle<CommandResult>) -> io::Result<oneshot::Receiver<Result<(), Failure>>> {
     let (sender, receiver) = oneshot::channel();
-    let wait = move || drop(sender.send(fault::end(&node.wait_end())));
+    let wait =
+        move || drop(sender.send(node.until_end().wait().map_or(Ok(()), |end| fault::end(&end))));
     thread::Builder::new().name("oarlock-end".into()).spawn(wait).map(|_| receiver)
 }
 

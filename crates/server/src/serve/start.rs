@@ -21,7 +21,7 @@ use oarlock_raftnode::{
     bootstrap::{Admission, Boot, Recovered, Standalone, boot, is_initialised},
 };
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
-use oarlock_wal::{PacedVfs, Vfs, Wal};
+use oarlock_wal::{PacedVfs, Vfs};
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::ports::PeerPorts;
@@ -128,7 +128,6 @@ pub(crate) fn start(
             opened(options().create())?
         }
     };
-    report_recovery(store.wal());
     match import {
         Some(import) => import.write(config, &mut store)?,
         None if initialised => etcd_data::keep_etcd_out(&config.data_dir)?, // after a crash
@@ -235,30 +234,6 @@ fn make_data_dir(dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Logs what opening the log found and repaired.
-fn report_recovery(wal: &Wal) {
-    let recovery = wal.recovery();
-    if let Some(torn) = &recovery.torn {
-        let aside = torn.set_aside.first();
-        let aside =
-            aside.map_or_else(String::new, |path| format!(" and kept in {}", path.display()));
-        log::warn!(
-            target: "oarlock_server::start",
-            "the last run ended in a write of which nothing is known to have been durable: {} bytes at offset {} of \
-             segment {} are cut off{aside}",
-            torn.bytes,
-            torn.offset,
-            torn.segment
-        );
-    }
-    for (segment, offset) in &recovery.damaged_headers {
-        log::warn!(
-            target: "oarlock_server::start",
-            "the copy at offset {offset} of segment {segment}'s header does not read back: look at the disk"
-        );
-    }
-}
-
 fn run(
     config: &Config,
     machine: KvMachine,
@@ -307,7 +282,7 @@ fn run(
         .map_err(|error| fault::start(&error))?;
     // A sole member campaigns at its first tick anyway. A short log is applied long before that.
     if config.initial_cluster.len() == 1
-        && started.wait_applied(commit, config.heartbeat.min(SHORT_REPLAY))
+        && started.until_applied(commit, config.heartbeat.min(SHORT_REPLAY)).wait().is_ok()
         && started.cluster().members().len() == 1
     {
         started.campaign();

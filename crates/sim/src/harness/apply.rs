@@ -94,7 +94,7 @@ impl<P: Process> Node<P> {
         let action = applier.take(entry.clone(), |entry| {
             let mut members = None;
             ready_loop::apply_members(&mut Io::new(self, cx), entry, |io, applied| {
-                io.node.follow_levels();
+                io.node.publish_levels();
                 members = Some(applied);
             })?;
             members
@@ -138,7 +138,7 @@ impl<P: Process> Node<P> {
             Action::Members { changed: true } => self.show_members()?,
             _ => {}
         }
-        self.machine.follow_level(self.applier().members().cluster.levels().machine);
+        self.machine.set_level(self.applier().members().cluster.levels().machine);
         if ends_batch {
             answers.extend(self.machine.end_batch()?.into_iter().flatten());
         }
@@ -160,7 +160,7 @@ impl<P: Process> Node<P> {
         P::crash_point(cx, CrashPoint::BeforeRestore)?;
         let open = || open_snapshot(&*self.snapshots, id).map_err(NodeError::from);
         let (head, content) = self.applier().begin_restore(id.index, open)?;
-        self.machine.follow_level(head.cluster.levels().machine);
+        self.machine.set_level(head.cluster.levels().machine);
         self.machine.step(Step::Snapshot { id, content }, false)?;
         self.applier.as_mut().expect(APPLIER).restored(&mark, &head);
         self.schedule.restored(id.index, &announcement);
@@ -172,13 +172,13 @@ impl<P: Process> Node<P> {
             compactor.restored(core, mark, head, announcement, sent);
             Ok(())
         })?;
-        self.follow_levels();
+        self.publish_levels();
         P::crash_point(cx, CrashPoint::AfterRestore)
     }
 
     fn show_members(&mut self) -> Result<(), ApplyError> {
         let cluster = Arc::clone(&self.applier().members().cluster);
-        self.machine.follow_level(cluster.levels().machine);
+        self.machine.set_level(cluster.levels().machine);
         self.machine.step(Step::Members(cluster), false).map(drop)
     }
 

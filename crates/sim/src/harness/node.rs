@@ -267,7 +267,7 @@ impl<P: Process> Node<P> {
     }
 
     /// Updates the gate if the levels of the log or of its applied part have changed.
-    pub(super) fn follow_levels(&mut self) {
+    pub(super) fn publish_levels(&mut self) {
         if self.gate.rises() != self.core.rises() {
             self.gate.follow(self.core.rises());
         }

@@ -57,7 +57,7 @@ impl<P: Process> Driver for Io<'_, '_, P> {
     }
 
     fn prepare(&mut self, effects: &mut Effects) {
-        self.node.follow_levels(); // before anything is sent
+        self.node.publish_levels(); // before anything is sent
         self.node.log.follow(&effects.persist);
         if effects.now.committed == Some(0) {
             self.cx.witness.violation(format!("{} publishes commit 0 (O28)", self.node.id));

@@ -22,6 +22,9 @@ mod forward;
 pub use forward::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 use forward::{ForwardHead, ReplyHead};
 
+mod framer;
+pub use framer::Framer;
+
 mod hello;
 pub use hello::{Abilities, Hello};
 

@@ -311,7 +311,7 @@ fn framed(kind: u8, id: ProposalId, body: &[u8]) -> Bytes {
 }
 
 /// The length of `body` with its header.
-pub const fn framed_len(id: ProposalId, body: &[u8]) -> usize {
+pub(crate) const fn framed_len(id: ProposalId, body: &[u8]) -> usize {
     1 + size_of::<u64>()
         + encoded_len_varint(id.incarnation)
         + encoded_len_varint(id.sequence)
@@ -319,7 +319,7 @@ pub const fn framed_len(id: ProposalId, body: &[u8]) -> usize {
 }
 
 /// Appends `body` with its header.
-pub fn put_framed(data: &mut Vec<u8>, kind: u8, id: ProposalId, body: &[u8]) {
+pub(crate) fn put_framed(data: &mut Vec<u8>, kind: u8, id: ProposalId, body: &[u8]) {
     data.push(kind);
     data.extend_from_slice(&id.origin.to_le_bytes());
     encode_varint(id.incarnation, data);

@@ -115,7 +115,7 @@ pub(crate) fn start_nodes(dir: &Path) -> Result<Cluster<Node>> {
         let machine = Machine { tallies: Arc::clone(tallies), at: 0 };
         nodes.push(NodeSetup::new(dir.join(id.to_string()), url).found(&urls, machine)?);
     }
-    let leader = nodes[0].wait_leader(PATIENCE);
+    let leader = nodes[0].until_leader(PATIENCE).wait().ok();
     let leader = nodes.iter().find(|node| Some(node.id()) == leader).ok_or("no leader")?;
     let leaders = vec![leader.clone()];
     let traffic = move || {

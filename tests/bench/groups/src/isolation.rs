@@ -187,7 +187,8 @@ impl Scene {
 
     fn catch_up(&self, group: u64) -> Result<()> {
         let index = self.leader(group).vitals().applied;
-        let have_all = self.members(group).all(|node| node.wait_applied(index, PATIENCE));
+        let have_all =
+            self.members(group).all(|node| node.until_applied(index, PATIENCE).wait().is_ok());
         Ok(have_all.then_some(()).ok_or("a follower stays behind")?)
     }
 

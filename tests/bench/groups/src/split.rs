@@ -47,7 +47,7 @@ pub(crate) const SPLIT: Work = Work {
         })?;
         let (noise, mut halves) = (Noise::new(), [Half::default(), Half::default()]);
         for split in 0..splits {
-            let leader = hosts[0].group(FIRST)?.wait_leader(PATIENCE).ok_or("no leader")?;
+            let leader = hosts[0].group(FIRST)?.until_leader(PATIENCE).wait()?;
             let (key, child) = ((splits - split) * KEYS, FIRST + 1 + split);
             split_under_writes(
                 &hosts[host_of(leader) as usize - 1],

@@ -138,7 +138,7 @@ impl DirectNodes {
             }
         }
         connected.get_or_init(|| handlers);
-        let leader = all[0].0.wait_leader(PATIENCE).ok_or("no leader")?;
+        let leader = all[0].0.until_leader(PATIENCE).wait()?;
         let (leader, _) =
             all.iter().find(|(node, _)| node.id() == leader).ok_or("an unknown leader")?;
         Ok(Self { leader: leader.clone(), all })

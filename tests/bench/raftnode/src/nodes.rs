@@ -72,7 +72,7 @@ pub(crate) fn alone(
             Ok(Arc::new(transport))
         },
     )?;
-    node.wait_leader(PATIENCE).ok_or("no leader")?;
+    node.until_leader(PATIENCE).wait()?;
     Ok(node)
 }
 
@@ -133,9 +133,9 @@ impl Nodes {
             all.disks.push(disk);
             all.heartbeats.push(heartbeats);
         }
-        all.nodes
-            .iter()
-            .try_for_each(|node| node.wait_leader(PATIENCE).map(drop).ok_or("no leader"))?;
+        all.nodes.iter().try_for_each(|node| {
+            node.until_leader(PATIENCE).wait().ok().map(drop).ok_or("no leader")
+        })?;
         Ok(all)
     }
 

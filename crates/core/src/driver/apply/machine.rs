@@ -27,7 +27,7 @@ impl<S: StateMachine> Machine<S> {
     }
 
     /// Calls `level_changed` if `level` differs from the last level reported. Call it before each step.
-    pub fn follow_level(&mut self, level: u32) {
+    pub fn set_level(&mut self, level: u32) {
         if self.level != level {
             self.level = level;
             self.state.level_changed(level); // L8

@@ -1,4 +1,5 @@
 //! The answers of other members decide whether a member may start or continue.
+#![expect(deprecated, reason = "tests a released function")]
 
 use oarlock_core::bootstrap::{
     Boot, Place, Unwelcome, boot, check_not_bootstrapped, check_welcome,

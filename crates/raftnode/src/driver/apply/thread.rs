@@ -110,12 +110,12 @@ fn apply_steps<S: StateMachine>(
         let step = apply.step();
         if let Some(asked) = apply.take_fingerprint_request() {
             end_batch(machine, apply)?; // the fingerprint covers every entry before it
-            machine.follow_level(asked.machine_level);
+            machine.set_level(asked.machine_level);
             if let Some(fingerprint) = machine.state.fingerprint() {
                 fingerprint::answer(apply.shared(), asked.index, fingerprint); // O30
             }
         }
-        machine.follow_level(apply.machine_level());
+        machine.set_level(apply.machine_level());
         let Some(step) = step else { return end_batch(machine, apply) };
         let is_awaited = matches!(&step, Step::Command(command) if apply.is_awaited(command));
         let is_unanswered = matches!(step, Step::Command(_)) && !is_awaited;

@@ -1,15 +1,16 @@
-//! Calls that only a leader can make, and questions to the leader.
+//! Calls that only a leader can make, questions to the leader, and changes of the leader.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::{Applied, AskError, ProposeError, ReadError};
+use oarlock_core::{Applied, AskError, ProposeError, ReadError, TransferError};
 
 use super::NodeHandle;
-use crate::Pending;
-use crate::driver::inbox::input::ReadKind;
-use crate::driver::requests::framer::Proposal;
+use crate::driver::inbox::input::{Data, ReadKind};
+use crate::driver::requests::proposal::Proposal;
+use crate::waiter::{Pending, pending};
 
+/// # Leadership
 impl<R: Send + 'static> NodeHandle<R> {
     /// Confirms that this member leads. Resolves with the term, once a majority has confirmed that in a round of
     /// heartbeats that began after this call, and once this member has applied everything that was committed before
@@ -110,5 +111,38 @@ impl<R: Send + 'static> NodeHandle<R> {
         deadline: Instant,
     ) -> Pending<Bytes, AskError> {
         self.shared().ask(question.into(), deadline)
+    }
+
+    /// Transfers leadership to `to`. Resolves when this node sees `to` as the leader. Call it on the leader.
+    #[doc(alias("MoveLeader", "TransferLeadership"))]
+    pub fn transfer_leader(&self, to: u64) -> Pending<(), TransferError> {
+        self.transfer(Some(to))
+    }
+
+    /// Transfers leadership to the voter with the highest [priority](crate::membership::Profile) that could take over
+    /// now, if that is higher than this member's. Otherwise resolves at once. Call it on the leader, for example after
+    /// a preferred member has come back: a leader never transfers its leadership for that reason by itself.
+    /// [`leader`](Self::leader) then names the result.
+    pub fn transfer_to_preferred(&self) -> Pending<(), TransferError> {
+        self.transfer(None)
+    }
+
+    fn transfer(&self, to: Option<u64>) -> Pending<(), TransferError> {
+        let (resolver, pending) = pending();
+        let deadline = self.shared().now()
+            + 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
+        match self.shared().inbox.data(Data::Transfer { to, resolver, deadline }) {
+            Ok(()) => pending.by(deadline),
+            Err(it) => {
+                Pending::ready(Err(it.into_error(TransferError::Busy, TransferError::Stopped)))
+            }
+        }
+    }
+
+    /// Campaigns now instead of waiting for the election timeout. Does nothing on a leader, or on a node that cannot
+    /// lead. With [lease reads](crate::Config::lease_reads), it also does nothing while the leader's lease may be in
+    /// force.
+    pub fn campaign(&self) {
+        let _ = self.shared().inbox.data(Data::Campaign); // best effort: the node is busy, or has ended
     }
 }

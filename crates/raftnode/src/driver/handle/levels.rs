@@ -8,6 +8,7 @@ use oarlock_membership::Levels;
 
 use super::NodeHandle;
 
+/// # Upgrades
 impl<R: Send + 'static> NodeHandle<R> {
     /// The levels in force on this node. A level is a cluster-wide feature version. Proposals may use the levels in
     /// force, which never decrease.
@@ -44,7 +45,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         let is_in_log = shared.gate.lock().rises().in_log().machine >= level;
         let held_back_by = if is_in_log { Vec::new() } else { shared.held_back_by(needed) };
         if held_back_by.is_empty() {
-            let is_reached = shared.wait(Some(timeout), |published| {
+            let is_reached = shared.wait(timeout, |published| {
                 let is_reached = published.cluster.levels().machine >= level;
                 (is_reached || published.end.is_some()).then_some(is_reached)
             });

@@ -15,6 +15,7 @@ use crate::driver::requests::backup::{Backup, BackupRequest};
 use crate::driver::requests::conditions::Condition;
 use crate::waiter::pending;
 
+/// # Snapshots, backups and settings
 impl<R: Send + 'static> NodeHandle<R> {
     /// Takes a snapshot that covers everything that this node knows to be committed, unless such a snapshot exists.
     /// Resolves with the snapshot's index when it is durable. A state machine that keeps its own data is flushed

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use oarlock_core::{Busy, ProposeError};
 
 use super::{NodeHandle, PROPOSAL_BYTES};
-use crate::driver::inbox::InboxError;
 use crate::driver::inbox::input::Data;
-use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::proposal::Proposal;
 use crate::driver::requests::results::{Numbered, Results, deliver};
 use crate::driver::requests::waiters::Waiter;
 
+/// # Many proposals at once
 impl<R: Send + 'static> NodeHandle<R> {
     /// Proposes the data of many callers at once, for front ends that serve many connections in one thread. This takes
     /// one lock and one wake-up for all proposals. The results of a state machine that
@@ -100,10 +100,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         } else {
             shared.inbox.requests(requests)
         };
-        let error = match reason {
-            InboxError::Full => ProposeError::Busy(Busy::Requests),
-            InboxError::Closed => ProposeError::Stopped,
-        };
+        let error = reason.into_error(ProposeError::Busy, ProposeError::Stopped);
         for (_, waiter, error) in not_registered {
             if let Waiter::Numbered(numbered) = waiter {
                 refused.push((numbered, Err(error)));

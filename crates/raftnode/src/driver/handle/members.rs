@@ -5,40 +5,25 @@ use std::sync::Arc;
 use oarlock_core::ChangeMembersError;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_membership::record::ConfChangeTransition;
-use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Member, Profile};
+use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Profile};
 use oarlock_transport::{PeerError, Transport};
 use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::NodeHandle;
-use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::proposal::Proposal;
 use crate::driver::requests::waiters::Waiter;
 use crate::waiter::{Pending, pending};
 
+/// # Changing the members
 impl<R: Send + 'static> NodeHandle<R> {
-    /// Adds a member as a learner that is promoted to a voter automatically. Resolves when the member has been added as
-    /// a learner. Start the member then.
-    ///
-    /// The cluster records that the member is to be promoted, and promotes it when it has caught up, whichever member
-    /// leads by then, and also after restarts. A member that never starts never counts for the majority. It does count
-    /// for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you add the
-    /// next member, call [`until_voter`](Self::until_voter). If the member never becomes a voter,
-    /// [`Status::links`](crate::Status::links) says whether it is connected, or why it is refused.
-    ///
-    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
-    /// [`Levels::ALL`](crate::Levels::ALL).
-    pub fn add_voter(&self, member: Member) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.request_change(ChangeRequest::add_future_voter(member))
-    }
-
     /// Makes a voter a learner. If that voter leads, it transfers its leadership first.
     ///
     /// This does not check that a majority of the remaining voters is running, so call [`Cluster::ready_to_remove`]
     /// first. While the cluster has its limit of learners, the demotion is refused with
     /// [`TooManyLearners`](crate::membership::ChangeError::TooManyLearners).
     ///
-    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
-    /// [`Levels::ALL`](crate::Levels::ALL).
+    /// Needs library level 3, as [`add_voter`](Self::add_voter) does.
     pub fn demote(&self, id: u64) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeRequest::demote(id))
     }
@@ -46,30 +31,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Publishes this member's priority as a leader and its labels, which every member then finds in
     /// [`Cluster::profile`]. The node retries until the cluster has them, whatever this call returns.
     ///
-    /// Needs library level 3: start every member with [`Config::max_levels`](crate::Config::max_levels) at
-    /// [`Levels::ALL`](crate::Levels::ALL).
+    /// Needs library level 3, as [`add_voter`](Self::add_voter) does.
     pub fn publish_profile(&self, profile: Profile) -> Pending<Arc<Cluster>, ChangeMembersError> {
         *self.shared().profile.lock() = Some(profile.clone());
         self.propose_update(AttributeUpdate::Profile { member: self.id(), profile })
-    }
-
-    /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
-    /// proposed. A leader that is to be removed transfers its leadership first.
-    ///
-    /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
-    /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was
-    /// never started, and this method does not check that. To make etcd's checks, first call
-    /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
-    /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
-    ///
-    /// Raft allows one change at a time, so wait for each before you request the next, or combine them with
-    /// [`change_members_jointly`](Self::change_members_jointly). While an earlier change is uncommitted, which may last
-    /// for ever, the next is refused with [`ConfChangePending`](crate::ProposeError::ConfChangePending). The refused
-    /// change has no effect, so retry it later. Up to 64 changes can wait at the leader, but only while the earlier
-    /// change is committed and not yet applied, or during a change of the leader or the levels.
-    #[doc(alias("conf_change", "propose_conf_change", "ConfChange"))]
-    pub fn change_members(&self, change: Change) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.request_change(ChangeEntry::new(change))
     }
 
     /// Makes several changes as one, by joint consensus (Raft thesis, section 4.3). Meanwhile every decision needs a

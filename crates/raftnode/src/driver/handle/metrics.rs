@@ -14,7 +14,7 @@ use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::state::NodeState;
 use crate::driver::state::histograms::Histograms;
 
-mod page;
+pub(super) mod page;
 use page::{Page, Reading};
 
 /// The metrics of a node, from [`NodeHandle::metrics`]. `to_string` gives their present values in Prometheus's text
@@ -54,6 +54,7 @@ pub struct Metrics {
     descriptions: Arc<[Desc]>,
 }
 
+/// # Metrics
 impl<R: Send + 'static> NodeHandle<R> {
     /// This node's metrics for Prometheus. They need no [`Observer`](crate::Observer), so yours stays in place.
     ///

@@ -152,7 +152,7 @@ mod tests {
 
     fn park(in_iteration: fn(&Inbox) -> Option<Instant>) -> (Arc<ParkedNode>, JoinHandle<()>) {
         let node = Arc::new(ParkedNode {
-            inbox: Inbox::new(100),
+            inbox: Inbox::new(100, None),
             iterations: Mutex::default(),
             in_iteration,
         });

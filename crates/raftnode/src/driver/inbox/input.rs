@@ -18,7 +18,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use crate::driver::requests::backup::BackupRequest;
 use crate::driver::requests::conditions::{Condition, ConditionWaiter};
-use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::proposal::Proposal;
 use crate::waiter::Resolver;
 
 /// Reports of the node's own threads, and of the transport's callbacks. The inbox never refuses them. Large parts of

@@ -1,4 +1,4 @@
-//! A supported node postpones its ticks while entries keep coming (H25).
+//! A hosted node whose peers are known to be alive postpones its ticks while entries keep coming (H25).
 //!
 //! A tick costs as much as a write, and its heartbeats as much again. So the slower the writes of many groups were, the
 //! more each would pay for ticks, and overload would feed itself.
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Ends a pass of a node that is awake.
-    pub(super) fn follow_flow(&mut self) {
+    pub(super) fn postpone_ticks(&mut self) {
         let (config, now, vitals) = (&self.shared.config, self.now, self.core.vitals());
         let position = (self.core.log_bounds().1, vitals.commit);
         let has_progress = std::mem::replace(&mut self.flow.position, position) != position;
@@ -81,7 +81,7 @@ impl Node {
         let interval = config.heartbeat_interval;
         if has_progress {
             let intervals = self.allowed_intervals();
-            if intervals > self.max_intervals() && !self.writes.is_empty() {
+            if intervals > self.max_intervals() && self.backlog.is_writing() {
                 // A commit index that waited for so late a tick would count as a stalled write.
                 self.shared.runtime.wake(Work::Write);
             }

@@ -1,16 +1,17 @@
-//! Passes the tasks of the [`Compactor`](oarlock_core::driver::snapshot::Compactor) to the other threads.
+//! Passes the tasks of the [`Compactor`] to the other threads.
 
 use std::time::{Duration, Instant};
 
-use oarlock_core::driver::snapshot::{CompactionTask, SnapshotNotice, Written};
+use oarlock_core::driver::snapshot::{CompactionTask, Compactor, SnapshotNotice, Written};
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{NodeError, Role, WaitError};
+use oarlock_core::{Core, NodeError, Role, WaitError};
 
 use super::Node;
 use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::requests::conditions::Condition;
-use crate::driver::snapshots;
+use crate::driver::snapshots::{self, SnapshotRequests};
+use crate::driver::state::NodeState;
 
 /// The pause between two compactions on a full disk doubles from the first up to the second.
 const FIRST_FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
@@ -18,9 +19,31 @@ const MAX_FULL_DISK_PAUSE: Duration = Duration::from_secs(30);
 /// The longest pause after further entries, where commands can free space.
 const LATER_ENTRY_PAUSE: Duration = Duration::from_secs(4);
 
+/// The state of this member's snapshots and compactions.
+pub(super) struct Compaction {
+    pub(super) compactor: Compactor,
+    /// Whether to try a compaction. One that other members hold back is tried again at each tick.
+    is_due: bool,
+    /// Followers that need a newer snapshot than the present ones.
+    requests: SnapshotRequests,
+    /// Set while the disk is nearly full.
+    full_disk: Option<FullDiskCompaction>,
+}
+
+impl Compaction {
+    pub(super) fn new(shared: &NodeState, core: &Core) -> Self {
+        let compactor = Compactor::new(shared.config.clone(), core, shared.keeps_own_data);
+        Self { compactor, is_due: false, requests: SnapshotRequests::default(), full_disk: None }
+    }
+
+    pub(super) const fn request(&mut self) {
+        self.is_due = true;
+    }
+}
+
 /// The last attempt to compact the log on a disk that is nearly full.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FullDiskCompaction {
+struct FullDiskCompaction {
     at: Instant,
     /// The pause until the next attempt.
     pause: Duration,
@@ -29,6 +52,16 @@ pub(super) struct FullDiskCompaction {
 }
 
 impl Node {
+    pub(super) fn compact_if_due(&mut self) -> Result<(), NodeError> {
+        if !std::mem::take(&mut self.compaction.is_due) {
+            return Ok(());
+        }
+        let (compactor, sent) = (&mut self.compaction.compactor, self.out.snapshots.oldest());
+        compactor.drop_unneeded_content(&mut self.core, sent);
+        compactor.compact(&mut self.core, sent)?;
+        self.begin_compaction_tasks()
+    }
+
     pub(super) fn request_snapshot(&self, index: u64) {
         if index > self.core.snapshot_index() {
             self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Covering(index)));
@@ -38,7 +71,7 @@ impl Node {
     /// Has a snapshot written for a follower that none of the present ones helps.
     pub(super) fn want_snapshot_for(&mut self, follower: u64) {
         if self.shared.runtime.may_take_snapshot_for(follower)
-            && self.snapshot_requests.request(follower, self.shared.now())
+            && self.compaction.requests.request(follower, self.shared.now())
         {
             let to = self.shared.member_label(follower);
             log::info!(
@@ -63,15 +96,15 @@ impl Node {
 
     pub(super) fn request_compaction(&mut self, index: u64) {
         self.request_snapshot(index);
-        self.compactor.allow(index);
-        self.is_compaction_due = true;
+        self.compaction.compactor.allow(index);
+        self.compaction.request();
     }
 
     /// Compacts the log while the disk is nearly full (O50). A host does that for its longest logs, and warns once.
     ///
     /// One attempt is not enough: the entries that fill the last segment may not be applied yet, or the snapshot may
     /// fail.
-    pub(super) fn follow_space(&mut self) {
+    pub(super) fn compact_if_disk_full(&mut self) {
         if let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) {
             let (id, me) = (Hex(self.shared.id), self.shared.own_label());
             if is_full {
@@ -79,13 +112,13 @@ impl Node {
             } else {
                 log::info!(id:%; "the disk of member {me} has room again");
             }
-            self.full_disk_compaction = is_full.then(|| FullDiskCompaction {
+            self.compaction.full_disk = is_full.then(|| FullDiskCompaction {
                 at: self.shared.now(),
                 pause: Duration::ZERO,
                 index: 0,
             });
         }
-        let Some(FullDiskCompaction { at, pause, index }) = self.full_disk_compaction else {
+        let Some(FullDiskCompaction { at, pause, index }) = self.compaction.full_disk else {
             return;
         };
         // A later entry may have made the state small enough for its snapshot.
@@ -93,14 +126,14 @@ impl Node {
         if at + if frees_space { pause.min(LATER_ENTRY_PAUSE) } else { pause } <= self.shared.now()
         {
             let pause = (2 * pause).clamp(FIRST_FULL_DISK_PAUSE, MAX_FULL_DISK_PAUSE);
-            self.full_disk_compaction =
+            self.compaction.full_disk =
                 Some(FullDiskCompaction { at: self.shared.now(), pause, index: self.applied() });
             self.request_compaction(self.applied());
         }
     }
 
     pub(super) fn begin_compaction_tasks(&mut self) -> Result<(), NodeError> {
-        while let Some(task) = self.compactor.poll_task() {
+        while let Some(task) = self.compaction.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {
                     self.submit(WriteJob::Mark { mark: Box::new(mark), announcement })?;
@@ -121,7 +154,7 @@ impl Node {
     fn snapshot_ended(&mut self, written: Option<Written>) {
         let Some(Written { index, len }) = written else {
             // Followers that waited for this one have to ask again.
-            self.snapshot_requests = snapshots::SnapshotRequests::default();
+            self.compaction.requests = SnapshotRequests::default();
             return;
         };
         let id = Hex(self.shared.id);
@@ -129,7 +162,7 @@ impl Node {
             log::info!(id:%, index; "the state machine's own data is durable up to entry {index}");
         } else {
             log::info!(id:%, index, bytes = len; "a snapshot of the state at entry {index} is complete: {len} bytes");
-            self.snapshot_requests.offered();
+            self.compaction.requests.offered();
         }
         self.shared.subscribers.update(|now| now.snapshot_taken = index);
     }
@@ -148,9 +181,9 @@ impl Node {
     }
 
     pub(super) fn snapshot_failed(&mut self) {
-        self.snapshot_requests.failed(self.shared.now());
+        self.compaction.requests.failed(self.shared.now());
         let covered = self.core.snapshot_index();
-        self.conditions.answer(|condition| match condition {
+        self.callers.conditions.answer(|condition| match condition {
             Condition::Snapshot(index) | Condition::Compacted(index) if index > covered => {
                 Some(Err(WaitError::SnapshotFailed))
             }

@@ -7,13 +7,35 @@ use oarlock_core::driver::COMPARISON_LEVEL;
 use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use super::Node;
+use crate::driver::state::NodeState;
 
 /// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
 const TRIES: u32 = 5;
 
+pub(super) struct Comparisons {
+    /// When this node, if it leads then, begins the next comparison.
+    next: Instant,
+    fingerprint: Option<OwnFingerprint>,
+}
+
+impl Comparisons {
+    pub(super) fn new(shared: &NodeState) -> Self {
+        Self { next: shared.after(shared.config.comparison_interval), fingerprint: None }
+    }
+
+    pub(super) const fn begin_at(&mut self, time: Instant) {
+        self.next = time;
+    }
+
+    /// Whether no fingerprint waits for its place in the log.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.fingerprint.is_none()
+    }
+}
+
 /// This member's fingerprint of the state at entry `index`, until the log holds it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OwnFingerprint {
+struct OwnFingerprint {
     index: u64,
     value: u64,
     tries: u32,
@@ -24,10 +46,10 @@ impl Node {
     /// Begins a comparison when one is due, on a leader of several members that know such entries.
     pub(super) fn begin_comparison(&mut self, now: Instant) {
         let interval = self.shared.config.comparison_interval;
-        if interval.is_zero() || now < self.next_comparison {
+        if interval.is_zero() || now < self.comparisons.next {
             return;
         }
-        self.next_comparison = self.shared.after(interval); // on followers too, which may lead by then
+        self.comparisons.next = self.shared.after(interval); // on followers too, which may lead by then
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone
@@ -39,12 +61,13 @@ impl Node {
     }
 
     pub(super) fn on_fingerprint(&mut self, index: u64, value: u64) {
-        self.fingerprint = Some(OwnFingerprint { index, value, tries: 0, due: self.shared.now() });
+        self.comparisons.fingerprint =
+            Some(OwnFingerprint { index, value, tries: 0, due: self.shared.now() });
     }
 
     /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before.
     pub(super) fn propose_fingerprint(&mut self, now: Instant) {
-        let Some(own) = self.fingerprint.take_if(|own| own.due <= now) else { return };
+        let Some(own) = self.comparisons.fingerprint.take_if(|own| own.due <= now) else { return };
         let is_missing = self.shared.read(|published| {
             let known = &published.comparison;
             known.index == own.index && !known.answered.contains(&self.shared.id)
@@ -52,7 +75,8 @@ impl Node {
         if is_missing && own.tries < TRIES {
             self.propose_step(ComparisonStep::Answer { index: own.index, fingerprint: own.value });
             let due = self.shared.after(self.shared.config.effective_request_timeout());
-            self.fingerprint = Some(OwnFingerprint { tries: own.tries + 1, due, ..own });
+            self.comparisons.fingerprint =
+                Some(OwnFingerprint { tries: own.tries + 1, due, ..own });
         }
     }
 

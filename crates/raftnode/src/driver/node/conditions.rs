@@ -11,7 +11,7 @@ use crate::driver::requests::conditions::{Condition, ConditionWaiter};
 
 impl Node {
     pub(super) fn on_wait(&mut self, condition: Condition, waiter: ConditionWaiter) {
-        if self.conditions.len() >= self.shared.config.max_waiting_proposals {
+        if self.callers.conditions.len() >= self.shared.config.max_waiting_proposals {
             return waiter.resolver.resolve(Err(WaitError::Busy(Busy::Requests)));
         }
         let commit = self.core.vitals().commit;
@@ -26,20 +26,20 @@ impl Node {
             | Condition::CaughtUp { .. }
             | Condition::Applied(_) => {}
         }
-        self.conditions.add(condition, waiter, self.shared.now());
+        self.callers.conditions.add(condition, waiter, self.shared.now());
     }
 
     pub(super) fn on_backup(&mut self, request: Arc<BackupRequest>) {
-        if self.backups.len() >= self.shared.config.max_waiting_proposals {
+        if self.callers.backups.len() >= self.shared.config.max_waiting_proposals {
             return request.resolve(Err(WaitError::Busy(Busy::Requests)));
         }
         self.tell_apply(ApplyJob::Backup(Arc::downgrade(&request)));
-        self.backups.push(request);
+        self.callers.backups.push(request);
     }
 
     pub(super) fn answer_conditions(&mut self) {
         let applied = self.applied();
-        self.conditions.answer(|condition| outcome(condition, &mut self.core, applied));
+        self.callers.conditions.answer(|condition| outcome(condition, &mut self.core, applied));
     }
 }
 

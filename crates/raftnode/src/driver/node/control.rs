@@ -22,12 +22,12 @@ impl Node {
             Control::WriteFailed(error) => return Err(error.into()),
             Control::Fetched { fetch, entries } => {
                 if fetch.is_to_apply() {
-                    self.reading = None;
+                    self.backlog.reading = None;
                 }
                 self.core.handle_fetched(fetch, entries)?;
             }
             Control::Applied { index, bytes } => {
-                self.unapplied = self.unapplied.saturating_sub(bytes);
+                self.backlog.note_applied(bytes);
                 self.core.handle_applied(index);
                 self.publish();
                 self.answer_reads();
@@ -37,14 +37,19 @@ impl Node {
             }
             Control::Members { entry, reply } => {
                 ready_loop::apply_members(self, *entry, |node, members| {
-                    node.follow_levels();
+                    node.publish_levels();
                     // The channel holds the only answer; an error means that the apply loop has ended.
                     let _ = reply.try_send(members);
                 })?;
             }
             Control::SnapshotTaken { mark, announcement } => {
                 let sent = self.out.snapshots.oldest();
-                self.compactor.snapshot_written(&mut self.core, *mark, announcement, sent)?;
+                self.compaction.compactor.snapshot_written(
+                    &mut self.core,
+                    *mark,
+                    announcement,
+                    sent,
+                )?;
                 self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
@@ -53,13 +58,18 @@ impl Node {
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();
-                self.compactor.snapshot_marked(&mut self.core, *mark, announcement, sent)?;
+                self.compaction.compactor.snapshot_marked(
+                    &mut self.core,
+                    *mark,
+                    announcement,
+                    sent,
+                )?;
                 self.begin_compaction_tasks()?;
             }
             Control::Reconfigured => {
                 self.settings = self.shared.settings.lock().clone();
                 self.core.reconfigure(&self.settings);
-                self.compactor.settings = self.settings.clone();
+                self.compaction.compactor.settings = self.settings.clone();
                 self.tell_apply(ApplyJob::Reconfigured);
             }
             Control::SnapshotSent { to, index, ok } => {
@@ -89,14 +99,10 @@ impl Node {
                 if matches!(reason, Unwelcome::Removed { .. }) {
                     self.removal_reported();
                 } else {
-                    self.ending.get_or_insert(NodeEnd::Failed(Arc::new(reason.into())));
+                    self.ending.end(NodeEnd::Failed(Arc::new(reason.into())));
                 }
             }
-            Control::Failed(error) => {
-                if !matches!(self.ending, Some(NodeEnd::Failed(_))) {
-                    self.ending = Some(NodeEnd::Failed(error)); // the first is the reason
-                }
-            }
+            Control::Failed(error) => self.ending.end(NodeEnd::Failed(error)),
             Control::Acknowledged { term, hello } => self.core.handle_hello(term, &hello),
             Control::Stop { transfer_until } => self.on_stop(transfer_until),
         }
@@ -110,19 +116,19 @@ impl Node {
         announcement: bytes::Bytes,
     ) -> Result<(), NodeError> {
         let index = mark.index;
-        self.restoring = false;
+        self.backlog.is_restoring = false;
         log::info!(
             id:% = Hex(self.shared.id), index;
             "the state was replaced by the leader's snapshot of entry {index}"
         );
-        self.compactor.restored(
+        self.compaction.compactor.restored(
             &mut self.core,
             mark,
             head,
             announcement,
             self.out.snapshots.oldest(),
         );
-        self.follow_levels();
+        self.publish_levels();
         self.on_events()?;
         self.publish();
         self.answer_reads();

@@ -8,10 +8,9 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
 use oarlock_transport::Refusal;
 
-use super::timers::LINGER;
 use super::{Node, status};
 use crate::driver::inbox::input::{Data, ReadKind};
-use crate::driver::requests::framer::Proposal;
+use crate::driver::requests::proposal::Proposal;
 use crate::waiter::Resolver;
 
 impl Node {
@@ -30,7 +29,7 @@ impl Node {
                         self.propose(proposal, deadline);
                     }
                 }
-                Data::Message { .. } if self.is_flooded() => {
+                Data::Message { .. } if self.backlog.is_flooded(&self.settings) => {
                     self.shared.counters.messages_shed.add(1);
                 }
                 Data::Message { from, mut message } => {
@@ -46,14 +45,14 @@ impl Node {
                 Data::Forward { from, forward } => self.core.handle_forward(from, forward),
                 Data::ForwardReply { from, reply } => self.core.handle_forward_reply(from, &reply),
                 Data::Read { resolver, deadline, kind } => self.read(resolver, deadline, kind),
-                Data::Transfer { resolver, .. } if self.transfers.is_full() => {
+                Data::Transfer { resolver, .. } if self.callers.transfers.is_full() => {
                     resolver.resolve(Err(TransferError::Busy(Busy::Requests)));
                 }
                 Data::Transfer { to, resolver, deadline } => {
                     let to = to.unwrap_or_else(|| self.core.preferred_leader());
                     match self.core.handle_transfer(to) {
                         Ok(()) if to == self.shared.id => resolver.resolve(Ok(())),
-                        Ok(()) => self.transfers.take(to, resolver, deadline),
+                        Ok(()) => self.callers.transfers.take(to, resolver, deadline),
                         Err(error) => resolver.resolve(Err(error)),
                     }
                 }
@@ -69,7 +68,8 @@ impl Node {
                     self.after_ticks();
                 }
                 Data::Status(reply) => {
-                    let mut status = status(&self.core, &self.shared, &self.out, self.unapplied);
+                    let mut status =
+                        status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
                     status.disk_stalled |= self.disks.is_stalled;
                     self.shared
                         .publish(|published| published.status = Some(Box::new(status.clone())));
@@ -97,7 +97,7 @@ impl Node {
                 self.core.handle_propose([forward]);
             }
             Proposal::AtLevel(forward, level) => {
-                self.awaiting_level.push((forward, level, deadline));
+                self.callers.awaiting_level.push((forward, level, deadline));
                 if self.core.cluster().levels().library >= level {
                     self.propose_at_level(self.shared.now());
                 }
@@ -117,17 +117,17 @@ impl Node {
         if kind == ReadKind::Leadership {
             let leader = self.core.vitals().leader;
             leads_in = self.core.leads_in();
-            self.reads.note_leadership(leads_in, leader);
+            self.callers.reads.note_leadership(leads_in, leader);
             if leads_in.is_none() {
                 return resolver.resolve(Err(ReadError::NotLeader { leader }));
             }
         }
-        let Some(token) = self.reads.take(resolver, deadline, leads_in) else { return };
+        let Some(token) = self.callers.reads.take(resolver, deadline, leads_in) else { return };
         let index = if kind == ReadKind::Lease { self.core.lease_read() } else { None };
         match index {
             Some(index) => {
                 self.shared.counters.reads_by_lease.add(1);
-                self.reads.confirm(vec![token], index);
+                self.callers.reads.confirm(vec![token], index);
                 self.answer_reads(); // at once, if that is applied
             }
             None => self.core.handle_read(token),
@@ -167,7 +167,7 @@ impl Node {
 
     /// A peer refused a connection. If it says that this member was removed, and can know that, the node ends (O19).
     fn on_refusal(&mut self, peer: u64, refusal: &Refusal) {
-        if self.removed_until.is_none()
+        if !self.ending.is_removed()
             && admission::must_stop(refusal, peer, &self.core, &self.shared.config)
         {
             let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
@@ -184,9 +184,9 @@ impl Node {
     /// to pass the answer on before the node ends.
     pub(super) fn removal_reported(&mut self) {
         if self.core.answer_own_removal() {
-            self.removed_until.get_or_insert(self.shared.now() + LINGER);
-        } else if self.removed_until.is_none() {
-            self.ending.get_or_insert(NodeEnd::Removed);
+            self.ending.note_removal(self.shared.now());
+        } else if !self.ending.is_removed() {
+            self.ending.end(NodeEnd::Removed);
         }
     }
 }

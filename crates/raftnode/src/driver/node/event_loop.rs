@@ -72,7 +72,7 @@ impl Node {
         for control in control.drain(..) {
             self.on_control(control)?;
         }
-        self.follow_space();
+        self.compact_if_disk_full();
         self.on_data(data);
         self.on_time(self.now);
         self.poll()
@@ -96,7 +96,7 @@ impl LoopState {
             Ok::<_, NodeError>(node.next_wake())
         }));
         self.end = match worked {
-            Ok(Ok(wake)) if node.ending.is_none() => return Some(wake),
+            Ok(Ok(wake)) if !node.ending.is_due() => return Some(wake),
             Ok(Ok(_)) => node.ending.take(),
             Ok(Err(error)) => Some(NodeEnd::Failed(Arc::new(error))),
             Err(panic) => {

@@ -12,7 +12,6 @@ use oarlock_core::{
 use oarlock_logstore::LogError;
 
 use super::Node;
-use super::timers::LINGER;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::state::Published;
 
@@ -48,7 +47,7 @@ impl Node {
                         id:% = Hex(self.shared.id);
                         "this member, {me}, was removed from the cluster, so its node stops"
                     );
-                    self.removed_until = Some(self.shared.now() + LINGER);
+                    self.ending.note_removal(self.shared.now());
                     self.core.refuse_waiting(&ProposeError::NotMember);
                 }
                 Event::Disagreement { index, reason } => {
@@ -77,12 +76,10 @@ impl Node {
             );
         }
         self.core.refuse_waiting(&ProposeError::Quarantined);
-        self.reads.refuse_all(&ReadError::Quarantined);
+        self.callers.reads.refuse_all(&ReadError::Quarantined);
         let Some(verdict) = verdict else { return Ok(()) };
         if self.shared.ends_at_lost_entries && matches!(verdict, Verdict::LostEntries { .. }) {
-            self.ending.get_or_insert(NodeEnd::Failed(Arc::new(
-                Unwelcome::by_verdict(id, verdict).into(),
-            )));
+            self.ending.end(NodeEnd::Failed(Arc::new(Unwelcome::by_verdict(id, verdict).into())));
         }
         self.submit(WriteJob::Verdict(verdict)) // M19
     }
@@ -126,7 +123,7 @@ impl Node {
 
     fn members_changed(&mut self) -> Result<(), NodeError> {
         let before = self.shared.cluster();
-        self.follow_members();
+        self.publish_members();
         let cluster = Arc::clone(self.core.cluster());
         for member in cluster.members() {
             if before.member(member.id).is_none() {
@@ -150,7 +147,7 @@ impl Node {
 
     /// Publishes the data directory ids of the log, and checks the peers again that were admitted with others (M1). The
     /// leader stays connected: the rest of its log may name its present directory.
-    pub(super) fn follow_births(&self) {
+    pub(super) fn publish_directory_ids(&self) {
         let births = self.core.known_births();
         if self.shared.read(|published| published.births == births) {
             return;
@@ -163,10 +160,10 @@ impl Node {
         }
     }
 
-    pub(super) fn follow_members(&mut self) {
+    pub(super) fn publish_members(&mut self) {
         let cluster = Arc::clone(self.core.cluster());
         let transport = Arc::clone(self.out.transport());
-        self.follow_births();
+        self.publish_directory_ids();
         let removed = self.core.gone().clone();
         self.out.peers.follow(self.shared.id, &*transport, &cluster, &removed);
         self.shared.links.keep(|id| self.out.peers.contains(id));
@@ -201,11 +198,11 @@ impl Node {
         });
         let has_difference = |published: &Published| published.comparison.difference.is_some();
         if vitals.role == Role::Leader && self.shared.read(has_difference) {
-            self.next_comparison = self.shared.now(); // the last leader may not have acted on it (O30)
+            self.comparisons.begin_at(self.shared.now()); // the last leader may not have acted on it (O30)
         }
         self.shared.observer.role_changed(&vitals);
-        self.transfers.leader(leader);
-        self.reads.note_leadership(self.core.leads_in(), leader); // O31
+        self.callers.transfers.leader(leader);
+        self.callers.reads.note_leadership(self.core.leads_in(), leader); // O31
         if self.shared.questions.any() {
             self.send_due_questions(self.shared.now());
         }

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use oarlock_core::NodeEnd;
+use oarlock_wire::Framer;
 
 use super::Node;
 use super::event_loop::{LoopState, guard_stop};
-use crate::driver::requests::framer::Framer;
 use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::runtime::{Memory, Work};
 use crate::driver::state::NodeState;
@@ -34,17 +34,17 @@ impl HostedLoop {
     pub(crate) fn pass(&mut self, is_released: impl FnOnce() -> bool) -> Option<Instant> {
         let due = self.state.guarded(|node, arrivals| {
             node.iterate(arrivals)?;
-            node.follow_liveness()?;
+            node.update_liveness()?;
             if node.sleep.is_asleep {
                 node.trim();
                 arrivals.trim();
             } else {
-                node.follow_flow();
+                node.postpone_ticks();
             }
-            node.follow_budget();
+            node.update_budget();
             node.shared
                 .is_asleep
-                .store(node.sleep.is_asleep && node.ending.is_none(), Ordering::Relaxed);
+                .store(node.sleep.is_asleep && !node.ending.is_due(), Ordering::Relaxed);
             Ok(())
         });
         if due.is_some() {
@@ -97,20 +97,20 @@ impl Node {
     fn trim(&mut self) {
         self.core.trim();
         self.held.trim();
-        self.reads.trim();
+        self.callers.reads.trim();
         self.waiters.trim();
         self.shared.inbox.trim();
         self.threads.writer.trim();
-        self.writes.shrink_to_fit();
+        self.backlog.trim();
         self.proposals = Framer::default();
     }
 
     /// Tells the runtime what the node holds, and takes over the limits that it returns.
-    fn follow_budget(&mut self) {
-        let backlog = self.unsynced + self.unapplied + self.waiters.bytes() as u64;
+    fn update_budget(&mut self) {
+        let backlog = self.backlog.bytes() + self.waiters.bytes() as u64;
         let allowed = self.shared.runtime.budget(Memory::new(self.core.cached_bytes(), backlog));
         self.core.limit_cache(allowed.cache.min(self.settings.tail_cache_bytes));
         self.shared.limit_pending_bytes(allowed.backlog);
-        self.backlog_budget = allowed.backlog;
+        self.backlog.set_budget(allowed.backlog);
     }
 }

@@ -20,15 +20,16 @@ impl Node {
     /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
     /// at once if a member says that it does not read the level.
     pub(super) fn propose_at_level(&mut self, now: Instant) {
-        if self.awaiting_level.is_empty() {
+        if self.callers.awaiting_level.is_empty() {
             return;
         }
         let levels = self.core.cluster().levels();
         let awaited: BTreeSet<u32> =
-            self.awaiting_level.iter().map(|(_, level, _)| *level).collect();
+            self.callers.awaiting_level.iter().map(|(_, level, _)| *level).collect();
         for library in awaited {
             if library <= levels.library {
-                let ready = self.awaiting_level.extract_if(.., |(_, level, _)| *level == library);
+                let ready =
+                    self.callers.awaiting_level.extract_if(.., |(_, level, _)| *level == library);
                 self.core.handle_propose(ready.map(|(forward, ..)| forward));
                 continue;
             }
@@ -36,9 +37,11 @@ impl Node {
             let held_back_by = self.shared.held_back_by(needed);
             let is_blocked = held_back_by.iter().any(|member| member.reads.is_some());
             let error = LevelError::new(needed, levels, held_back_by);
-            for (forward, ..) in self.awaiting_level.extract_if(.., |(_, level, deadline)| {
-                *level == library && (is_blocked || *deadline <= now)
-            }) {
+            for (forward, ..) in
+                self.callers.awaiting_level.extract_if(.., |(_, level, deadline)| {
+                    *level == library && (is_blocked || *deadline <= now)
+                })
+            {
                 self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
             }
         }
@@ -65,12 +68,11 @@ impl Node {
 
     /// Publishes the levels if the log or its applied part has reached others. From then on, they decide which peers
     /// are admitted, and what is sent to them (L2).
-    pub(super) fn follow_levels(&mut self) {
-        if self.rises == *self.core.rises() {
+    pub(super) fn publish_levels(&mut self) {
+        if !self.last_published.update_rises(self.core.rises()) {
             return;
         }
-        self.rises.clone_from(self.core.rises());
-        self.shared.gate.lock().follow(&self.rises);
+        self.shared.gate.lock().follow(self.core.rises());
         let cluster = Arc::clone(self.core.cluster());
         let levels = cluster.levels();
         let before = self.shared.read(|published| published.cluster.levels());

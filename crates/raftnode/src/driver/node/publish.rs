@@ -19,11 +19,13 @@ pub(super) struct Publisher {
     last: Vec<ProposalId>,
     /// The commit index when a leader was first known. Entries up to there may contain this member's attributes.
     replay: Option<u64>,
+    /// Whether the configured peer URLs were compared with those that the cluster lists.
+    pub(super) has_compared_urls: bool,
 }
 
 impl Publisher {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { due: now, last: Vec::new(), replay: None }
+        Self { due: now, last: Vec::new(), replay: None, has_compared_urls: false }
     }
 }
 
@@ -45,7 +47,10 @@ impl Node {
 
     /// Publishes this member's attributes, and the id of its data directory, if the applied cluster has others.
     pub(super) fn publish_attributes(&mut self, now: Instant) {
-        if now < self.publisher.due || self.leaving.is_some() || !self.core.is_driven() {
+        if now < self.publisher.due
+            || self.ending.hand_over_until.is_some()
+            || !self.core.is_driven()
+        {
             return;
         }
         let vitals = self.core.vitals();

@@ -39,11 +39,7 @@ impl Node {
             self.raise_levels(); // before the first proposal (M11)
         }
         ready_loop::drain(self)?;
-        if std::mem::take(&mut self.is_compaction_due) {
-            self.compactor.drop_unneeded_content(&mut self.core, self.out.snapshots.oldest());
-            self.compactor.compact(&mut self.core, self.out.snapshots.oldest())?;
-            self.begin_compaction_tasks()?;
-        }
+        self.compact_if_due()?;
         self.on_events()?;
         self.publish();
         self.answer_conditions();
@@ -52,15 +48,12 @@ impl Node {
 
     /// The writer has made the persist stages up to `number` durable.
     pub(super) fn persisted(&mut self, number: u64) {
-        while let Some(&(first, _, bytes)) = self.writes.front()
-            && first <= number
-        {
-            self.writes.pop_front();
-            self.unsynced -= bytes;
-        }
+        self.backlog.end_writes(number);
         ready_loop::persisted(self, number);
         let by_writer = &self.shared.acknowledged_by_writer;
-        if self.writes.is_empty() && by_writer.load(Ordering::Relaxed) > self.core.durable_index() {
+        if !self.backlog.is_writing()
+            && by_writer.load(Ordering::Relaxed) > self.core.durable_index()
+        {
             by_writer.store(0, Ordering::Relaxed); // a later leader has replaced these entries
         }
     }
@@ -75,10 +68,9 @@ impl Driver for Node {
     }
 
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
-        self.follow_levels(); // before anything is sent
-        if self.unapplied_births != self.core.unapplied_births() {
-            self.unapplied_births = self.core.unapplied_births().to_vec();
-            self.follow_births();
+        self.publish_levels(); // before anything is sent
+        if self.last_published.update_births(self.core.unapplied_births()) {
+            self.publish_directory_ids();
         }
         if !self.ticker.is_inert() {
             self.delayed_ack.withhold(effects);
@@ -101,37 +93,36 @@ impl Driver for Node {
     fn publish(&mut self) {
         let mut vitals = self.core.vitals();
         vitals.applied = self.applied();
-        let established = self.leadership.0.filter(|term| self.core.leads_in() == Some(*term));
+        let established =
+            self.last_published.leads_in().filter(|term| self.core.leads_in() == Some(*term));
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();
         let current = (vitals, self.core.durable_index(), leads_alone, self.core.history());
-        if self.last_published != Some(current) {
-            self.last_published = Some(current);
+        if self.last_published.update_progress(current) {
             self.waiters.note_progress(&vitals);
             self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone, it.history) = current);
         }
-        if std::mem::replace(&mut self.leadership, leadership) != leadership {
+        if self.last_published.update_leadership(leadership) {
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
         }
     }
 
     fn reads_confirmed(&mut self, reads: ReadsConfirmed) {
-        self.reads.confirm(reads.tokens, reads.index);
+        self.callers.reads.confirm(reads.tokens, reads.index);
         self.answer_reads();
     }
 
-    /// The apply loop gets whole batches, so one batch may exceed the limit.
     fn is_apply_full(&self) -> bool {
-        self.unapplied > self.settings.max_apply_backlog.min(self.backlog_budget)
+        self.backlog.is_apply_full(&self.settings)
     }
 
     fn apply(&mut self, entries: Vec<Entry>) {
-        self.unapplied += entries.iter().map(entry_bytes).sum::<u64>();
+        self.backlog.add_unapplied(entries.iter().map(entry_bytes).sum());
         self.tell_apply(ApplyJob::Entries(entries));
     }
 
     fn restore(&mut self, restore: Restore) {
-        self.restoring = true;
+        self.backlog.is_restoring = true;
         self.tell_apply(ApplyJob::Restore(Box::new(restore)));
     }
 
@@ -147,16 +138,14 @@ impl Driver for Node {
     }
 
     fn is_writing(&self) -> bool {
-        !self.writes.is_empty()
+        self.backlog.is_writing()
     }
 
     fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
         let WriteHint { awaited, urgency, overhead, ack } = hint;
-        self.compactor.appended(&persist);
+        self.compaction.compactor.appended(&persist);
         let (number, persist) = (persist.number, Stage::from(persist));
-        let bytes = persist.bytes + overhead;
-        self.unsynced += bytes;
-        self.writes.push_back((number, self.now, bytes));
+        self.backlog.add_write(number, self.now, persist.bytes + overhead);
         self.measure_disks(self.now);
         self.submit(WriteJob::Write { persist, awaited, urgency, ack })
     }
@@ -173,7 +162,7 @@ impl Driver for Node {
 
     fn fetch(&mut self, fetch: Fetch) -> Result<(), NodeError> {
         if fetch.is_to_apply() {
-            self.reading = Some(self.now);
+            self.backlog.reading = Some(self.now);
         }
         Ok(self.threads.reader.submit(fetch)?)
     }

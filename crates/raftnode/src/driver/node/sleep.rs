@@ -23,7 +23,8 @@ impl Sleep {
 }
 
 impl Node {
-    /// Exchanges this node's standing for the liveness of its peers. Returns whether the node needs no ticks.
+    /// Tells the host this node's term and leader, and learns which peers are alive. Returns whether the node needs no
+    /// ticks.
     pub(super) fn consult_runtime(&mut self) -> bool {
         if !self.shared.is_hosted {
             return false;
@@ -35,7 +36,7 @@ impl Node {
             cluster: core.cluster(),
             configuration: core.configuration(),
             has_unapplied_change: core.has_unapplied_change(),
-            has_callers: self.waiters.bytes() > 0 || !self.reads.is_empty(),
+            has_callers: self.waiters.bytes() > 0 || !self.callers.reads.is_empty(),
             slow_until: self.disks.slow_until,
         };
         let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
@@ -54,20 +55,19 @@ impl Node {
 
     /// Whether the driver has no work.
     fn is_idle(&self) -> bool {
-        self.writes.is_empty()
+        !self.backlog.is_writing()
             && self.held.is_empty()
-            && self.unapplied == 0
+            && self.backlog.unapplied() == 0
             && self.needs_no_ticks()
             && (self.core.vitals().leader == 0 || self.unpublished().is_empty())
     }
 
     /// Whether the driver has no work that ticks would move on.
     pub(super) const fn needs_no_ticks(&self) -> bool {
-        !self.restoring
-            && self.leaving.is_none()
-            && self.removed_until.is_none()
-            && self.awaiting_level.is_empty()
-            && self.fingerprint.is_none()
+        !self.backlog.is_restoring
+            && !self.ending.is_planned()
+            && self.callers.awaiting_level.is_empty()
+            && self.comparisons.is_idle()
     }
 
     pub(super) fn fall_asleep(&mut self) {
@@ -75,9 +75,9 @@ impl Node {
         self.out.heartbeats.reset();
     }
 
-    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or has another, or
-    /// if the runtime has news, since ticks may be postponed.
-    pub(super) fn follow_liveness(&mut self) -> Result<(), NodeError> {
+    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or its leader has
+    /// changed, or if the runtime has news, since ticks may be postponed.
+    pub(super) fn update_liveness(&mut self) -> Result<(), NodeError> {
         let vitals = self.core.vitals();
         let is_news = self.sleep.told.is_some_and(|told| told != (vitals.term, vitals.leader));
         let is_news =

@@ -38,19 +38,16 @@ impl DiskWatch {
     /// The shorter of the last two round trips, which a single delay does not raise. Zero if no entry was acknowledged
     /// for `factor` times as long.
     pub(super) fn sustained_round_trip(&self, now: Instant, factor: u32) -> Duration {
-        let sustained = self.round_trips.map(|([one, other], ended)| (one.min(other), ended));
-        sustained
-            .filter(|(took, ended)| now <= *ended + *took * factor)
-            .unzip()
-            .0
-            .unwrap_or_default()
+        let Some(([one, other], ended)) = self.round_trips else { return Duration::ZERO };
+        let took = one.min(other);
+        if now <= ended + took * factor { took } else { Duration::ZERO }
     }
 
     fn note_round_trip(&mut self, now: Instant, took: Duration) {
         match self.round_trips {
             Some((_, ended)) if now < ended + took => {}
             last => {
-                self.round_trips = Some(([took, last.map_or(Duration::ZERO, |it| it.0[0])], now))
+                self.round_trips = Some(([took, last.map_or(Duration::ZERO, |it| it.0[0])], now));
             }
         }
     }
@@ -78,7 +75,7 @@ impl Node {
     }
 
     /// A leader whose disk keeps trailing another voter's hands over (O51).
-    fn follow_slow_disk(&mut self, now: Instant, timeout: Duration) {
+    fn hand_over_if_disk_slow(&mut self, now: Instant, timeout: Duration) {
         if std::mem::take(&mut self.disks.is_slow) {
             self.disks.slow_until = Some(now + timeout * SLOW_TIMEOUTS);
             self.core.handle_slow_disk(self.disks.faster);
@@ -114,22 +111,22 @@ impl Node {
         if timeout.is_zero() {
             return; // time does not pass by itself
         }
-        let waits = [self.writes.front().map(|(_, at, _)| *at), self.reading];
+        let waits = [self.backlog.oldest_write(), self.backlog.reading];
         let [write, read] = waits.map(|since| Some(now.saturating_duration_since(since?)));
         let stalled = has_stalled([write, read], timeout);
         if !std::mem::replace(&mut self.disks.is_stalled, stalled) && stalled {
             self.shared.report_stall(Stalled::Disk, timeout);
         }
         self.measure_disks(now);
-        self.follow_slow_disk(now, timeout);
+        self.hand_over_if_disk_slow(now, timeout);
         let write = write.filter(|wait| stalled && !self.is_slow_everywhere(now, *wait, timeout));
         let gives_way = has_stalled([write, read], timeout);
         if gives_way != self.core.is_disk_stalled() {
             self.core.handle_disk_stall(gives_way);
         }
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
-        let restores = self.restoring || self.shared.is_to_be_restored();
-        if self.apply_watch.stalls(now, self.unapplied > 0 || restores, steps, timeout) {
+        let restores = self.backlog.is_restoring || self.shared.is_to_be_restored();
+        if self.apply_watch.stalls(now, self.backlog.unapplied() > 0 || restores, steps, timeout) {
             if restores {
                 self.shared.report_long_restore(timeout);
             } else {

@@ -15,8 +15,8 @@ use crate::driver::inbox::input::Data;
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {
         match transfer_until {
-            Some(until) if self.hand_over() => self.leaving = Some(until),
-            _ => self.ending = Some(NodeEnd::Stopped),
+            Some(until) if self.hand_over() => self.ending.hand_over_until = Some(until),
+            _ => self.ending.end(NodeEnd::Stopped),
         }
     }
 
@@ -79,11 +79,11 @@ impl Node {
                 _ => {} // reads resolve as stopped when they are dropped, and messages may be lost
             }
         }
-        for (forward, ..) in std::mem::take(&mut self.awaiting_level) {
+        for (forward, ..) in std::mem::take(&mut self.callers.awaiting_level) {
             self.refuse(forward.id, ProposeError::Stopped);
         }
         self.shared.subscribers.update(|now| now.leads_in = None); // before the waits for other threads
-        self.backups.clear();
+        self.callers.backups.clear();
         self.shared.questions.close();
         self.shared.answers.close();
         self.core.refuse_waiting(&ProposeError::Stopped);
@@ -107,7 +107,7 @@ impl Node {
     /// Answers the remaining callers, and publishes the end.
     pub(super) fn announce(&mut self, end: NodeEnd) {
         let id = self.shared.id;
-        self.reads.refuse_all(&ReadError::Stopped);
+        self.callers.reads.refuse_all(&ReadError::Stopped);
         self.waiters.close();
         let me = self.shared.own_label();
         if let Some(error) = end.error().map(|error| Chain(error)) {
@@ -116,7 +116,7 @@ impl Node {
             log::info!(id:% = Hex(id), end:?; "member {me} has ended: {end:?}");
         }
         self.shared.observer.ended(&end);
-        let status = status(&self.core, &self.shared, &self.out, self.unapplied);
+        let status = status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
         self.shared.publish(|published| {
             published.status = Some(Box::new(status));
             (published.vitals.role, published.vitals.leader) = (Role::Follower, 0);

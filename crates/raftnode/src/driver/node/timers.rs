@@ -7,8 +7,6 @@ use oarlock_core::{NodeEnd, ProposeError, ReadError, Role, Unknown};
 use super::Node;
 use crate::driver::state::questions::DEADLINE_GRAIN;
 
-/// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.
-pub(super) const LINGER: Duration = Duration::from_secs(1);
 /// How long a starting node waits for a majority to connect before it gives up on an early election; as in etcd.
 pub(super) const EARLY_ELECTION: Duration = Duration::from_secs(5);
 /// The pause between these checks.
@@ -20,19 +18,16 @@ impl Node {
     pub(super) fn next_wake(&self) -> Instant {
         let (now, is_asleep) = (self.now, self.sleep.is_asleep);
         let stall =
-            self.writes.front().map(|(_, at, _)| *at + self.shared.config.election_timeout());
+            self.backlog.oldest_write().map(|at| at + self.shared.config.election_timeout());
         [
             self.ticker.next().filter(|_| !is_asleep),
             self.waiters.next_deadline(),
-            self.reads.next_deadline(now),
-            self.transfers.next_deadline(),
-            self.conditions.next_check(),
-            self.backups.iter().map(|request| request.deadline).min(),
+            self.callers.next_deadline(now),
             self.shared.questions.any().then_some(self.next_questions.max(now)),
             self.out.snapshots.next_due(),
             self.early_election.map(|_| now + EARLY_ELECTION_POLL),
-            self.leaving,
-            self.removed_until.map(|_| now + EARLY_ELECTION_POLL),
+            self.ending.hand_over_until,
+            self.ending.is_removed().then(|| now + EARLY_ELECTION_POLL),
             stall.filter(|at| *at > now && !self.ticker.is_inert()),
         ]
         .into_iter()
@@ -45,16 +40,14 @@ impl Node {
         self.check_stalls(now);
         self.propose_at_level(now);
         self.expire_proposals(now);
-        self.conditions.expire(now);
-        self.backups.retain(|request| request.waits_at(now));
+        self.callers.expire(now);
         let error =
             if self.core.vitals().leader == 0 { ReadError::NoLeader } else { ReadError::TimedOut };
-        let expired = self.reads.expire(now, &error);
+        let expired = self.callers.reads.expire(now, &error);
         if !expired.is_empty() {
             self.shared.counters.reads_failed.add(expired.len() as u64);
             self.core.cancel_reads(&|token| expired.binary_search(&token).is_ok());
         }
-        self.transfers.expire(now);
         if now >= self.next_questions && self.shared.questions.any() {
             self.send_due_questions(now);
         }
@@ -69,19 +62,14 @@ impl Node {
             self.begin_comparison(now);
         }
         self.propose_fingerprint(now);
-        if let Some(until) = self.leaving {
+        if let Some(until) = self.ending.hand_over_until {
             if now >= until || self.core.vitals().role != Role::Leader {
-                self.ending = Some(NodeEnd::Stopped);
+                self.ending.end(NodeEnd::Stopped);
             } else if !self.core.is_transferring() {
                 self.hand_over(); // the last attempt took longer than an election timeout
             }
         }
-        if let Some(until) = self.removed_until
-            && (now >= until
-                || (self.writes.is_empty() && self.held.is_empty() && now + LINGER / 2 >= until))
-        {
-            self.ending = Some(NodeEnd::Removed);
-        }
+        self.ending.end_if_removed(now, !self.backlog.is_writing() && self.held.is_empty());
     }
 
     /// Sends the waiting questions that are due to the present leader (O33).
@@ -152,13 +140,7 @@ impl Node {
 
     /// Publishes counters once per tick, because they change too often to publish every change.
     pub(super) fn publish_counters(&mut self) {
-        let core = &self.core;
-        let now = (core.read_retries(), core.ticks_skipped(), core.inflight_pauses());
-        let counters = &self.shared.counters;
-        counters.read_retries.add(now.0 - self.counted.0);
-        counters.ticks_skipped.add(now.1 - self.counted.1);
-        counters.inflight_pauses.add(now.2 - self.counted.2);
-        self.counted = now;
+        self.last_published.add_counts(&self.core, &self.shared.counters);
         let (matched, term) = (self.core.matched_peers(), self.core.vitals().term);
         self.shared.publish(|published| {
             (published.matched, published.matched_term) = (matched, term);

@@ -23,7 +23,9 @@ impl Node {
     /// A follower whose writer sends the acknowledgement needs the report only to apply entries, or to accept more.
     fn awaits_own_write(&self) -> bool {
         if self.core.vitals().role == Role::Follower {
-            self.core.applies_after_own_write() || !self.held.is_empty() || self.is_sync_behind()
+            self.core.applies_after_own_write()
+                || !self.held.is_empty()
+                || self.backlog.is_sync_behind(&self.settings)
         } else {
             self.core.awaits_own_write()
         }
@@ -31,10 +33,8 @@ impl Node {
 
     /// Whether no work waits for the applied index or for the end of all writes, and a tick will wake this thread.
     fn can_defer_routine(&self) -> bool {
-        let has_waiters = !self.reads.is_empty() || self.conditions.len() > 0;
-        let is_ending = self.leaving.is_some() || self.removed_until.is_some();
-        !(has_waiters
-            || is_ending
+        !(self.callers.await_progress()
+            || self.ending.is_planned()
             || self.is_apply_full()
             || self.core.installing()
             || self.ticker.is_inert()

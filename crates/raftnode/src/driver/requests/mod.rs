@@ -2,7 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod conditions;
-pub(super) mod framer;
+pub(super) mod proposal;
 pub(super) mod reads;
 pub(super) mod results;
 pub(super) mod timing;

@@ -109,7 +109,7 @@ fn wait_applied(shared: &NodeState, index: u64, deadline: Instant) -> Result<(),
     }
     thread::sleep(OFFER_INTERVAL);
     while Instant::now() < deadline && !shared.inbox.is_closed() {
-        if shared.wait(Some(OFFER_INTERVAL), |it| has_applied_all(it).then_some(())).is_some() {
+        if shared.wait(OFFER_INTERVAL, |it| has_applied_all(it).then_some(())).is_some() {
             return Ok(());
         }
     }

@@ -108,8 +108,9 @@ impl MembershipCheck {
     /// Asks until the members that answer have no objection, or the node has ended.
     fn run(&self, shared: &NodeState) {
         // A member in the middle of its replay would judge by members that it had long ago.
-        shared
-            .wait(None, |it| (it.vitals.applied >= self.commit || it.end.is_some()).then_some(()));
+        shared.wait(Duration::MAX, |it| {
+            (it.vitals.applied >= self.commit || it.end.is_some()).then_some(())
+        });
         let ((mut pause, longest), mut objectors) = (RETRY_PAUSES, BTreeSet::new());
         while shared.read(|it| it.end.is_none()) && !self.is_unsupported.load(Ordering::Relaxed) {
             let running = Requests { is_running: true, ..Requests::default() };

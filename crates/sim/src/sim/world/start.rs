@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use oarlock_core::bootstrap::{Boot, check_not_bootstrapped, is_initialised};
+use oarlock_core::bootstrap::{self, Answer, Boot, is_initialised};
 use oarlock_core::util::random::Random;
 use oarlock_core::{StartError, StateMachine};
 use oarlock_logstore::WalOptions;
@@ -39,8 +39,8 @@ fn first_boot(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boo
         (_, Some(Loss::Rot)) => Ok(Boot::Restart),
         (Boot::New { id, cluster }, Some(_)) => {
             let is_known = answers.iter().any(|known| known.birth(*id).is_some());
-            let answers: Vec<_> = answers.iter().cloned().map(Some).collect();
-            check_not_bootstrapped(*id, cluster, &answers)?;
+            let answers: Vec<_> = answers.iter().cloned().map(Answer::Member).collect();
+            bootstrap::Admission::found(*id, cluster).decide(&answers)?;
             Err(if is_known { StartRefusal::Overlooked } else { StartRefusal::Forgotten })
         }
         (Boot::Join { id, .. }, Some(_)) => {

@@ -25,7 +25,7 @@ pub(super) const TYPED: Work = Work {
     run: |setting, report| {
         let nodes = Nodes::start(&Config::new(), &setting.dir.join(RAFTNODE), 3)?;
         let services = start(&setting.dir.join(SERVICE))?;
-        let leader = services[0].handle().wait_leader(PATIENCE);
+        let leader = services[0].handle().until_leader(PATIENCE).wait().ok();
         let service = services.iter().find(|node| Some(node.handle().id()) == leader);
         let (node, service) = (&nodes.nodes[nodes.leader()?], service.ok_or("no leader")?);
         let (runtime, data) = (runtime("callers", 1)?, Bytes::from(vec![b'x'; LEN]));

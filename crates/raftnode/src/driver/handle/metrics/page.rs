@@ -28,11 +28,13 @@ pub(super) struct Reading {
     pub(super) transport: oarlock_transport::Stats,
 }
 
-/// The metrics for one request.
-pub(super) struct Page<'a> {
+/// The metrics for one request, of a node or of a host.
+#[expect(missing_debug_implementations, reason = "a collector has none")]
+pub struct Page<'a> {
     /// The labels of every series.
-    labels: &'a HashMap<String, String>,
-    metrics: Vec<Box<dyn Collector>>,
+    pub labels: &'a HashMap<String, String>,
+    /// The metrics so far.
+    pub metrics: Vec<Box<dyn Collector>>,
 }
 
 impl<'a> Page<'a> {
@@ -87,6 +89,11 @@ impl<'a> Page<'a> {
         ] {
             self.gauges(name, help, [], [([], value)]);
         }
+        self.build_info();
+    }
+
+    /// Adds the version of this crate.
+    pub fn build_info(&mut self) {
         let help = "The version of oarlock that runs, as a label.";
         let version = [env!("CARGO_PKG_VERSION").to_owned()];
         self.gauges("oarlock_build_info", help, ["version"], [(version, 1)]);
@@ -160,7 +167,8 @@ impl<'a> Page<'a> {
         );
     }
 
-    fn network(&mut self, stats: &oarlock_transport::Stats) {
+    /// Adds the metrics of a transport.
+    pub fn network(&mut self, stats: &oarlock_transport::Stats) {
         let mut by_peer = |name: &str, help: &str, label: &str, count: fn(&PeerStats) -> u64| {
             let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
             self.counters(name, help, [label], counts);
@@ -196,7 +204,8 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn gauges<const N: usize>(
+    /// Adds a gauge with these `labels`, and a value for each of its `series`.
+    pub fn gauges<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
@@ -210,7 +219,8 @@ impl<'a> Page<'a> {
         self.metrics.push(Box::new(gauges));
     }
 
-    fn counters<const N: usize>(
+    /// The same for a counter.
+    pub fn counters<const N: usize>(
         &mut self,
         name: &str,
         help: &str,

@@ -1,66 +1,14 @@
-//! Adds headers to proposals.
+//! Adds headers to many proposals at once.
 
 use bytes::Bytes;
 use oarlock_membership::ProposalId;
-use oarlock_wire::{APPLICATION, Forward, ForwardKind, Payload, framed_len, put_framed};
 
-/// A proposal that is passed to the node thread.
-#[derive(Debug)]
-pub(crate) enum Proposal {
-    /// Application data that has no header yet.
-    Bare { id: ProposalId, data: Bytes },
-    /// Data with its header.
-    Framed(Forward),
-    /// Data with its header, meant only for the term that the forward names.
-    InTerm(Forward),
-    /// A request about members that waits for this library level.
-    AtLevel(Forward, u32),
-}
-
-impl Proposal {
-    /// Data up to this size is framed by the node thread, into a buffer that many share. That is less work than a
-    /// buffer for each, with a reference count, that one thread allocates and another frees.
-    const SMALL: usize = 512;
-
-    /// Application data.
-    pub(crate) fn application(id: ProposalId, data: Bytes) -> Self {
-        if data.len() <= Self::SMALL {
-            return Self::Bare { id, data };
-        }
-        Self::Framed(Self::framed(id, data, 0))
-    }
-
-    /// Application data that counts only in `term`.
-    pub(crate) fn in_term(id: ProposalId, data: Bytes, term: u64) -> Self {
-        Self::InTerm(Self::framed(id, data, term))
-    }
-
-    fn framed(id: ProposalId, data: Bytes, term: u64) -> Forward {
-        let data = Payload::Application { id, data }.encode();
-        Forward { id, kind: ForwardKind::Normal, data, term }
-    }
-
-    pub(crate) const fn id(&self) -> ProposalId {
-        match self {
-            Self::Bare { id, .. } => *id,
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => forward.id,
-        }
-    }
-
-    /// The length of the data in bytes.
-    pub(crate) const fn len(&self) -> usize {
-        match self {
-            Self::Bare { data, .. } => data.len(),
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => {
-                forward.data.len()
-            }
-        }
-    }
-}
+use crate::proposal::header::{APPLICATION, framed_len, put_framed};
+use crate::{Forward, ForwardKind};
 
 /// Adds headers to small proposals that arrive together, in a shared buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Framer {
+pub struct Framer {
     /// The proposals that the buffer will hold.
     run: Vec<(ProposalId, Bytes)>,
     /// The size of the buffer in bytes.
@@ -72,17 +20,19 @@ impl Framer {
     const BUFFER: usize = 16 << 10;
 
     /// Whether there is room for this proposal; if not, [`take`](Self::take) the others first.
-    pub(crate) fn fits(&self, id: ProposalId, data: &[u8]) -> bool {
+    #[must_use]
+    pub fn fits(&self, id: ProposalId, data: &[u8]) -> bool {
         self.run.is_empty() || self.bytes + framed_len(id, data) <= Self::BUFFER
     }
 
-    pub(crate) fn add(&mut self, id: ProposalId, data: Bytes) {
+    /// Adds a proposal of the application.
+    pub fn add(&mut self, id: ProposalId, data: Bytes) {
         self.bytes += framed_len(id, &data);
         self.run.push((id, data));
     }
 
     /// Returns the added proposals, in order.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = Forward> {
+    pub fn take(&mut self) -> impl Iterator<Item = Forward> {
         let mut buffer = Vec::with_capacity(std::mem::take(&mut self.bytes));
         for (id, data) in &self.run {
             put_framed(&mut buffer, APPLICATION, *id, data);
@@ -98,6 +48,7 @@ impl Framer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Payload;
 
     fn id(sequence: u64) -> ProposalId {
         ProposalId { origin: 7, incarnation: 300, sequence }
@@ -120,7 +71,7 @@ mod tests {
 
     #[test]
     fn each_is_framed_as_if_it_were_alone_and_in_order() {
-        let lens = [0, 1, Proposal::SMALL, 2 * Framer::BUFFER, 128, 5000, 127];
+        let lens = [0, 1, 512, 2 * Framer::BUFFER, 128, 5000, 127];
         let framed = framed(&lens);
         assert_eq!(framed.len(), lens.len());
         for (forward, (sequence, len)) in framed.iter().zip((126..).zip(lens)) {

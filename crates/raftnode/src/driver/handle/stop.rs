@@ -1,0 +1,84 @@
+//! Stops a node, and reports its end.
+
+use std::time::{Duration, Instant};
+
+use oarlock_core::util::hex::Hex;
+use oarlock_core::{NodeEnd, WaitError};
+
+use super::{NodeHandle, Running};
+use crate::Pending;
+use crate::driver::inbox::input::Control;
+
+/// # Stopping
+impl<R: Send + 'static> NodeHandle<R> {
+    /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
+    /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not
+    /// take over within an election timeout, the leader tries again. The leader stops as soon as the successor has
+    /// deposed it, which can be just before the successor has won the election.
+    pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
+        self.node.shutdown(Some(self.shared().after(patience)))
+    }
+
+    /// [`shutdown_gracefully`](Self::shutdown_gracefully) as a future. With a `patience` of zero, a leader does not
+    /// transfer leadership. After this has resolved, dropping the last handle only joins threads that are ending.
+    pub fn request_shutdown(&self, patience: Duration) -> Pending<NodeEnd, WaitError> {
+        let transfer_until = (!patience.is_zero()).then(|| self.shared().after(patience));
+        self.shared().inbox.control(Control::Stop { transfer_until });
+        self.until_end()
+            .by(self.shared().after(self.shared().config.stop_timeout.saturating_add(patience)))
+    }
+
+    /// Resolves when the node has ended, by itself or by [`shutdown`](Self::shutdown), and its log is closed. It
+    /// has no deadline.
+    pub fn until_end(&self) -> Pending<NodeEnd, WaitError> {
+        self.shared().pending_end()
+    }
+
+    /// How the node ended; `None` while it runs.
+    #[must_use]
+    pub fn end(&self) -> Option<NodeEnd> {
+        self.shared().read(|published| published.end.clone())
+    }
+}
+
+impl<R> Running<R> {
+    pub(super) fn shutdown(&self, transfer_until: Option<Instant>) -> NodeEnd {
+        self.shared.inbox.control(Control::Stop { transfer_until });
+        let patience = transfer_until
+            .map_or(Duration::ZERO, |until| until.saturating_duration_since(self.shared.now()));
+        let timeout = self.shared.config.stop_timeout.saturating_add(patience);
+        let end = self.shared.wait(timeout, |published| published.end.clone());
+        let Some(end) = end else {
+            let me = self.shared.own_label(); // the caller's thread is in no scope
+            log::warn!(
+                id:% = Hex(self.shared.id);
+                "the node did not stop within {timeout:?}, as member {me}; its threads are left behind"
+            );
+            return NodeEnd::Stopped;
+        };
+        // The other threads are about to end. This one may be among them, if a callback stops the node, and a state
+        // machine that hangs is left behind.
+        let me = std::thread::current().id();
+        let soon = Instant::now() + Duration::from_millis(200);
+        for thread in std::mem::take(&mut *self.threads.lock()) {
+            while thread.thread().id() != me && !thread.is_finished() && Instant::now() < soon {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            if thread.is_finished() && thread.join().is_err() {
+                log::error!(id:% = Hex(self.shared.id); "a thread of the node panicked while it stopped");
+            }
+        }
+        end
+    }
+}
+
+impl<R> Drop for Running<R> {
+    fn drop(&mut self) {
+        if self.shared.is_hosted {
+            // This may be the only thread that runs the node.
+            self.shared.inbox.control(Control::Stop { transfer_until: None });
+        } else {
+            self.shutdown(None);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Whether the node is about to end, and why.
+
+use std::time::{Duration, Instant};
+
+use oarlock_core::NodeEnd;
+
+/// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.
+const LINGER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    /// Set while the node transfers its leadership before it stops: it stops at this time at the latest.
+    pub(super) hand_over_until: Option<Instant>,
+    /// Set when this member was removed: the node ends when everything is sent, or at this time.
+    removed_until: Option<Instant>,
+    /// Set by the iteration after which the node ends.
+    end: Option<NodeEnd>,
+}
+
+impl Ending {
+    /// Ends the node after this iteration. The first failure is reported, and any failure outranks an orderly end.
+    pub(super) fn end(&mut self, end: NodeEnd) {
+        if self.end.as_ref().is_none_or(|first| first.error().is_none() && end.error().is_some()) {
+            self.end = Some(end);
+        }
+    }
+
+    pub(super) const fn is_due(&self) -> bool {
+        self.end.is_some()
+    }
+
+    pub(super) const fn take(&mut self) -> Option<NodeEnd> {
+        self.end.take()
+    }
+
+    /// Whether the node will end after a transfer of its leadership, or after its removal.
+    pub(super) const fn is_planned(&self) -> bool {
+        self.hand_over_until.is_some() || self.is_removed()
+    }
+
+    pub(super) const fn is_removed(&self) -> bool {
+        self.removed_until.is_some()
+    }
+
+    pub(super) fn note_removal(&mut self, now: Instant) {
+        self.removed_until.get_or_insert(now + LINGER);
+    }
+
+    /// Ends a removed node when its time is up, or after half of it if the node `has_sent_all`.
+    pub(super) fn end_if_removed(&mut self, now: Instant, has_sent_all: bool) {
+        let early = if has_sent_all { LINGER / 2 } else { Duration::ZERO };
+        if self.removed_until.is_some_and(|until| now + early >= until) {
+            self.end(NodeEnd::Removed);
+        }
+    }
+}

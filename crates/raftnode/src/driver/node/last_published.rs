@@ -1,0 +1,65 @@
+//! The node thread's copy of what it has published, so that it takes the shared locks only for news.
+
+use oarlock_core::driver::{Counters, HistoryState};
+use oarlock_core::{Core, Vitals};
+use oarlock_wire::levels::Rises;
+
+/// The vitals, the durable index, whether the node leads alone, and the history.
+type Progress = (Vitals, u64, bool, HistoryState);
+
+/// Each `update_*` method returns whether the value has changed.
+#[derive(Debug)]
+pub(super) struct LastPublished {
+    progress: Option<Progress>,
+    /// The term in which this node leads, and the leader.
+    leadership: (Option<u64>, u64),
+    /// The entries that raise the levels.
+    rises: Rises,
+    /// The data directory ids whose entries are not applied.
+    unapplied_births: Vec<(u64, u64)>,
+    counted: CoreCounts,
+}
+
+#[derive(Debug, Default)]
+struct CoreCounts {
+    read_retries: u64,
+    ticks_skipped: u64,
+    inflight_pauses: u64,
+}
+
+impl LastPublished {
+    pub(super) fn new(core: &Core) -> Self {
+        let (progress, leadership, unapplied_births, counted) = Default::default();
+        Self { progress, leadership, rises: core.rises().clone(), unapplied_births, counted }
+    }
+
+    /// The term in which this node leads and has applied an entry.
+    pub(super) const fn leads_in(&self) -> Option<u64> {
+        self.leadership.0
+    }
+
+    pub(super) fn update_progress(&mut self, progress: Progress) -> bool {
+        self.progress.replace(progress) != Some(progress)
+    }
+
+    pub(super) fn update_leadership(&mut self, leadership: (Option<u64>, u64)) -> bool {
+        std::mem::replace(&mut self.leadership, leadership) != leadership
+    }
+
+    pub(super) fn update_rises(&mut self, rises: &Rises) -> bool {
+        (self.rises != *rises).then(|| self.rises.clone_from(rises)).is_some()
+    }
+
+    pub(super) fn update_births(&mut self, births: &[(u64, u64)]) -> bool {
+        (self.unapplied_births != births).then(|| self.unapplied_births = births.to_vec()).is_some()
+    }
+
+    /// Adds to the `counters` what the core has counted since the last call.
+    pub(super) fn add_counts(&mut self, core: &Core, counters: &Counters) {
+        let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
+        let CoreCounts { read_retries, ticks_skipped, inflight_pauses } = &mut self.counted;
+        counters.read_retries.add(since(read_retries, core.read_retries()));
+        counters.ticks_skipped.add(since(ticks_skipped, core.ticks_skipped()));
+        counters.inflight_pauses.add(since(inflight_pauses, core.inflight_pauses()));
+    }
+}
