@@ -36,7 +36,6 @@ struct Evidence {
 struct Defined {
     functions: BTreeSet<String>,
     scenarios: BTreeSet<String>,
-    bugs: BTreeSet<String>,
     failpoints: BTreeSet<String>,
 }
 
@@ -47,7 +46,7 @@ pub(super) fn contracts(root: &Path) -> Report {
     let Some(contracts) = report.check(list) else { return report };
     let Some(files) = report.check(sh::tracked(root)) else { return report };
     let bugs = report.check(planted::names(root)).unwrap_or_default();
-    let mut defined = Defined { bugs, ..Defined::default() };
+    let mut defined = Defined::default();
     for file in &files {
         if file.starts_with(SCENARIOS) {
             defined.scenarios.extend(file.file_stem().map(|stem| stem.to_string_lossy().into()));
@@ -62,7 +61,7 @@ pub(super) fn contracts(root: &Path) -> Report {
     report.faults.extend(heading_faults(&page, &contracts));
     report.faults.extend(numbering_faults(&contracts));
     report.faults.extend(reference_faults(&contracts, &defined));
-    report.faults.extend(planted_bug_faults(&contracts, &defined.bugs));
+    report.faults.extend(planted_bug_faults(&contracts, &bugs));
     report.faults.extend(scenario_faults(&contracts));
     report.faults.extend(failpoint_faults(&contracts, &defined.failpoints));
     report
@@ -132,11 +131,16 @@ fn reference_faults(contracts: &Contracts, defined: &Defined) -> Vec<String> {
     faults
 }
 
-/// Named bugs that are not planted, and contracts that no bug breaks.
-fn planted_bug_faults(contracts: &Contracts, bugs: &BTreeSet<String>) -> Vec<String> {
+/// Named bugs that are not planted, contracts that no bug breaks, and bugs that break no contract and were not shipped.
+fn planted_bug_faults(contracts: &Contracts, bugs: &BTreeMap<String, bool>) -> Vec<String> {
     let mut faults = Vec::new();
+    for (name, is_shipped) in bugs {
+        if !is_shipped && !contracts.values().any(|it| it.mutations.contains(name)) {
+            faults.push(format!("{LIST}: no contract names the bug `{name}`: list or delete it"));
+        }
+    }
     for (contract, evidence) in contracts {
-        for name in evidence.mutations.iter().filter(|name| !bugs.contains(*name)) {
+        for name in evidence.mutations.iter().filter(|name| !bugs.contains_key(*name)) {
             faults.push(format!("{LIST}: {contract}: no list in {BUGS} has `{name}`"));
         }
         if needs_planted_bug(contract) && evidence.mutations.is_empty() {
@@ -254,10 +258,19 @@ mod tests {
     fn a_bug_that_nobody_planted_and_a_contract_without_one_are_seen() {
         let contracts = list("[O1]\nmutations = ['late']\n[O2]\n[W1]");
         assert_eq!(
-            planted_bug_faults(&contracts, &set(&["late"])),
+            planted_bug_faults(&contracts, &[("late".into(), false)].into()),
             ["tests/contracts.toml: O2 names no bug that breaks it"]
         );
-        assert_eq!(planted_bug_faults(&contracts, &set(&[])).len(), 2);
+        assert_eq!(planted_bug_faults(&contracts, &BTreeMap::new()).len(), 2);
+    }
+
+    #[test]
+    fn a_bug_needs_a_contract_unless_others_shipped_it() {
+        let bugs = [("idle".into(), false), ("shipped".into(), true)].into();
+        assert_eq!(
+            planted_bug_faults(&list("[W1]"), &bugs),
+            ["tests/contracts.toml: no contract names the bug `idle`: list or delete it"]
+        );
     }
 
     #[test]

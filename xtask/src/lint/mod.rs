@@ -12,6 +12,7 @@ mod imports;
 mod log_targets;
 mod published;
 mod purity;
+mod seams;
 mod size;
 mod source;
 mod tidy;
@@ -68,6 +69,7 @@ const CHECKS: &[Check] = &[
     ("imports", imports::imports),
     ("log-targets", log_targets::log_targets),
     ("published", published::published),
+    ("seams", seams::seams),
     ("boundaries", boundaries::boundaries),
     ("tiers", tiers::tiers),
     ("deny", deny::deny),

@@ -1,4 +1,5 @@
-//! Limits the lines of each file, and the lines of code of each crate.
+//! Limits the lines of each file, and the lines of code of each crate. These limits only fall: delete code, or give a
+//! subject a crate of its own.
 
 use super::source::{self, Crate, Support};
 use super::{Report, tidy};
@@ -10,7 +11,7 @@ const MAX_CRATE_LINES: usize = 9000;
 
 /// The same for the server, which only connects the other crates. That includes its subcommands, which share its exit
 /// codes and its advice for each error, and the directories and flags that it gives to the library's rescue and repair.
-const MAX_SERVER_LINES: usize = 3400;
+const MAX_SERVER_LINES: usize = 3370;
 
 /// The same for the core. The admission of a start and the history ids are decisions that threads, hosts and simulators
 /// share, and they read the private state of the boot and of the log. So are the answers to slow and full disks,
@@ -27,7 +28,7 @@ const MAX_RAFTNODE_LINES: usize = 9800;
 
 /// The same for the host. A rescue stops, marks and boots members under the private claims of the table of groups, and
 /// shares the host's record with splits and removals.
-const MAX_HOST_LINES: usize = 9400;
+const MAX_HOST_LINES: usize = 9100;
 
 /// The same for the adapters to raft-rs and to openraft, which a user should be able to read at one sitting.
 const MAX_RAFT_STORAGE_LINES: usize = 1000;

@@ -16,7 +16,7 @@ mod trial;
 
 use crate::sh;
 use crate::steps::side_by_side;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -97,9 +97,9 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     Ok(faults)
 }
 
-/// The names of all bugs.
-pub(crate) fn names(root: &Path) -> Result<BTreeSet<String>, String> {
-    Ok(list::read(root)?.into_iter().map(|bug| bug.name).collect())
+/// The names of all bugs, each with whether other projects shipped it.
+pub(crate) fn names(root: &Path) -> Result<BTreeMap<String, bool>, String> {
+    Ok(list::read(root)?.into_iter().map(|bug| (bug.name, bug.shipped.is_some())).collect())
 }
 
 /// The bugs that `args` ask for by crate or by name; all of them if there are no `args`.
