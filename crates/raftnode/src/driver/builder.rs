@@ -392,8 +392,8 @@ impl NodeBuilder {
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
         let reads = admission::supported_levels(self.machine_level);
         let gate = admission::level_gate(reads, &allowed, &recovered)?;
-        // With the term, vote or incarnation of an earlier start, the node would vote twice, and give old answers to
-        // new proposals.
+        // With a stale term, vote or incarnation, the node could vote twice, and answer new proposals with the results
+        // of old ones.
         if !recovered.is_of(&store.state()?) {
             return Err(StartError::NotRecovered);
         }
@@ -459,7 +459,7 @@ impl PreparedNode {
             parts.assemble(core, log, (writer, watcher, Some(apply_done)), connect)?;
         let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
         let thread = thread.map_err(|error| {
-            // The closure, and with it the node, the log and the queues, is gone.
+            // The closure was dropped, and with it the node, the log and the queues.
             shared.transport.get().inspect(|transport| transport.stop());
             shared.publish(|published| published.end = Some(NodeEnd::Stopped)); // so that `running` does not wait
             StartError::Thread(error)
@@ -493,7 +493,7 @@ impl NodeParts {
         Ok(open_snapshot(&*self.shared.snapshots, id)?)
     }
 
-    /// Records what later starts have to know, and makes the core.
+    /// Stores what later starts need to know, and creates the core.
     fn core(&mut self, store: &mut dyn LogStore) -> Result<Core, StartError> {
         let Self { shared, recovered, .. } = self;
         recovered.promise(&mut *store, &shared.config)?;
@@ -509,7 +509,7 @@ impl NodeParts {
         })
     }
 
-    /// Connects, and joins the parts. Nothing runs yet.
+    /// Starts the transport, and wires the node's parts together. The node does not run yet.
     fn assemble<R: Send + 'static, T: Transport>(
         self,
         core: Core,

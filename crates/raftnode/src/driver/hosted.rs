@@ -24,7 +24,7 @@ pub struct Hosted(Arc<Parts>);
 struct Parts {
     shared: Arc<NodeState>,
     event_loop: Mutex<HostedLoop>,
-    /// This and the next are `None` once they have ended.
+    /// `None` once the writer has ended. The same holds for the apply loop below.
     writer: Mutex<Option<HostedWriter>>,
     apply: Mutex<Option<ApplyTurn>>,
 }
@@ -111,7 +111,7 @@ impl Parts {
     fn run<T>(&self, part: &Mutex<Option<T>>, work: impl FnOnce(&mut T) -> bool) {
         let mut part = part.lock();
         if part.as_mut().is_some_and(|part| !work(part)) {
-            // The destructors of the log and of the state machine are the owner's code too.
+            // The destructors of the log and of the state machine are user code, and may panic too.
             let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(part.take())));
             drop(part);
             self.shared.runtime.wake(Work::Pass); // a node that stops waits for this

@@ -23,7 +23,7 @@ pub(crate) use caller_runs::EventLoop;
 const MAX_MESSAGES: usize = 4096;
 /// The limit for the size of these messages: as much as a transport's lane holds. A single message may be larger.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// What a node without threads takes from a queue in one turn, so that other nodes get theirs.
+/// The bytes that a hosted node takes from a queue in one turn, so that it does not starve other nodes.
 pub(crate) const TURN_BYTES: usize = 256 << 10;
 /// Arrivals closer together than this belong to one burst.
 const BURST_GAP: Duration = Duration::from_micros(3);
@@ -38,9 +38,9 @@ pub(crate) struct Inbox {
     arrived: Condvar,
     /// How many items wait; read without the lock, so it may be out of date.
     queued: AtomicUsize,
-    /// The lowest [`Urgency`] that is worth a wake. Set before the node thread takes the lock to sleep.
+    /// The lowest [`Urgency`] that wakes the node. It is set before the node thread takes the lock to sleep.
     lowest_urgency: AtomicU8,
-    /// Acknowledgements of this entry are worth no wake; 0 for none. Reset with the lock held when an iteration begins.
+    /// Acknowledgements of this index do not wake the node; 0 for none. Reset under the lock when an iteration begins.
     late_ack: AtomicU64,
     max_requests: usize,
     /// The event loop, if callers may run it.
@@ -64,12 +64,12 @@ struct Queues {
     /// Until when the node thread is parked: it sleeps without holding the node's lock.
     parked_until: Option<Instant>,
     is_caller_running: bool,
-    /// When the node thread has to wake, by callers' iterations that ended while it was awake.
+    /// The earliest wake-up time from the iterations that callers finished while the node thread was awake.
     due: Option<Instant>,
 }
 
 impl Queues {
-    /// Takes back the part of `taken` that follows one turn. Returns whether there is any.
+    /// Moves the items of `taken` that exceed one turn back into the queue. Returns whether there were any.
     fn keep_beyond_turn(&mut self, taken: &mut VecDeque<Data>) -> bool {
         let mut bytes = 0;
         let ends_turn = |data: &Data| {
@@ -108,8 +108,8 @@ impl Queues {
     }
 }
 
-/// Whether a [`linger`](Inbox::linger) is worth it. It only delays a lone caller, who waits for each answer before the
-/// next call.
+/// Predicts whether a burst is arriving, so that a [`linger`](Inbox::linger) pays off. A linger only delays a lone
+/// caller that waits for each answer before its next call.
 #[derive(Debug, Default)]
 pub(crate) struct Bursts {
     single_arrivals: u32,
@@ -132,14 +132,14 @@ impl Bursts {
     }
 }
 
-/// Whether a report is worth a wake of the node thread (O35).
+/// Decides whether a report wakes the node thread (O35).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
-    /// Only while the node thread waits for such reports. Otherwise the next wake finds the report.
+    /// Wakes the node thread only while it waits for such reports. Otherwise the report is handled at the next wake.
     #[default]
     Routine,
-    /// A write for which no message is held: on a leader only once a follower has overtaken it, and on a follower once
-    /// it is committed. Otherwise the next message finds the report.
+    /// The report of a write for which no message is held. It wakes a leader only once a follower is ahead of the
+    /// leader's disk, and a follower only once the write is committed. Otherwise it is handled with the next message.
     OwnWrite,
     Prompt,
 }
@@ -152,7 +152,7 @@ pub(crate) enum InboxError {
 }
 
 impl InboxError {
-    /// The error for a caller, from the two variants of its type.
+    /// Converts this into a caller's error: `busy` for a full inbox, and `stopped` for a closed one.
     pub(crate) fn into_error<E>(self, busy: fn(Busy) -> E, stopped: E) -> E {
         if self == Self::Full { busy(Busy::Requests) } else { stopped }
     }
@@ -197,7 +197,8 @@ impl Inbox {
     pub(crate) fn wake_from(&self, urgency: Urgency) {
         let is_lower = !self.wakes_for(urgency);
         self.lowest_urgency.store(urgency as u8, Ordering::Relaxed);
-        // A node thread checks the queue before it sleeps. Without one, nothing else finds a report that was deferred.
+        // A node thread checks the queue before it sleeps. A hosted node does not, so a deferred report has to wake it
+        // now.
         if self.takes_turns && is_lower {
             let queues = self.queues.lock();
             self.arrived_if(!queues.control.is_empty(), queues);
@@ -267,7 +268,7 @@ impl Inbox {
         self.runtime.wake(Work::Pass);
     }
 
-    /// Takes everything, or one turn, in exchange for two empty queues.
+    /// Swaps two empty queues for everything in the inbox, or for one turn's worth on a hosted node.
     ///
     /// Returns a time at which all of it had arrived. A lease must be in force at that time for the reads in it
     /// ([`Core::set_time`](crate::core::Core::set_time)), because it may have ended while this thread slept.
@@ -311,8 +312,9 @@ impl Inbox {
         !self.queues.lock().control.is_empty()
     }
 
-    /// Waits while more keeps arriving every few microseconds: what is taken together becomes one message, one write
-    /// and one sync. Returns after the first [`BURST_GAP`] without an arrival, and at once if no burst is expected.
+    /// Waits while items keep arriving every few microseconds, because items that are taken together share one message,
+    /// one write and one sync. Returns after the first [`BURST_GAP`] without an arrival, and at once if no burst is
+    /// expected.
     pub(crate) fn linger(&self, bursts: &Bursts) {
         if !bursts.expected() {
             return;

@@ -92,7 +92,7 @@ pub(super) struct Node {
     refused_logged: Option<Instant>,
 
     started: Instant,
-    /// When the present iteration began. Reading the clock costs as much as a small step.
+    /// When the current iteration began. It is cached, because reading the clock costs as much as a small step.
     now: Instant,
     ticker: Ticker,
     /// Until when the node tries to shorten its first election.
@@ -178,7 +178,8 @@ impl Node {
     }
 
     fn submit(&mut self, job: WriteJob) -> Result<(), NodeError> {
-        // On a host, a commit index alone waits for the next write, and shares its record, or for the next tick (O35).
+        // On a host, a write of only a commit index is deferred until the next write, whose record it shares, or until
+        // the next tick (O35).
         let is_routine = matches!(job, WriteJob::Write { urgency: Urgency::Routine, .. });
         let mut reports = self.threads.writer.submit(job)?;
         let ack = reports.ack.take();

@@ -23,8 +23,8 @@ pub(super) use send::OutgoingSnapshots;
 pub(super) use wanted::SnapshotRequests;
 pub(super) use write::write;
 
-/// Each attempt to write or send a snapshot processes the whole state. The pause after a failure, which doubles after
-/// each further failure in a row.
+/// The pause after a failed attempt to write or send a snapshot. It doubles with each consecutive failure, because
+/// every attempt processes the whole state.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest pause, which is also the longest wait after an operator has freed space on a full disk.
@@ -41,8 +41,8 @@ fn read_head(store: &dyn SnapshotStore, id: SnapshotId) -> Result<SnapshotHead, 
     read.map(|(head, _)| head).map_err(|source| OpenError::Head { id, source })
 }
 
-/// Refuses another store of snapshots than the one that the member was booted with. The node could not send the
-/// snapshots that it lacks, and would purge those of another member.
+/// Refuses a snapshot store other than the one that the member was booted with. The node could not send the snapshots
+/// that this store lacks, and would purge those of another member.
 ///
 /// A store may contain a snapshot that the log does not confirm, because a crash may happen between the file and its
 /// mark (O5). So within a cluster, only the snapshot with which the log begins identifies the store.

@@ -272,8 +272,8 @@ impl NodeState {
         self.runtime.spawn(kind, Box::new(job))
     }
 
-    /// Gives the node a report whose effect the caller needs. A node without threads handles it on this thread,
-    /// because its owner may have no other.
+    /// Sends the node a report that the caller waits for. A hosted node handles it on this thread, because its owner
+    /// may have no other thread.
     pub(crate) fn ask_node(&self, control: Control) {
         self.inbox.control(control);
         if let Some(event_loop) = self.hosted_loop.get().and_then(Weak::upgrade) {
@@ -351,14 +351,15 @@ impl NodeState {
 
     /// The name of this member for log lines.
     pub(crate) fn own_label(&self) -> String {
-        // On a host, only the name tells the group, and the cluster has none for a new or a removed member.
+        // On a host, only the member's name identifies the group, and the cluster has no name for a new or a removed
+        // member.
         match self.attributes.get().0.filter(|_| self.is_hosted) {
             Some(own) => format!("{} ({})", own.name, Hex(self.id)),
             None => self.member_label(self.id),
         }
     }
 
-    /// The level for what is worth a warning in one node, and routine among the thousands of a host.
+    /// The log level for events that deserve a warning on a single node, but are routine among a host's thousands.
     pub(crate) const fn warn_unless_hosted(&self) -> log::Level {
         if self.is_hosted { log::Level::Info } else { log::Level::Warn }
     }
@@ -393,13 +394,15 @@ impl NodeState {
     }
 }
 
-/// Where the sequence numbers of a start begin (O22). An older copy of a directory repeats an incarnation. With the
-/// same numbers, the earlier run's entries would answer its proposals, which would then count as duplicates.
+/// The first sequence number of this start (O22). A start from an older copy of a directory repeats an incarnation. If
+/// it also repeated the sequence numbers, the earlier run's entries would answer its proposals, which would then be
+/// skipped as duplicates.
 ///
-/// The time makes its numbers higher, so that they take effect. A hosted node has only its caller's `nonce`.
+/// The base comes from the clock, so that the new numbers are higher and take effect. A hosted node uses its caller's
+/// `nonce` instead.
 fn sequence_base(incarnation: u64, nonce: Option<u64>) -> u64 {
     let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-    // A multiple of the span keeps the window in snapshots as short as from 0.
+    // With a multiple of the span, the deduplication window in snapshots stays as short as with a base of 0.
     if incarnation > 1 {
         nonce.unwrap_or_else(now) % (1 << 44) * oarlock_wire::Window::SPAN
     } else {

@@ -60,7 +60,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         }
     }
 
-    /// The first request for a backup that the present state satisfies, with its position.
+    /// The first backup request that the applied state satisfies, with its position in the queue.
     fn due_backup(&self) -> Option<(usize, Arc<BackupRequest>)> {
         let may_take_view = || self.is_between_batches() && self.applier.may_take_view();
         let waiting = self.backups.iter().enumerate();

@@ -12,14 +12,14 @@ use crate::driver::state::NodeState;
 /// A comparison for which the state machine is to give a fingerprint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FingerprintRequest {
-    /// The entry that began it.
+    /// The index of the entry that began the comparison.
     pub(crate) index: u64,
     /// The machine's level at this entry. It may have risen since, without a step between.
     pub(crate) machine_level: u32,
 }
 
 impl<R> ApplyQueue<R> {
-    /// The last entry, which the member `by` proposed, is a step of a comparison.
+    /// Handles a step of a comparison, which the member `by` proposed in the entry that was pulled last.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn compare(&mut self, by: u64, step: ComparisonStep) {
         let (index, term) = (self.applier.index(), self.applier.term());
@@ -45,7 +45,7 @@ impl<R> ApplyQueue<R> {
         }
     }
 
-    /// A snapshot has replaced the state.
+    /// Forgets the comparison, because a snapshot has replaced the state.
     pub(super) fn forget_comparison(&mut self) {
         self.fingerprints.forget();
         self.publish_comparison();
@@ -60,8 +60,8 @@ impl<R> ApplyQueue<R> {
 }
 
 impl<R> Apply<'_, R> {
-    /// The comparison that was pulled since the last call, if any: the state is that of its entry until the step that
-    /// was pulled with it is carried out.
+    /// Takes the request of the comparison that was pulled since the last call, if any. Take the fingerprint before
+    /// applying the step that was pulled with it: until then, the state is that of the comparison's entry.
     pub(crate) const fn take_fingerprint_request(&mut self) -> Option<FingerprintRequest> {
         self.queue.fingerprint_request.take()
     }

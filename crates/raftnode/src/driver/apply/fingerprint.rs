@@ -10,7 +10,7 @@ use crate::driver::inbox::input::Control;
 use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
 
-/// Computes the fingerprint that was taken at the entry `index` in a job, and gives it to the node to propose.
+/// Computes the fingerprint of the state at entry `index` in a background job, and passes it to the node to propose.
 pub(crate) fn answer(shared: &Arc<NodeState>, index: u64, fingerprint: Fingerprint) {
     if shared.takes_fingerprint.swap(true, Ordering::AcqRel) {
         log::warn!(

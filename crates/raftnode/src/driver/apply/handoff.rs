@@ -30,7 +30,7 @@ use crate::driver::state::NodeState;
 const FULL_BATCH_ENTRIES: usize = 4096;
 const FULL_BATCH_BYTES: u64 = 4 << 20;
 
-/// Messages of the node thread to the apply loop. A restore is boxed, because a channel keeps room for 31.
+/// Messages from the node thread to the apply loop. A restore is boxed, because a channel allocates 31 slots at once.
 #[derive(Debug)]
 pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
@@ -86,7 +86,7 @@ pub(crate) enum ApplyJob {
 #[doc(alias = "applyc")]
 pub struct ApplyQueue<R> {
     pub(super) jobs: Receiver<ApplyJob>,
-    /// Whether the entries of jobs that wait become one [`Apply`].
+    /// Whether the entries of several queued jobs are merged into one [`Apply`].
     pub(super) merges: bool,
     /// The job that ended the last merge. It comes before those in `jobs`.
     pub(super) next_job: Option<ApplyJob>,
@@ -104,7 +104,8 @@ pub struct ApplyQueue<R> {
     pub(super) schedule: SnapshotSchedule,
     /// The callers that wait for a backup, in order.
     pub(super) backups: VecDeque<Weak<BackupRequest>>,
-    /// Whether a backup has taken the last view. A snapshot or another backup may still be due, without a further job.
+    /// Whether the last view went to a backup. A snapshot or another backup may then still be due, although no further
+    /// job arrives.
     pub(super) gave_backup: bool,
     /// The machine's level for the step that was pulled last, and for what follows it.
     pub(super) machine_level: u32,
@@ -251,7 +252,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         self.merges = true;
     }
 
-    /// Adds the entries that wait already, if jobs are merged. Returns the bytes of all.
+    /// Appends the entries of the jobs that are already queued, if merging is on. Returns the total size in bytes.
     fn merge(&mut self, entries: &mut Vec<Entry>) -> u64 {
         let size =
             |entries: &[Entry]| entries.iter().map(oarlock_core::driver::entry_bytes).sum::<u64>();
@@ -396,7 +397,8 @@ impl<R: Send + 'static> Apply<'_, R> {
     pub(crate) fn upcoming(&self, entries: usize) -> Option<impl Iterator<Item = Bytes>> {
         let Work::Entries { rest, .. } = &self.queue.work else { return None };
         let next = rest.as_slice().iter().take(entries);
-        // Entries from the log's files are not in the processor's caches. Here their misses overlap.
+        // Entries that were read from the log's files are not in the CPU caches. Touching them together overlaps the
+        // cache misses.
         let ends = next.clone().filter_map(|entry| Some(entry.data.first()? ^ entry.data.last()?));
         std::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
         let normal = next.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);

@@ -11,7 +11,7 @@ use super::handoff::ApplyJob;
 use crate::driver::runtime::Work;
 use crate::driver::state::NodeState;
 
-/// The most commands that the node's loop applies itself at a time. More are worth a wake and a second core.
+/// The most commands that the node's loop applies inline. A larger batch is worth waking the apply thread.
 const MAX_INLINE: usize = 512;
 
 /// The sending end of the apply loop's queue. Dropping it ends that loop.
@@ -26,7 +26,7 @@ impl ApplyJobs {
         Self { sender: Some(sender), shared }
     }
 
-    /// If the apply loop has ended, it has reported why.
+    /// Sends a job. A failure is ignored: the apply loop has then ended, and has reported why.
     pub(crate) fn send(&self, job: ApplyJob) {
         let shared_loop = self.shared.shared_apply.get().map(|it| (it, is_short(&job)));
         if self.sender.as_ref().is_some_and(|sender| sender.send(job).is_ok()) {
@@ -52,7 +52,7 @@ impl Drop for ApplyJobs {
     }
 }
 
-/// Whether a job has only a few commands. All else may take long, or wait for the node's loop.
+/// Whether a job has only a few commands. Any other job may take long, or wait for the node's loop.
 fn is_short(job: &ApplyJob) -> bool {
     let is_command = |entry: &Entry| {
         entry.get_entry_type() == EntryType::EntryNormal && entry.data.first() == Some(&APPLICATION)

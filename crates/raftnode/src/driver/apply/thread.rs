@@ -34,7 +34,7 @@ impl<S: StateMachine> ApplyLoop<S> {
 
     /// Runs until the node ends or the state machine fails. Then it drops `finished`, which tells the node.
     pub(crate) fn serve(mut self, finished: Sender<()>) {
-        // A flush waits for a disk.
+        // A state machine with its own data is never run inline, because its flush waits for the disk.
         if self.machine.state.never_blocks() && !self.queue.shared.keeps_own_data {
             let shared = Arc::clone(&self.queue.shared);
             let turn = move || {

@@ -11,17 +11,18 @@ use crate::driver::state::NodeState;
 pub(crate) struct Ack {
     /// The last entry that it acknowledges.
     pub(crate) index: u64,
-    /// One, in the list that the transport takes.
+    /// The single envelope, already in the list that the transport takes.
     pub(crate) envelopes: Vec<Envelope>,
 }
 
 impl Ack {
-    /// The entries are durable. Call it before their report is queued, on which the node may reset the index.
+    /// Records that the entries are durable. Call it before the write's report is queued, because the node may reset
+    /// the recorded index when it handles that report.
     pub(super) fn note_durable(&self, shared: &NodeState) {
         shared.acknowledged_by_writer.fetch_max(self.index, Ordering::SeqCst);
     }
 
-    /// Call it after the report of the write is queued (O16).
+    /// Sends the acknowledgement. Call it after the write's report is queued (O16).
     pub(crate) fn send(self, shared: &NodeState) {
         fail_point!("raftBeforeWriterSend", shared.id);
         if let Some(transport) = shared.transport.get() {

@@ -31,7 +31,7 @@ const MAX_HALVINGS: u32 = 16;
 /// Decides from the last syncs how long the next one waits. It has no clock; the caller passes the durations.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    /// Entries that were waiting or just synced when the last sync ended: as many are expected to come back.
+    /// The entries that the last sync covered, plus those that arrived during it. The next sync expects as many.
     expected: usize,
     /// How long the last two syncs took, newest first.
     took: [Duration; 2],
@@ -57,12 +57,12 @@ impl GroupCommit {
         if max_delay < SHORTEST { Duration::ZERO } else { max_delay }
     }
 
-    /// The maximum delay has passed before all expected entries arrived.
+    /// Records that the maximum delay passed before all expected entries arrived.
     pub(super) fn note_timeout(&mut self) {
         self.halved = (self.halved + 1).min(MAX_HALVINGS);
     }
 
-    /// A sync of `covered` entries has ended that took this long; `behind` more arrived meanwhile.
+    /// Records a sync of `covered` entries that `took` this long, and during which `behind` more entries arrived.
     pub(super) fn ended(&mut self, covered: usize, behind: usize, took: Duration) {
         if covered >= self.expected {
             self.halved = self.halved.saturating_sub(1);

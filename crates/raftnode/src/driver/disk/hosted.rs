@@ -1,4 +1,4 @@
-//! The writer of a node without threads: its owner calls it, up to the sync and from there.
+//! The writer of a hosted node. Its owner calls `write` to append, and then `sync` to sync and report.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -45,7 +45,7 @@ impl HostedWriter {
         }
         let Self { writer, shared, queue, is_drained, .. } = self;
         let (mut bytes, mut urgency) = (0, Urgency::Routine);
-        // One by one, because the node must not wait for the lock while the log appends.
+        // Jobs are popped one by one, so that the node does not wait for the queue's lock during an append.
         let mut pop = || {
             let mut jobs = queue.lock();
             let job = jobs.pop_front();

@@ -13,8 +13,8 @@ use crate::driver::panicked;
 use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
 
-/// Makes reads that the node thread must not wait for (O12), one after the other. The thread is started with the first
-/// one. A node without threads makes a job of each.
+/// Reads old entries, one read at a time, so that the node thread does not wait for the disk (O12). The first read
+/// starts the thread. A hosted node runs each read as a job.
 pub(crate) struct Reader {
     log: Arc<dyn LogReader>,
     shared: Arc<NodeState>,

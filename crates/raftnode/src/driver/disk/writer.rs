@@ -29,7 +29,7 @@ use crate::driver::state::NodeState;
 /// The largest number of bytes that are written before a sync, so that earlier writes do not wait too long for it.
 const MAX_GROUP: u64 = 64 << 20;
 
-/// A [`Persist`] in a third of its size, since a job is moved many times.
+/// A [`Persist`], packed into a third of its size because a job is moved many times.
 #[derive(Debug, Default)]
 pub(crate) struct Stage {
     number: u64,
@@ -51,14 +51,14 @@ impl From<Persist> for Stage {
 
 #[derive(Debug)]
 pub(crate) enum WriteJob {
-    /// A persist stage of the core; `awaited` if other members wait for it, and not only this member's own callers.
-    /// `urgency` is that of its report, and `ack` is sent once it is durable.
+    /// A persist stage of the core. It is `awaited` if other members wait for it, and not only this member's callers.
+    /// Its report has this `urgency`, and `ack` is sent once the stage is durable.
     Write { persist: Stage, awaited: bool, urgency: Urgency, ack: Option<Ack> },
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
     Mark { mark: Box<SnapshotMark>, announcement: Bytes },
-    /// Records the longest promise that can still be in force. The record may be lost in a crash, so it is written with
-    /// the next sync.
+    /// Records the longest vote promise that can still be in force. Losing this record in a crash is safe, so it needs
+    /// no sync of its own.
     Promised(Duration),
     /// Stores a verdict on this data directory (M19).
     Verdict(Verdict),
@@ -74,7 +74,7 @@ impl WriteJob {
         if let Self::Write { persist, .. } = self { persist.bytes } else { 0 }
     }
 
-    /// That of its report.
+    /// The urgency of the job's report.
     pub(super) const fn urgency(&self) -> Urgency {
         match self {
             Self::Write { urgency, .. } => *urgency,
@@ -101,12 +101,12 @@ pub(super) struct Unsynced {
     after_sync: Vec<WriteJob>,
 }
 
-/// What to tell the node, in order. One report covers all persist stages in a row.
+/// The reports for the node, in order. One report covers consecutive persist stages.
 #[derive(Default)]
 pub(crate) struct Reports {
     earlier: Vec<Control>,
     persisted: Option<u64>,
-    /// To be sent after them. It is the newest, which says all that earlier ones say.
+    /// The acknowledgement to send after the reports. Only the newest is kept, since it covers the earlier ones.
     pub(crate) ack: Option<Ack>,
 }
 
@@ -145,7 +145,7 @@ impl Writer {
         self.sync(written)
     }
 
-    /// The part of [`run`](Self::run) before the sync.
+    /// Appends the jobs to the log: the part of [`run`](Self::run) before the sync.
     pub(super) fn write(
         &mut self,
         jobs: impl IntoIterator<Item = WriteJob>,
@@ -164,8 +164,8 @@ impl Writer {
                     if persist.install.is_some() {
                         // What was merged so far has to precede the install in the log.
                         self.append(std::mem::take(&mut merged))?;
-                        // In one batch with its term and commit: after a crash between the two, the hard state would be
-                        // behind the snapshot that the log begins with, and the log would not boot.
+                        // The snapshot goes into one batch with its term and commit index. Otherwise a crash between
+                        // the two would leave the hard state behind the snapshot, and the log would not boot.
                         merged.install = persist.install;
                         merged.add(persist.entries, persist.hard_state);
                         fail_point!("raftBeforeSaveSnap", self.shared.id, Err(injected()));
@@ -197,7 +197,7 @@ impl Writer {
         Ok(Unsynced { began, must_sync, reports, after_sync })
     }
 
-    /// The rest of [`run`](Self::run).
+    /// Syncs the log if needed, and returns the reports: the second part of [`run`](Self::run).
     pub(super) fn sync(&mut self, written: Unsynced) -> Result<Reports, LogError> {
         let Unsynced { began, must_sync, reports, after_sync } = written;
         if must_sync {
@@ -229,8 +229,8 @@ impl Writer {
         Ok(reports)
     }
 
-    /// Appends one batch, or, if that is more than the log takes at once, several, each of which leaves a log that
-    /// boots.
+    /// Appends the writes as one batch. If that exceeds the log's limit, splits it so that the log can boot after each
+    /// part.
     fn append(&mut self, merged: MergedWrites) -> Result<(), LogError> {
         let MergedWrites { install, entries, hard_state } = merged;
         let entries = entries.as_deref().map_or(&[][..], Vec::as_slice);
@@ -285,8 +285,8 @@ pub(crate) enum WriterHandle {
     Inline(Box<Writer>),
     /// The writer runs on a separate thread.
     Thread { jobs: Sender<WriteJob>, done: Receiver<()> },
-    /// The owner of a node without threads runs the writer. It never waits for a job, and a channel would keep
-    /// room for 31.
+    /// The owner of a hosted node runs the writer. A plain queue is enough, because the owner never waits for a job,
+    /// and a channel would allocate 31 slots.
     Hosted(Arc<Mutex<VecDeque<WriteJob>>>),
     /// The writer was closed, or its thread could not be started.
     Gone,
@@ -393,7 +393,7 @@ impl WriterHandle {
 pub(super) fn close(writer: Writer) {
     let id = writer.shared.id;
     if let Err(error) = writer.close() {
-        // What was acknowledged had been synced before; a poisoned log was reported when it failed.
+        // Nothing acknowledged is lost, because it was synced earlier. A poisoned log was reported when it failed.
         let error = Chain(&error);
         log::warn!(id:% = Hex(id), error:%; "the log was not closed cleanly; the next start recovers it: {error}");
     }
@@ -498,7 +498,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
             };
             if syncs {
                 ended = Instant::now();
-                // These arrived during the sync, before the callers that are answered now propose again.
+                // These jobs arrived during the sync, before the callers that it answers can propose again.
                 group.fill(queue);
                 group_commit.ended(own, group.own, ended - began);
             }
@@ -587,7 +587,8 @@ mod tests {
         );
     }
 
-    /// A commit index alone is not synced: it neither waits nor ends the waiting of others.
+    /// A write of only a commit index needs no sync. It is not delayed by itself, and does not end the delay of other
+    /// entries.
     #[test]
     fn a_commit_index_waits_with_entries_and_not_alone() {
         let commit = || {

@@ -1,4 +1,4 @@
-//! The levels for callers.
+//! The methods that report the cluster's levels, and wait for a level.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

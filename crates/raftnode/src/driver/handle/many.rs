@@ -94,7 +94,7 @@ impl<R: Send + 'static> NodeHandle<R> {
                 _ => true,
             });
         }
-        // With others in progress, the node thread makes larger batches than the caller would.
+        // Only a lone proposal may run the loop on this thread. Under load, the node thread builds larger batches.
         let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
             shared.inbox.with_caller_runs(|inbox| inbox.requests(requests))
         } else {

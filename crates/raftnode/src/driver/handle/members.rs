@@ -93,8 +93,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.submit_about_members(Forward { id, kind, data, term: 0 }, level)
     }
 
-    /// Puts this node's limit into a request that makes a learner (L12). Below the level for that, a request stays
-    /// without it if the cluster's limit is the same.
+    /// Adds this node's limit of learners to a request that creates a learner (L12). Below the library level that
+    /// supports this, the request stays unchanged if the cluster has the same limit.
     fn with_learner_limit(&self, request: ChangeRequest) -> ChangeRequest {
         let cluster = self.cluster();
         let limit = self.shared().settings.lock().max_learners.unwrap_or(cluster.max_learners());

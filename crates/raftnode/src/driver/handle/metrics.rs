@@ -45,7 +45,7 @@ use page::{Page, Reading};
 /// ```
 #[derive(Clone)]
 pub struct Metrics {
-    /// Never upgraded: the collector could then hold the last handle, whose drop waits for the node.
+    /// This reference is never upgraded: the collector could then hold the last handle, whose drop waits for the node.
     handles: Weak<dyn Send + Sync>,
     node: Weak<NodeState>,
     waiters: Weak<dyn WaiterTable>,

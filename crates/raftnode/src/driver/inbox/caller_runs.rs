@@ -9,10 +9,10 @@ use std::time::Instant;
 use super::input::Data;
 use super::{Inbox, Queues};
 
-/// A caller begins no iteration while more items wait. They are worth a wake, and would keep the caller from its own
-/// work.
+/// A caller starts no iteration while more than this many items are queued. So many justify waking the node thread, and
+/// would keep the caller from its own work.
 const MAX_ITEMS: usize = 8;
-/// The same for the entries in the messages among them.
+/// The same limit for the entries in the queued messages.
 const MAX_ENTRIES: usize = 64;
 /// The most iterations that one caller runs in a row.
 const MAX_ITERATIONS: usize = 3;

@@ -33,7 +33,7 @@ pub(crate) enum Control {
     Fetched { fetch: Fetch, entries: Result<Vec<Entry>, LogError> },
     /// The mark of a snapshot of this node's own state is durable (O6).
     Marked { mark: Box<SnapshotMark>, announcement: Bytes },
-    /// Entries up to `index` are applied; `bytes` of them.
+    /// Entries up to `index` are applied. `bytes` is the size of those that were applied since the last report.
     Applied { index: u64, bytes: u64 },
     /// A snapshot was restored.
     Restored { mark: Box<SnapshotMark>, head: Box<SnapshotHead>, announcement: Bytes },
@@ -67,12 +67,12 @@ pub(crate) enum Control {
     Stop { transfer_until: Option<Instant> },
 }
 
-/// What a caller wants to know of the leader.
+/// The kind of confirmation that a read needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadKind {
     /// An index for a linearizable read.
     Index,
-    /// The same; a lease is sufficient.
+    /// An index for a linearizable read, for which the leader's lease is sufficient.
     Lease,
     /// The term in which this node leads (O31).
     Leadership,
@@ -126,7 +126,7 @@ pub(crate) enum Data {
 }
 
 impl Data {
-    /// For how many callers, on this member or on others, this is work.
+    /// The number of callers, on this member or on others, that this item serves.
     pub(crate) fn callers(&self) -> usize {
         match self {
             Self::Propose { .. } | Self::Forward { .. } | Self::Read { .. } => 1,
@@ -135,7 +135,7 @@ impl Data {
         }
     }
 
-    /// The index that it acknowledges, if it is an accepting answer to an append.
+    /// The acknowledged index, if this is a successful `MsgAppendResponse`.
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         let Self::Message { message, .. } = self else { return None };
         (message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject)

@@ -33,7 +33,7 @@ impl Backlog {
         self.writes.push_back((number, now, bytes));
     }
 
-    /// The writes up to `number` are durable.
+    /// Removes the writes up to `number`, which are durable now.
     pub(super) fn end_writes(&mut self, number: u64) {
         while let Some(&(first, _, bytes)) = self.writes.front()
             && first <= number
@@ -76,7 +76,7 @@ impl Backlog {
         self.unsynced > settings.max_unsynced_bytes.min(self.budget.unwrap_or(u64::MAX))
     }
 
-    /// The apply loop gets whole batches, so one batch may exceed the limit.
+    /// Whether the apply backlog exceeds its limit. The apply loop gets whole batches, so the last one may overshoot.
     pub(super) fn is_apply_full(&self, settings: &Config) -> bool {
         self.unapplied > settings.max_apply_backlog.min(self.budget.unwrap_or(u64::MAX))
     }
@@ -87,8 +87,8 @@ impl Backlog {
         self.unsynced / 2 > settings.max_unsynced_bytes
     }
 
-    /// Whether a follower's log has too many bytes after the applied index. Until then, entries are written although
-    /// they cannot be applied yet. If they were dropped, the leader would send them again and again (B2).
+    /// Whether a follower's log has too many bytes after the applied index. Below that limit, the follower writes
+    /// entries that it cannot apply yet, because the leader would keep resending them if they were dropped (B2).
     pub(super) fn is_far_behind(&mut self, log_bytes: u64, settings: &Config) -> bool {
         let most = settings.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
         self.is_far_behind = log_bytes > if self.is_far_behind { most / 2 } else { most };

@@ -1,7 +1,7 @@
 //! A hosted node whose peers are known to be alive postpones its ticks while entries keep coming (H25).
 //!
-//! A tick costs as much as a write, and its heartbeats as much again. So the slower the writes of many groups were, the
-//! more each would pay for ticks, and overload would feed itself.
+//! A tick costs as much as a write, and its heartbeats as much again. With many groups, slower writes would mean more
+//! ticks for each write, which would make an overload worse.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::driver::runtime::Work;
 
 /// The most heartbeat intervals between two ticks. Half an election timeout is a limit too.
 const MAX_INTERVALS: u32 = 5;
-/// The limit in election timeouts instead, for a leader whose round trips keep taking longer than that allows.
+/// The limit between two ticks, in election timeouts, for a leader whose round trips keep exceeding the usual limit.
 const MAX_OVERLOADED_TIMEOUTS: u32 = 10;
 /// A leader waits for progress this many times as long as its followers have lately taken to answer.
 const PATIENCE_FACTOR: u32 = 3;
@@ -25,12 +25,13 @@ pub(super) struct Flow {
     expected: Option<Instant>,
     /// When the followers' positions were published last.
     published: Option<Instant>,
-    /// Whether there is news that the next tick publishes.
+    /// Whether there is a change for the next tick to publish, so that the tick must not be postponed.
     pub(super) awaits_tick: bool,
 }
 
 impl Node {
-    /// One tick. If it comes only because it could not be postponed any further, the wait for progress goes on.
+    /// Ticks once. If the tick only came because it could not be postponed further, the node keeps waiting for
+    /// progress.
     pub(super) fn tick(&mut self) {
         match self.flow.expected.filter(|until| self.now < *until) {
             Some(until) => {
@@ -57,7 +58,7 @@ impl Node {
         needed.min(config.election_ticks.saturating_mul(MAX_OVERLOADED_TIMEOUTS))
     }
 
-    /// Ends a pass of a node that is awake.
+    /// Postpones the next tick if the log has made progress. Called at the end of each pass of a node that is awake.
     pub(super) fn postpone_ticks(&mut self) {
         let (config, now, vitals) = (&self.shared.config, self.now, self.core.vitals());
         let position = (self.core.log_bounds().1, vitals.commit);
@@ -82,12 +83,13 @@ impl Node {
         if has_progress {
             let intervals = self.allowed_intervals();
             if intervals > self.max_intervals() && self.backlog.is_writing() {
-                // A commit index that waited for so late a tick would count as a stalled write.
+                // Write a deferred commit index now. If it waited for so late a tick, it would count as a stalled
+                // write.
                 self.shared.runtime.wake(Work::Write);
             }
             let patience = match vitals.role {
                 Role::Leader => self.disks.round_trip(now) * PATIENCE_FACTOR,
-                // The leader will tell the commit.
+                // A follower with uncommitted entries expects the new commit index from its leader.
                 _ if position.0 > position.1 => interval * intervals,
                 _ => Duration::ZERO,
             };

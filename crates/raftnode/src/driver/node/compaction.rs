@@ -16,7 +16,7 @@ use crate::driver::state::NodeState;
 /// The pause between two compactions on a full disk doubles from the first up to the second.
 const FIRST_FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 const MAX_FULL_DISK_PAUSE: Duration = Duration::from_secs(30);
-/// The longest pause after further entries, where commands can free space.
+/// The longest pause once further entries were applied, if commands can free space.
 const LATER_ENTRY_PAUSE: Duration = Duration::from_secs(4);
 
 /// The state of this member's snapshots and compactions.
@@ -68,7 +68,7 @@ impl Node {
         }
     }
 
-    /// Has a snapshot written for a follower that none of the present ones helps.
+    /// Requests a new snapshot for a follower that cannot use any existing one.
     pub(super) fn want_snapshot_for(&mut self, follower: u64) {
         if self.shared.runtime.may_take_snapshot_for(follower)
             && self.compaction.requests.request(follower, self.shared.now())
@@ -85,7 +85,7 @@ impl Node {
     /// Begins the snapshot that a member that was just added will need, so that it is written while that member is
     /// started. raft-rs accepts no snapshot from before the addition.
     ///
-    /// A copy of own data is kept only for a member that has asked for it (O37), and so is a turn of a host.
+    /// A state machine with its own data (O37) and a hosted node wait until the new member needs the snapshot.
     pub(super) fn prepare_snapshot_for(&mut self, added: u64) {
         let is_compacted = self.core.log_bounds().0 > 1;
         let waits_for_request = self.shared.keeps_own_data || self.shared.is_hosted;

@@ -9,7 +9,7 @@ use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 use super::Node;
 use crate::driver::state::NodeState;
 
-/// How often a fingerprint is proposed until it is in the log. After that, the next comparison has to do.
+/// The most attempts to get a fingerprint into the log. After that, the node waits for the next comparison.
 const TRIES: u32 = 5;
 
 pub(super) struct Comparisons {
@@ -27,7 +27,7 @@ impl Comparisons {
         self.next = time;
     }
 
-    /// Whether no fingerprint waits for its place in the log.
+    /// Whether this member has no fingerprint left to propose.
     pub(super) const fn is_idle(&self) -> bool {
         self.fingerprint.is_none()
     }
@@ -43,7 +43,7 @@ struct OwnFingerprint {
 }
 
 impl Node {
-    /// Begins a comparison when one is due, on a leader of several members that know such entries.
+    /// Begins a comparison if one is due, this node leads other members, and the library level supports comparisons.
     pub(super) fn begin_comparison(&mut self, now: Instant) {
         let interval = self.shared.config.comparison_interval;
         if interval.is_zero() || now < self.comparisons.next {

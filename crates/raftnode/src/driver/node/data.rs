@@ -61,7 +61,7 @@ impl Node {
                 Data::Unreachable(peer) => self.core.handle_unreachable(peer),
                 Data::Refused { peer, refusal } => self.on_refusal(peer, &refusal),
                 Data::Campaign => self.core.handle_campaign(),
-                // A promise to a leader is counted in ticks, so they must not be skipped ahead.
+                // The vote promise to a leader is measured in ticks, so skipping ticks would end it early.
                 Data::AdvanceTicks(_) if self.holds_vote_promise() => {}
                 Data::AdvanceTicks(ticks) => {
                     self.core.advance_ticks(ticks);
@@ -165,7 +165,8 @@ impl Node {
         }
     }
 
-    /// A peer refused a connection. If it says that this member was removed, and can know that, the node ends (O19).
+    /// Handles a peer's refusal of a connection. The node ends if the peer says that this member was removed, and is in
+    /// a position to know (O19).
     fn on_refusal(&mut self, peer: u64, refusal: &Refusal) {
         if !self.ending.is_removed()
             && admission::must_stop(refusal, peer, &self.core, &self.shared.config)
@@ -180,8 +181,8 @@ impl Node {
         }
     }
 
-    /// Another member says that this one was removed. If a caller here has asked for that, it is answered, and has time
-    /// to pass the answer on before the node ends.
+    /// Handles another member's report that this one was removed. If a local caller requested the removal, the caller
+    /// is answered, and gets time to pass the answer on before the node ends.
     pub(super) fn removal_reported(&mut self) {
         if self.core.answer_own_removal() {
             self.ending.note_removal(self.shared.now());

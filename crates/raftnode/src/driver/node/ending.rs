@@ -11,7 +11,8 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(super) struct Ending {
     /// Set while the node transfers its leadership before it stops: it stops at this time at the latest.
     pub(super) hand_over_until: Option<Instant>,
-    /// Set when this member was removed: the node ends when everything is sent, or at this time.
+    /// Set when this member was removed: the node ends at this time, or up to half of `LINGER` earlier if everything is
+    /// sent.
     removed_until: Option<Instant>,
     /// Set by the iteration after which the node ends.
     end: Option<NodeEnd>,

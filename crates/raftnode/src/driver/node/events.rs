@@ -145,8 +145,9 @@ impl Node {
         Ok(())
     }
 
-    /// Publishes the data directory ids of the log, and checks the peers again that were admitted with others (M1). The
-    /// leader stays connected: the rest of its log may name its present directory.
+    /// Publishes the data directory ids in the log, and reconnects the peers that were admitted with a different id, so
+    /// that they are checked again (M1). The leader stays connected, because a later entry may name its current
+    /// directory.
     pub(super) fn publish_directory_ids(&self) {
         let births = self.core.known_births();
         if self.shared.read(|published| published.births == births) {
@@ -167,7 +168,8 @@ impl Node {
         let removed = self.core.gone().clone();
         self.out.peers.follow(self.shared.id, &*transport, &cluster, &removed);
         self.shared.links.keep(|id| self.out.peers.contains(id));
-        // Not by the known members, because a peer may be connected before its addition is applied on this node.
+        // Forget only removed peers, and not all unknown ones: a peer may connect before this node has applied its
+        // addition.
         self.shared.gate.lock().forget(&removed);
         self.shared.publish(|published| {
             published.removed = removed;

@@ -54,7 +54,7 @@ impl HostedLoop {
         let (shared, now) = (&self.shared, self.shared.now());
         let deadline = *self.stop_deadline.get_or_insert_with(|| {
             guard_stop(shared, &*self.waiters, || node.release());
-            // As with threads, the end comes before `shutdown` gives up (O46).
+            // As with threads, the node ends before `shutdown` times out (O46).
             shared.after(shared.config.stop_timeout / 4 * 3)
         });
         let is_released = is_released();
@@ -84,7 +84,7 @@ impl Drop for HostedLoop {
 }
 
 impl Node {
-    /// Stops accepting, and lets the writer and the apply loop end.
+    /// Stops accepting requests, and lets the writer and the apply loop end.
     fn release(&mut self) {
         self.refuse_callers();
         self.disconnect();
@@ -105,7 +105,7 @@ impl Node {
         self.proposals = Framer::default();
     }
 
-    /// Tells the runtime what the node holds, and takes over the limits that it returns.
+    /// Reports the node's memory use to the runtime, and applies the limits that the runtime returns.
     fn update_budget(&mut self) {
         let backlog = self.backlog.bytes() + self.waiters.bytes() as u64;
         let allowed = self.shared.runtime.budget(Memory::new(self.core.cached_bytes(), backlog));

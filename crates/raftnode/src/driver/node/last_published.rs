@@ -1,4 +1,4 @@
-//! The node thread's copy of what it has published, so that it takes the shared locks only for news.
+//! The node thread's copy of what it has published, so that it takes the shared locks only when a value changes.
 
 use oarlock_core::driver::{Counters, HistoryState};
 use oarlock_core::{Core, Vitals};

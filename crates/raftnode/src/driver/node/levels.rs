@@ -66,8 +66,8 @@ impl Node {
         }
     }
 
-    /// Publishes the levels if the log or its applied part has reached others. From then on, they decide which peers
-    /// are admitted, and what is sent to them (L2).
+    /// Publishes the levels if they have changed in the log or in its applied part. From then on, they decide which
+    /// peers are admitted, and what is sent to them (L2).
     pub(super) fn publish_levels(&mut self) {
         if !self.last_published.update_rises(self.core.rises()) {
             return;

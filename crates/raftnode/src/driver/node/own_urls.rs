@@ -1,4 +1,4 @@
-//! Reports a start with other peer URLs than the cluster lists for this member (M8).
+//! Reports that the configured peer URLs differ from those that the cluster lists for this member (M8).
 
 use std::time::Instant;
 

@@ -37,7 +37,7 @@ impl Node {
         is_due.then_some(AttributeUpdate::Profile { member, profile })
     }
 
-    /// What the applied cluster lacks of this member's profile, attributes and data directory id.
+    /// The updates that this member still has to publish: its profile, attributes and data directory id.
     pub(super) fn unpublished(&self) -> Vec<AttributeUpdate> {
         let Some(member) = self.core.cluster().member(self.shared.id) else { return Vec::new() };
         let (wanted, _) = self.shared.attributes.get();
@@ -45,7 +45,7 @@ impl Node {
         self.unpublished_profile().into_iter().chain(update).collect()
     }
 
-    /// Publishes this member's attributes, and the id of its data directory, if the applied cluster has others.
+    /// Publishes this member's attributes and data directory id, if they differ from those in the applied cluster.
     pub(super) fn publish_attributes(&mut self, now: Instant) {
         if now < self.publisher.due
             || self.ending.hand_over_until.is_some()

@@ -1,4 +1,4 @@
-//! A node whose runtime watches the hosts of its peers ticks only while it has work (H7).
+//! A hosted node quiesces while it has no work, if its runtime monitors the peers' hosts (H7).
 
 use oarlock_core::NodeError;
 use oarlock_core::driver::ticker::Ticker;
@@ -46,7 +46,7 @@ impl Node {
         if liveness.must_campaign {
             core.handle_campaign();
         }
-        // Subscribers learn of a lost or a new connection with a tick.
+        // Subscribers learn of a lost or a new connection only at a tick.
         let has_news = std::mem::replace(&mut self.sleep.silent, liveness.silent.len())
             != liveness.silent.len();
         self.flow.awaits_tick |= has_news;
@@ -62,7 +62,7 @@ impl Node {
             && (self.core.vitals().leader == 0 || self.unpublished().is_empty())
     }
 
-    /// Whether the driver has no work that ticks would move on.
+    /// Whether the driver has no work that depends on ticks.
     pub(super) const fn needs_no_ticks(&self) -> bool {
         !self.backlog.is_restoring
             && !self.ending.is_planned()
@@ -75,8 +75,9 @@ impl Node {
         self.out.heartbeats.reset();
     }
 
-    /// Ends a pass. Between two ticks, the runtime is asked only if the node sleeps, has no leader, or its leader has
-    /// changed, or if the runtime has news, since ticks may be postponed.
+    /// Consults the runtime at the end of a pass, and wakes a sleeping node that needs ticks again. Between ticks,
+    /// which may be postponed, the runtime is asked only if the node sleeps, has no leader, has a new term or leader,
+    /// or if the peers' liveness has changed.
     pub(super) fn update_liveness(&mut self) -> Result<(), NodeError> {
         let vitals = self.core.vitals();
         let is_news = self.sleep.told.is_some_and(|told| told != (vitals.term, vitals.leader));
@@ -89,7 +90,7 @@ impl Node {
             return Ok(());
         }
         if std::mem::take(&mut self.sleep.is_asleep) {
-            // No tick is made up for, because a promise that this pass has given must last its ticks.
+            // The ticks missed during sleep are not replayed, because they would shorten a vote promise from this pass.
             self.ticker = Ticker::new(self.shared.config.heartbeat_interval, self.now);
         }
         self.poll()

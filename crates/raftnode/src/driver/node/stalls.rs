@@ -8,10 +8,11 @@ use oarlock_core::driver::stall::{SLOWER_FACTOR, Trailing, WriteLatency, has_sta
 
 use super::Node;
 
-/// For so many election timeouts a member that has handed over for its slow disk is not preferred as a leader.
+/// After a leader has handed over because of its slow disk, it is not preferred as a leader for this many election
+/// timeouts.
 const SLOW_TIMEOUTS: u32 = 60;
 
-/// What the node knows of its own disk, and as the leader of those of the other voters.
+/// The latencies of this node's disk and, on a leader, of the other voters' acknowledgements.
 #[derive(Debug, Default)]
 pub(super) struct DiskWatch {
     /// Whether a stall was reported, and has not ended.
@@ -21,11 +22,11 @@ pub(super) struct DiskWatch {
     /// The last two round trips that did not overlap, and when the later one ended.
     round_trips: Option<([Duration; 2], Instant)>,
     trailing: Trailing,
-    /// While the disk trails: the best successor when an entry was last acknowledged first.
+    /// The best successor, as of the last acknowledgement during which this node's disk was suspected of being slow.
     faster: Option<u64>,
     /// Whether the last write has shown that the disk is slow, and the core does not know yet.
     is_slow: bool,
-    /// Until when the core takes it for slow.
+    /// Until when the core treats this node's disk as slow.
     pub(super) slow_until: Option<Instant>,
 }
 
@@ -54,7 +55,7 @@ impl DiskWatch {
 }
 
 impl Node {
-    /// Call it when entries are written, and when they may have been acknowledged.
+    /// Updates the latencies. Call it when entries are written, and when they may have been acknowledged.
     pub(super) fn measure_disks(&mut self, now: Instant) {
         let (core, disks) = (&self.core, &mut self.disks);
         let Some(matched) = core.best_matched() else {
@@ -74,7 +75,7 @@ impl Node {
         }
     }
 
-    /// A leader whose disk keeps trailing another voter's hands over (O51).
+    /// Transfers leadership if this leader's disk is persistently slower than another voter's (O51).
     fn hand_over_if_disk_slow(&mut self, now: Instant, timeout: Duration) {
         if std::mem::take(&mut self.disks.is_slow) {
             self.disks.slow_until = Some(now + timeout * SLOW_TIMEOUTS);
@@ -92,20 +93,19 @@ impl Node {
         }
     }
 
-    /// Whether this leader's write, which has taken `wait`, is no reason to hand over: the other voters are about as
-    /// slow (O49).
+    /// Whether the other voters are about as slow as this leader's write, which has taken `wait`. A transfer of
+    /// leadership would then not help (O49).
     fn is_slow_everywhere(&self, now: Instant, wait: Duration, timeout: Duration) -> bool {
-        // A commit index alone waits for the syncs of a host's other groups, and no voter's answer shows what these
-        // take elsewhere. A runtime that watches the hosts compares their disks itself.
+        // On a host, a write of only a commit index waits for the syncs of other groups, and no acknowledgement shows
+        // how long those take on other hosts. So only entries count here; the runtime compares the hosts' disks itself.
         let wait =
             if self.sleep.is_watched() { wait.min(self.disks.own.waiting(now)) } else { wait };
         let usual = self.disks.fastest_voter.latest(now) * SLOWER_FACTOR;
         wait <= usual.max(timeout) && self.core.successor().is_some()
     }
 
-    /// If a write is older than an election timeout, the leader steps down (O12), and so it does for a read without
-    /// which no more entries can be applied. With a stalled state machine it hands over if another voter has applied
-    /// further (O45).
+    /// Detects stalls. A leader steps down if a write, or a read of entries to apply, takes longer than an election
+    /// timeout (O12). If its state machine stalls, it transfers leadership to a voter that has applied more (O45).
     pub(super) fn check_stalls(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         if timeout.is_zero() {

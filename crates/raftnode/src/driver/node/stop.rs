@@ -41,7 +41,7 @@ impl Node {
         self.refuse_callers();
         let written = self.threads.writer.drain(timeout);
         self.disconnect();
-        // `shutdown` waits for `timeout` in all. A state machine that hangs must leave time to close the log (O46).
+        // `timeout` covers the whole shutdown. A state machine that hangs must leave time to close the log (O46).
         let Threads { apply_done, reader, writer, .. } = &mut self.threads;
         let has_apply_ended = |within: Duration| {
             let left = within.saturating_sub(begun.elapsed());
@@ -95,7 +95,7 @@ impl Node {
         self.threads.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Stops the transport, and hears no more of the other threads.
+    /// Stops the transport, and discards further reports of the other threads.
     pub(super) fn disconnect(&mut self) {
         fail_point!("raftBeforeTransportStop", self.shared.id);
         self.out.transport().stop();

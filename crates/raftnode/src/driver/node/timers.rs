@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Ticks wait for nothing (O12).
+    /// Runs the ticks that are due. A tick never waits for the disk or the state machine (O12).
     fn on_tick(&mut self, now: Instant) {
         let was_postponed = self.ticker.is_postponed();
         let (ticks, skipped) = if self.sleep.is_asleep { (0, 0) } else { self.ticker.take(now) };

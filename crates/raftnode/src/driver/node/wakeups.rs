@@ -1,4 +1,4 @@
-//! Decides which reports and answers are not worth a wake (O35). A wake costs more than a small entry.
+//! Decides which reports and responses need not wake the node (O35). A wake costs more than handling a small entry.
 
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::{Effects, Role};
@@ -20,7 +20,8 @@ impl Node {
         }
     }
 
-    /// A follower whose writer sends the acknowledgement needs the report only to apply entries, or to accept more.
+    /// Whether the node needs the report of its own write at once. A follower's writer sends the acknowledgement
+    /// itself, so a follower needs the report only to apply entries, to send held messages, or to accept more entries.
     fn awaits_own_write(&self) -> bool {
         if self.core.vitals().role == Role::Follower {
             self.core.applies_after_own_write()
@@ -53,7 +54,7 @@ pub(super) fn urgency_of_write(effects: &Effects, leads: bool) -> Urgency {
     }
 }
 
-/// Whether the only news of a Ready is that normal entries are committed.
+/// Whether a Ready does nothing but commit normal entries.
 fn only_commits(Effects { now, persist, after_persist, apply }: &Effects) -> bool {
     let is_bare = !persist.must_sync && persist.entries.is_empty() && persist.install.is_none();
     let are_normal = apply.entries.last().is_some_and(|last| Some(last.index) == now.committed)
@@ -61,9 +62,10 @@ fn only_commits(Effects { now, persist, after_persist, apply }: &Effects) -> boo
     persist.hard_state.is_some() && is_bare && are_normal && after_persist.await_change.is_none()
 }
 
-/// Withholds a follower's answer to an append that only brought a new commit index. The answer repeats the last one.
+/// Withholds a follower's response to an append that only advanced the commit index, since it repeats the last one.
 ///
-/// That one may have been lost. So the answer leaves with the next answer to a heartbeat, unless a newer one has left.
+/// The last response may have been lost. So the withheld one is sent with the next heartbeat response, unless a newer
+/// one was sent first.
 #[derive(Debug, Default)]
 pub(super) struct DelayedAck {
     /// The term and the index of the last acknowledgement since entries arrived.

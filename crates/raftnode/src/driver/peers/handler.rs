@@ -38,8 +38,8 @@ impl PeerHandler {
         Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
     }
 
-    /// Gives the unlisted peers to the transport, if it is known by now. A member that is behind must be able to answer
-    /// a leader whose addition it has not applied yet.
+    /// Adds the unlisted peers to the transport, once the transport is set. A member that is behind must be able to
+    /// answer a leader whose addition it has not applied yet.
     pub(crate) fn add_unlisted(&self) {
         let Some(transport) = self.shared.transport.get() else { return };
         let unlisted = std::mem::take(&mut *self.unlisted.lock());
@@ -133,8 +133,8 @@ impl PeerHandler {
         }
     }
 
-    /// Reports a transport that delivers messages before any handshake (M1). The messages are still taken, because
-    /// programs with such a transport have always run.
+    /// Reports a transport that delivers messages before any handshake (M1). The messages are still accepted, for
+    /// compatibility with such transports.
     fn check_handshake(&self) {
         let shared = &self.shared;
         if !shared.handshake_seen.load(Ordering::Acquire)
@@ -149,8 +149,8 @@ impl PeerHandler {
         }
     }
 
-    /// Lets the node check whether its log still has everything that a leader remembers of it. Only the node thread
-    /// knows, because the published values may be older than an acknowledgement that was sent.
+    /// Asks the node to check that its log still has every entry that it acknowledged to this leader. Only the node
+    /// thread can tell, because the published values may be older than the last acknowledgement.
     fn check_for_lost_entries(&self, term: u64, leader: HelloExtension) {
         if leader.acknowledged > self.shared.read(|published| published.durable) {
             self.shared.inbox.control(Control::Acknowledged { term, hello: Box::new(leader) });
@@ -464,8 +464,8 @@ mod tests {
         greet(2, 100).expect_err("it does not get better by asking again");
         greet(2, 110).expect("but whoever holds it all is welcome");
     }
-    /// A leader that was cut off remembers what the member has acknowledged to it, and the leader after it has replaced
-    /// that. If the two members that are left refused each other, neither would ever lead.
+    /// A partitioned leader remembers entries that the member acknowledged, and that a later leader has replaced. If
+    /// the two remaining members refused each other for that, neither could ever lead.
     #[test]
     fn what_a_later_leader_has_replaced_is_not_missed() {
         let (handler, peer) = handler();

@@ -82,8 +82,8 @@ impl Outbox {
 
     /// Answers a forwarded proposal with the next [`flush`](Self::flush).
     ///
-    /// If one of the messages that are sent `next` has the entry, the answer shares its lane, its write and its wake.
-    /// The answer to a repeated forward must not wait behind appends, or the follower would repeat it again.
+    /// If one of the `next` messages carries the entry, the answer shares that message's lane, write and wake. The
+    /// answer to a repeated forward must not wait behind appends, or the follower would repeat it again.
     pub(crate) fn forward_reply(&mut self, to: u64, reply: &ForwardReply, next: &[Message]) {
         let Some(mut envelope) = self.sendable(wire::encode_forward_reply(to, reply)) else {
             return;

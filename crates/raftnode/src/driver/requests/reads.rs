@@ -10,8 +10,8 @@ use crate::waiter::Resolver;
 /// The shortest interval at which the deadlines of reads are checked. A read may end this much after its deadline.
 const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 
-/// Reads, from the request until this node has applied their index (O24), and callers who have this node's leadership
-/// confirmed, which takes the same (O31).
+/// The waiting reads, from the request until this node has applied their read index (O24). Calls of
+/// `confirm_leadership` take the same path (O31).
 #[derive(Debug)]
 pub(crate) struct Reads {
     max: usize,
@@ -56,7 +56,7 @@ impl Reads {
         self.waiting.is_empty()
     }
 
-    /// An emptied B-tree keeps its root.
+    /// Frees unused memory. An emptied B-tree would keep its root node.
     pub(crate) fn trim(&mut self) {
         if self.is_empty() {
             self.waiting.clear();
@@ -86,7 +86,8 @@ impl Reads {
         answered
     }
 
-    /// Takes note of the term in which this node leads. Fails the calls that were to confirm another one.
+    /// Records the term in which this node leads. Fails the leadership confirmations that were requested in another
+    /// term.
     pub(crate) fn note_leadership(&mut self, leads_in: Option<u64>, leader: u64) {
         if std::mem::replace(&mut self.leads_in, leads_in) == leads_in {
             return;

@@ -45,7 +45,7 @@ struct ProposalTable<R> {
     waiting: HashMap<u64, PendingProposal<R>, BuildHasherDefault<SequenceHasher>>,
     /// May include deadlines of proposals that were answered.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
-    /// The sum over all waiting proposals, which are in memory somewhere until they are answered.
+    /// The total size of the waiting proposals, which stay in memory until they are answered.
     bytes: usize,
     closed: bool,
 }
@@ -58,8 +58,8 @@ struct PendingProposal<R> {
     waiter: Waiter<R>,
 }
 
-/// A hash that keeps neighbours together. Sequence numbers are nearly consecutive, and only this node chooses them, so
-/// no protection from collisions is needed, and those that are answered together share cache lines. The top seven bits,
+/// A hash that keeps consecutive sequence numbers adjacent, so that proposals that are answered together share cache
+/// lines. Only this node chooses the numbers, so it needs no protection from collision attacks. The top seven bits,
 /// which the hash table compares first, differ too.
 #[derive(Default)]
 struct SequenceHasher(u64);
@@ -113,8 +113,8 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn refuse(&self, id: ProposalId, error: ProposeError) -> bool;
     /// Answers a change of members.
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>);
-    /// Proposals whose deadline has passed, each returned once, to be refused. If there are very many, only some of
-    /// them; the next deadline is then one that has passed.
+    /// Returns the proposals whose deadline has passed, each once, for the caller to refuse. The number for each call
+    /// is limited; if some remain, the next deadline is in the past.
     fn expired(&self, now: Instant) -> Vec<ProposalId>;
     /// The next deadline, or an earlier time.
     fn next_deadline(&self) -> Option<Instant>;

@@ -27,9 +27,9 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause between two offers of a waiting snapshot to raft. It also limits how long a stopping node waits.
 const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stores a snapshot that `from` sends, and offers it to raft. After it is stored, blocks until raft has accepted it,
-/// for at most [`ACCEPT_TIMEOUT`]. A snapshot that is stored already, because raft did not accept it in time at the
-/// last attempt, is not received again, and another one only when raft could accept it (O47).
+/// Stores a snapshot that `from` sends, and offers it to raft. Then blocks until raft has accepted it, for at most
+/// [`ACCEPT_TIMEOUT`]. If raft did not accept the last snapshot in time, that one is not downloaded again, and a
+/// different one is downloaded only once raft could accept it (O47).
 pub(crate) fn receive(
     shared: &NodeState,
     from: u64,
@@ -45,7 +45,7 @@ pub(crate) fn receive(
         return Err(Refusal::Removed);
     }
     if index <= commit {
-        // The leader does not know this log. raft answers such a message without the content.
+        // This log is already committed up to the snapshot. raft answers such a message without reading the content.
         return offer(shared, from, &message).map(|_| ());
     }
     shared.incoming_snapshot.store(index, Ordering::Relaxed);
@@ -65,7 +65,8 @@ fn store_and_offer(
     let (index, sender) = (id.index, shared.member_label(from));
     let unaccepted = *shared.received.lock();
     if unaccepted != Some((id, len)) {
-        // Only this member's progress purges files, so a state machine that hangs would collect them without bound.
+        // Snapshot files are purged only when this member makes progress, so they would pile up while its state machine
+        // hangs.
         if unaccepted.is_some() && !shared.read(has_applied_all) {
             wait_applied(shared, index, Instant::now() + ACCEPT_TIMEOUT)?;
         }
@@ -125,8 +126,8 @@ fn snapshot_id(message: &Message) -> SnapshotId {
     SnapshotId { index: metadata.index, term: metadata.term }
 }
 
-/// Content that fails once another member leads a later term. raft would ignore the snapshot, and a slow transfer would
-/// keep that of the new leader out.
+/// A reader of a snapshot's content that fails once another member leads a later term. raft would ignore the snapshot,
+/// and a slow transfer would block the new leader's snapshot.
 struct WhileSenderLeads<'a> {
     shared: &'a NodeState,
     from: u64,

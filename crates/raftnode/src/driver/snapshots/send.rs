@@ -43,7 +43,7 @@ impl OutgoingSnapshots {
         self.indexes.keys().next().copied()
     }
 
-    /// Counts one more, and returns whether that is within the limit.
+    /// Counts another snapshot in flight, and returns whether that is within the limit.
     fn begin(&mut self, index: u64) -> bool {
         *self.indexes.entry(index).or_default() += 1;
         self.indexes.values().sum::<usize>() <= MAX_IN_FLIGHT
@@ -77,7 +77,7 @@ impl OutgoingSnapshots {
         .collect()
     }
 
-    /// When the next one is due.
+    /// When the next failure has to be reported.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.failed.values().filter_map(|failed| failed.report_at).min()
     }
@@ -170,7 +170,7 @@ struct LazyContent {
 }
 
 impl LazyContent {
-    /// Has the snapshot replaced, since each further attempt would fail in the same way (O48).
+    /// Asks the node to replace the damaged snapshot, since each further attempt would fail in the same way (O48).
     fn report_damage(&self, error: &(dyn std::error::Error + 'static)) {
         let (index, me, error) = (self.id.index, self.shared.own_label(), Chain(error));
         log::error!(

@@ -98,7 +98,8 @@ struct OwnSnapshot {
 }
 
 impl OwnSnapshot {
-    /// Whether a newer snapshot arrives from the leader. This one would then be a third on the disk, and of no use.
+    /// Whether a newer snapshot is arriving from the leader. This one would then be useless, and a third copy on the
+    /// disk.
     fn is_superseded(&self) -> bool {
         self.is_routine && self.shared.incoming_snapshot.load(Ordering::Relaxed) > self.index
     }

@@ -1,4 +1,4 @@
-//! Questions of other members' owners to the owner of this node, which leads (O33).
+//! The leader's side of `ask_leader`: passes the members' questions to the application, which owns the node (O33).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -144,7 +144,7 @@ fn ask_owner(answerer: &Answerer, question: Question) {
 }
 
 impl NodeState {
-    /// A member asks the leader's owner.
+    /// Handles a question that a member has sent to the leader.
     pub(crate) fn question_arrived(self: &Arc<Self>, from: u64, question: QuestionFrame) {
         let QuestionFrame { id, data, .. } = question;
         let (leads, is_member) = self.read(|published| {

@@ -43,7 +43,8 @@ impl Histograms {
 }
 
 impl NodeState {
-    /// The histograms, which begin with the first call. So the thousands of nodes of a host have none.
+    /// Returns the histograms, which the first call creates. So a host's thousands of nodes have none unless they are
+    /// asked.
     pub(crate) fn record_durations(
         self: &Arc<Self>,
         labels: &HashMap<String, String>,

@@ -23,7 +23,7 @@ struct Link {
     refused: Option<Box<LastRefusal>>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
-    /// Which start of the peer was admitted last:
+    /// The start nonce with which the peer was last admitted:
     /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     start_nonce: u64,
     /// The data directory id with which the peer was admitted; 0 if none.

@@ -1,7 +1,7 @@
 //! Asks the other members whether this one belongs to the cluster: at its start, and after a refused handshake.
 //!
-//! The transport refuses the same peers anyway. This ends the odd member with a clear error, instead of letting it wait
-//! for ever (M14).
+//! The transport refuses the same peers anyway. This check ends the member that does not belong with a clear error,
+//! instead of letting it wait for ever (M14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -30,7 +30,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim one.
 const MAX_UNLISTED: usize = 16;
-/// The file in the directory of a founder that has begun a second cluster beside its own (M9).
+/// The marker file in the directory of a founder that has bootstrapped a duplicate of its cluster (M9).
 const DUPLICATE_MARKER: &str = "duplicate";
 
 /// The member that is checked, as of its start.
@@ -44,7 +44,8 @@ pub(crate) struct MembershipCheck {
     /// Whether the transport has no queries.
     is_unsupported: AtomicBool,
     started: Instant,
-    /// Whether a member of its own history has dialled that its log does not list, so that the list is outdated.
+    /// Whether a member with the same history id has dialled that this member's log does not list. The list is then
+    /// outdated.
     has_unlisted_fellow: AtomicBool,
     requests: Mutex<Requests>,
 }
@@ -64,7 +65,8 @@ impl NodeState {
             .for_each(|it| it.has_unlisted_fellow.store(true, Ordering::Relaxed));
     }
 
-    /// Asks the other members on a thread, unless one does that already. `unlisted` has dialled a member that is alone.
+    /// Asks the other members on a new thread, unless a check is already running. `unlisted` is a peer that has dialled
+    /// this member while it was the only one.
     pub(crate) fn check_membership(
         self: &Arc<Self>,
         unlisted: Option<&PeerInfo>,
@@ -107,7 +109,7 @@ impl MembershipCheck {
 
     /// Asks until the members that answer have no objection, or the node has ended.
     fn run(&self, shared: &NodeState) {
-        // A member in the middle of its replay would judge by members that it had long ago.
+        // Wait for the replay of the log. Until it ends, this member would judge by an outdated member list.
         shared.wait(Duration::MAX, |it| {
             (it.vitals.applied >= self.commit || it.end.is_some()).then_some(())
         });
@@ -140,7 +142,7 @@ impl MembershipCheck {
     }
 
     fn own(&self, shared: &NodeState) -> RunningMember {
-        // A cluster that has served in this run does not give way when one of its members restarts.
+        // A cluster that has had a leader in this run does not yield to another one when one of its members restarts.
         let has_had_leader = shared.counters.stats().leader_changes > 0;
         shared.read(|it| {
             self.booted.updated(it.report(), it.history, has_had_leader || it.vitals.leader != 0)

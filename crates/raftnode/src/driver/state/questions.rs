@@ -1,4 +1,4 @@
-//! Questions of this node's owner to the leader's owner, until they are answered (O33).
+//! The asking side of `ask_leader`: keeps this node's questions until the leader's application answers them (O33).
 //!
 //! The caller's thread sends a question as soon as a leader is known. The node thread sends it again when another
 //! member leads, or when no answer has come for a while, because a lane may lose it without notice. Whether a lost

@@ -7,17 +7,18 @@ use super::NodeState;
 /// Applies some batches. Returns `false` when the node has ended, or the state machine has failed.
 pub(crate) type ApplyTurn = Box<dyn FnMut() -> bool + Send>;
 
-/// An apply loop that its thread and the node's loop run by turns.
+/// An apply loop that either the apply thread or the node's loop runs, one at a time.
 pub(crate) struct SharedApply {
     /// Applies all jobs that wait. `None` once the loop has ended.
     turn: Mutex<Option<ApplyTurn>>,
-    /// Whether jobs wait for the thread. It clears this only with `turn` locked, and then takes them all.
+    /// Whether jobs are queued for the apply thread, which clears this only with `turn` locked, and then takes them
+    /// all.
     is_due: Mutex<bool>,
     due: Condvar,
 }
 
 impl SharedApply {
-    /// Runs the loop on this thread, and offers it to the node's, until `turn` returns `false`.
+    /// Runs the apply loop on this thread, and lets the node's loop run it too, until `turn` returns `false`.
     pub(crate) fn serve(shared: &NodeState, turn: ApplyTurn) {
         let (turn, is_due) = (Mutex::new(Some(turn)), Mutex::new(true));
         let this = shared

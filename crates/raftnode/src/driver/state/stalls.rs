@@ -68,7 +68,7 @@ impl InlineWrite {
                     }
                     self.wake.wait(&mut state); // until it ends
                 }
-                // Most likely this write ends before, and another one begins.
+                // Sleep until this write would count as stalled. Usually it ends earlier, and another one begins.
                 Some(since) => drop(self.wake.wait_until(&mut state, since + timeout)),
                 None => {
                     state.asleep = true;

@@ -28,7 +28,8 @@ impl UrlOverrides {
         self.0(member)
     }
 
-    /// A member's new URLs, and then its listed ones. These stay, because the owner's list may be older than the log.
+    /// A member's new URLs, followed by those in the log. The latter are kept, because the overrides may be older than
+    /// the log.
     pub(crate) fn urls_to_dial(&self, member: &Member) -> Vec<String> {
         let new = self.new_urls(member);
         let listed =
