@@ -90,6 +90,7 @@ impl<M: Machines> Host<M> {
     /// - [`Error::Down`]: the group exists, but did not start.
     /// - [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
     /// - [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.
+    /// - [`Error::Restoring`]: the hosts restart from copies, and have not been rescued yet.
     pub fn create(
         &self,
         group: u64,

@@ -23,7 +23,7 @@ pub struct Options {
     /// The URLs of all members, including this one.
     pub peers: Vec<String>,
     pub mode: StartMode,
-    /// The first state of a new cluster. It is used only at the first start.
+    /// The first state of a new cluster. Only a member without data accepts it.
     pub backup: Option<PathBuf>,
     pub config: Config,
     pub syncs_each_entry: bool,
@@ -37,8 +37,12 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
     drop(log);
     if is_new && machine.applied_index() > 0 {
         return Err("the database has data, and the log is gone: \
-                    remove this member, and start it with an empty directory"
+                    move the directory aside, remove this member, and start it again"
             .into());
+    }
+    // Left in a start command, the flag would bring the old backup back once the directories are lost.
+    if !is_new && options.backup.is_some() {
+        return Err("this member has data, so --backup is not used: start without the flag".into());
     }
     if options.syncs_each_entry {
         machine.sync_each_entry()?;
@@ -49,11 +53,11 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
         .builder(move |builder| builder.publish(&name, vec![client_url]));
     let machine = Sessions::new(machine)?;
     Ok(match &options.backup {
-        Some(path) if is_new => {
+        Some(path) => {
             let mut backup =
                 BackupFile::check(path).map_err(|error| format!("unusable backup: {error}"))?;
             setup.restore(&options.peers, 0, &mut backup, machine)?
         }
-        _ => setup.start(&options.peers, options.mode, machine)?,
+        None => setup.start(&options.peers, options.mode, machine)?,
     })
 }

@@ -131,14 +131,16 @@ fn a_backup_founds_a_new_cluster_unless_it_is_damaged() -> Result {
     for member in 0..3 {
         assert!(new.failure(member)?.contains("unusable backup"));
     }
-    // The second round is a restart, which must not go back to the backup.
-    for expected in [2, 3] {
-        new.start_three(&["--backup", backup.to_str().unwrap()])?;
+    let restore = ["--backup", backup.to_str().unwrap()];
+    for (expected, flags) in [(2, &restore[..]), (3, &[])] {
+        new.start_three(flags)?;
         assert_eq!(add_one(&mut new.client(0..3))?, expected);
         for member in 0..3 {
             assert_eq!(counter(&new, member)?, expected);
         }
     }
+    new.start(0, &restore)?;
+    assert!(new.failure(0)?.contains("start without the flag"));
     Ok(())
 }
 

@@ -72,6 +72,6 @@ impl<R: Send + 'static> NodeHandle<R> {
     #[doc(hidden)]
     #[deprecated(note = "use `until_end().wait()`")]
     pub fn wait_end(&self) -> NodeEnd {
-        self.until_end().wait().unwrap_or(NodeEnd::Stopped) // no error while a handle exists
+        self.shared().wait(Duration::MAX, |it| it.end.clone()).unwrap_or(NodeEnd::Stopped)
     }
 }

@@ -184,10 +184,10 @@ impl Node {
     /// Handles another member's report that this one was removed. If a local caller requested the removal, the caller
     /// is answered, and gets time to pass the answer on before the node ends.
     pub(super) fn removal_reported(&mut self) {
-        if self.core.answer_own_removal() {
-            self.ending.note_removal(self.shared.now());
-        } else if !self.ending.is_removed() {
-            self.ending.end(NodeEnd::Removed);
+        match (self.core.answer_own_removal(), self.ending.is_removed()) {
+            (true, false) => self.ending.note_removal(self.shared.now()),
+            (false, false) => self.ending.end(NodeEnd::Removed),
+            (_, true) => {}
         }
     }
 }

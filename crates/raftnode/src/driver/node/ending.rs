@@ -21,7 +21,7 @@ pub(super) struct Ending {
 impl Ending {
     /// Ends the node after this iteration. The first failure is reported, and any failure outranks an orderly end.
     pub(super) fn end(&mut self, end: NodeEnd) {
-        if self.end.as_ref().is_none_or(|first| first.error().is_none() && end.error().is_some()) {
+        if self.end.as_ref().is_none_or(|first| first.error().is_none()) {
             self.end = Some(end);
         }
     }
@@ -44,7 +44,7 @@ impl Ending {
     }
 
     pub(super) fn note_removal(&mut self, now: Instant) {
-        self.removed_until.get_or_insert(now + LINGER);
+        self.removed_until = Some(now + LINGER);
     }
 
     /// Ends a removed node when its time is up, or after half of it if the node `has_sent_all`.
