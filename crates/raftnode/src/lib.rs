@@ -1,9 +1,6 @@
 #![doc = include_str!("../README.md")]
 //!
-//! # Where to start
-//!
-//! Implement [`StateMachine`], and start each member with `NodeSetup::start`. You then hold a [`NodeHandle`], whose
-//! page begins with the ten methods that every user needs. [`Config`] has the settings.
+//! # Modules
 //!
 //! The modules are for further subjects. [`status`] and [`error`] have what a node reports. To replace the log or the
 //! transport, prepare a log with [`bootstrap`], and start the node with [`NodeBuilder`].

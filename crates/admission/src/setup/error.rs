@@ -30,7 +30,7 @@ pub enum SetupError {
     #[error("the founders cannot bootstrap a cluster: {0}")]
     Founders(#[source] InitialError),
     /// The list of initial members lacks this member's URL.
-    #[error("{url} is not among the founders: list it on all of them, or join their cluster")]
+    #[error("{url} is not among the founders: the list of peers has to include this member's URL")]
     NotAFounder {
         /// This member's URL.
         url: String,

@@ -58,7 +58,8 @@ pub(super) const PROPOSAL_BYTES: usize = 256;
 /// # use oarlock_raftnode::NodeHandle;
 /// fn increment(node: &NodeHandle<u64>) -> Result<u64, Box<dyn std::error::Error>> {
 ///     let applied = match node.propose(vec![1]).wait() {
-///         Err(error) if error.is_definite() => node.propose(vec![1]).wait()?, // it had no effect: safe to retry
+///         // It had no effect, so a retry is safe.
+///         Err(error) if error.is_definite() => node.propose(vec![1]).wait()?,
 ///         result => result?,
 ///     };
 ///     Ok(applied.output)

@@ -140,8 +140,8 @@ impl NodeSetup {
     }
 
     /// How long a joining member retries while no member answers, or while it is not invited. This is also how long an
-    /// initial member waits for the other initial members to leave another cluster. Defaults to 10 s, and to 30 s for
-    /// [`start`](Self::start).
+    /// initial member waits for the other initial members to leave another cluster. Defaults to 30 s for
+    /// [`start`](Self::start), and to 10 s for the other ways to start.
     pub const fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = Some(timeout);
         self
@@ -185,6 +185,9 @@ impl NodeSetup {
     /// While the member runs, the URLs of its list count as invited. So a cluster grows when one of its members is
     /// restarted with a longer list. A member that was removed is refused with its old directory, and joins as a new
     /// one with an empty directory.
+    ///
+    /// A node can still end after this call has returned, for example if the directory is another member's.
+    /// [`NodeHandle::until_end`] says why.
     ///
     /// # Errors
     /// [`SetupError`]. After the [timeout](Self::join_timeout), [`SetupError::NoCluster`] names the peers that did not

@@ -13,8 +13,8 @@ pub enum StartMode {
     /// A member with an empty directory replaces the one that had its URL, under a new id. Set this mode on all
     /// members, because the member that receives the request needs it too. That member removes the predecessor only if
     /// the predecessor is not connected, the new member answers at its URL, a majority runs without the predecessor, no
-    /// other member is still joining, and the limit of learners leaves room for the new one. A learner that was not to
-    /// become a voter is replaced by a learner.
+    /// other member is still joining, and the limit of learners leaves room for the new one. A permanent learner is
+    /// replaced by a learner.
     ///
     /// The URL has to be in the list of the member that receives the request. A URL proves no identity: any process
     /// that takes over the address can read the state. With an `https` URL and [open joins](NodeSetup::open_joins), a
