@@ -146,7 +146,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63, 122], World::run, &expected);
+    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63, 115, 171], World::run, &expected);
 }
 
 #[test]
