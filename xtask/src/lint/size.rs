@@ -104,7 +104,7 @@ mod tests {
     fn one_line_too_many_is_seen_and_the_server_may_have_fewer() {
         for (name, limit) in [("wal", MAX_CRATE_LINES), ("server", MAX_SERVER_LINES)] {
             let hundred = "use a;\n".repeat(99);
-            let mut lib = String::new();
+            let mut lib = "use a;\n".repeat(limit % 100);
             let mut planted = Fixture::empty("size-limit");
             for number in 0..limit / 100 {
                 lib += &format!("mod m{number};\n");

@@ -123,10 +123,11 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
     paused.extend(
         HOSTS.iter().filter(|it| **it != leader).flat_map(|it| fleet.processes.remove_entry(it)),
     );
+    fleet.processes.values_mut().for_each(|it| _ = it.sync());
     fleet.steps(TIMEOUT - 2 * TICK);
     paused.values_mut().for_each(|it| _ = it.sync());
     fleet.step();
-    assert!(first.is_ready() && !last.is_ready());
+    assert_eq!((first.is_ready(), last.is_ready()), (true, false));
     fleet.processes.append(&mut paused);
     fleet.steps(TIMEOUT);
     let index = last.wait().expect("all have it").index;
