@@ -12,7 +12,7 @@ use super::store::LOG_TARGET;
 /// What the caller of a release frees itself. A [`Releaser`] frees the rest, a quarter of this in each step.
 pub(super) const SLICE_BYTES: u64 = 256 << 20;
 
-/// The pause before each step. The file system needs about as long to free the files of the last one.
+/// The pause before each step, in which appends do not wait for this thread.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Frees about `bytes` of the segments before the entry `before`. Returns whether more may be left.

@@ -106,6 +106,8 @@ fn many_proposals_have_their_results_when_the_node_ends() {
     for (_, result) in results {
         assert_eq!(result, Err(ProposeError::OutcomeUnknown(Unknown::Stopped)));
     }
-    let results = propose(&cluster, leader, &["c", "d"]).wait(2);
+    let refused = propose(&cluster, leader, &["c", "d"]);
+    assert_eq!(refused.batches.lock().len(), 1, "the refusals are delivered at once, and together");
+    let results = refused.wait(2);
     assert!(results.iter().all(|(_, result)| *result == Err(ProposeError::Stopped)), "{results:?}");
 }
