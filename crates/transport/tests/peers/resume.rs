@@ -91,7 +91,9 @@ fn a_snapshot_continues_after_each_break() {
     let pair = Pair::new(&options());
     let len = 12 * MIB;
     pair.proxy.cut_each_after(Way::There, 5 * MIB / 2);
-    begin_random(&pair.sender, len).get().expect("the snapshot is resumed");
+    // A gap in the content either fails the checksum or stalls the window, whichever the breaks bring first.
+    let result = begin_random(&pair.sender, len).wait();
+    assert!(matches!(result, Some(Ok(()))), "the snapshot is not resumed: {result:?}");
     pair.inbox.assert_only_snapshot(&random_bytes(len));
     assert!(pair.resumptions() >= 4, "{} resumptions", pair.resumptions());
 }

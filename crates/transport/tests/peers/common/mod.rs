@@ -238,7 +238,12 @@ impl Outcome {
     /// The result with which `done` was called. Its type makes a second call impossible.
     #[track_caller]
     pub(crate) fn get(&self) -> Result<(), SnapshotSendError> {
-        self.0.recv_timeout(BOUND).expect("`done` is called")
+        self.wait().expect("`done` is called")
+    }
+
+    /// The result, or `None` if the snapshot has not ended within [`BOUND`].
+    pub(crate) fn wait(&self) -> Option<Result<(), SnapshotSendError>> {
+        self.0.recv_timeout(BOUND).ok()
     }
 }
 
