@@ -189,8 +189,8 @@ pub trait LogStore: Send + 'static {
     /// Any failure poisons the log for good and is never retried.
     fn sync(&mut self) -> Result<(), LogError>;
 
-    /// Allows the log to free the storage of entries below `before`. It may keep more. The caller must have made a mark
-    /// at `before - 1` or later durable.
+    /// Allows the log to free the storage of entries below `before`. It may keep more, and may go on freeing after the
+    /// call. The caller must have made a mark at `before - 1` or later durable.
     ///
     /// # Errors
     /// As for [`append`](Self::append), and [`LogError::NoMark`] if no durable mark covers what would be freed.

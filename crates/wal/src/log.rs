@@ -1,8 +1,9 @@
 //! The log's public handle: append, wait, read, release. It holds the locks, and leaves the bytes on disk to `format`.
 
+use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -85,8 +86,11 @@ pub(crate) struct Inner {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     /// Notified when the maintainer has work: a segment was begun, or the log is closed.
     pub(crate) wakeup: Arc<Wakeup>,
-    /// Held while segments are released, so that concurrent releases also remove the oldest first.
-    releasing: Mutex<()>,
+    /// Segments that have left the log, and whose files are still there; oldest first. The lock is held while files are
+    /// removed, so that concurrent releases also remove the oldest first.
+    pub(crate) released: Mutex<VecDeque<Arc<Segment>>>,
+    /// How many bytes of files a release removes itself. A maintainer lowers this, and removes the rest.
+    pub(crate) release_limit: AtomicU64,
     recovery: Recovery,
     closed: AtomicBool,
     /// Held shared by maintenance and releases. `close` takes it exclusively, so that the directory's lock is not given
@@ -119,7 +123,8 @@ impl Wal {
             counters: Counters::default(),
             observer,
             wakeup: Arc::default(),
-            releasing: Mutex::default(),
+            released: Mutex::default(),
+            release_limit: AtomicU64::new(u64::MAX),
             recovery,
             closed: AtomicBool::new(false),
             maintenance: RwLock::new(()),
@@ -315,13 +320,17 @@ impl Wal {
     /// before `before` may stay. Before that, it syncs the records that replace those segments: the newest snapshot
     /// mark and the next segment's checkpoint. A crash in between leaves segments that the next release removes.
     ///
+    /// While a [`Maintainer`](crate::Maintainer) runs, this call removes only the first 256 MiB of files, so that its
+    /// duration does not grow with the log. The other segments leave the log at once, and the maintainer removes their
+    /// files, or else [`close`](Self::close) does.
+    ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
     /// [`sync`](Self::sync); [`Error::Io`], which poisons the log, if a file could not be removed.
     pub fn release(&self, before: u64) -> Result<Released, Error> {
         let inner = &*self.inner;
         let _open = inner.keep_open()?;
-        let _alone = inner.releasing.lock();
+        let mut waiting = inner.released.lock();
         inner.check()?; // a release that held the lock before may have failed half-way
         let covered = inner.state.read().covered().index;
         if before > covered.saturating_add(1) {
@@ -337,15 +346,15 @@ impl Wal {
             rewrites.forget_before(index.first());
             segments
         };
-        let mut released = Released::default();
-        for segment in segments {
-            inner.unfinished.lock().retain(|sealed| sealed.segment.id != segment.id);
-            released.segments += 1;
-            released.bytes += u64::from(segment.size);
-            // Durably, one by one: if a crash kept an older segment and lost this one, the hole would look like damage.
-            inner.or_poison(inner.pool.retire(segment))?;
-        }
+        let bytes = segments.iter().map(|segment| u64::from(segment.size)).sum();
+        let released = Released { segments: segments.len() as u64, bytes };
         inner.counters.released.fetch_add(released.segments, Ordering::Relaxed);
+        let limit = inner.release_limit.load(Ordering::Relaxed);
+        let maintainer_is_at_work = limit < u64::MAX && !waiting.is_empty();
+        waiting.extend(segments);
+        if !maintainer_is_at_work {
+            inner.retire(&mut waiting, limit)?;
+        }
         Ok(released)
     }
 
@@ -382,7 +391,8 @@ impl Wal {
         capacity.saturating_sub(head + BATCH_OVERHEAD)
     }
 
-    /// The size of the log's files in bytes, prepared segments included, spares excluded ([`Stats::spares`]).
+    /// The size of the log's files in bytes, prepared segments included. Released segments do not count, whether they
+    /// are spares ([`Stats::spares`]) or wait for the maintainer to remove them.
     #[must_use]
     pub fn size(&self) -> u64 {
         let live: u64 = self.inner.state.read().index.segments().map(|s| u64::from(s.size)).sum();
@@ -452,6 +462,24 @@ impl Inner {
         self.commit.wait(lsn, &self.pool.lock, self.observer.as_deref(), &self.counters)
     }
 
+    /// Removes or recycles the files of the oldest `released` segments, until that has freed `bytes`.
+    pub(crate) fn retire(
+        &self,
+        released: &mut VecDeque<Arc<Segment>>,
+        mut bytes: u64,
+    ) -> Result<(), Error> {
+        self.commit.check()?; // after a failure, an older segment may have stayed
+        while bytes > 0
+            && let Some(segment) = released.pop_front()
+        {
+            self.unfinished.lock().retain(|sealed| sealed.segment.id != segment.id);
+            bytes = bytes.saturating_sub(segment.size.into());
+            // Durably, one by one: if a crash kept an older segment and lost this one, the hole would look like damage.
+            self.or_poison(self.pool.retire(segment))?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn space_left(&self) -> u64 {
         self.writer.lock().free_bytes() + self.pool.totals().frame_bytes
     }
@@ -490,6 +518,7 @@ impl Inner {
             }
         }
         let closed = self.wait(self.commit.written().lsn).and_then(|()| self.write_marks());
+        let closed = closed.and_then(|()| self.retire(&mut self.released.lock(), u64::MAX));
         self.pool.lock.release();
         self.wakeup.notify();
         closed

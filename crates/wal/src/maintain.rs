@@ -1,5 +1,5 @@
 //! Maintenance off the append path: preparing segments, writing footers and marking the durable end, and a thread that
-//! does all three. Maintenance never adds or removes an entry.
+//! does all three and finishes long releases. Maintenance never adds or removes an entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -60,6 +60,13 @@ impl Inner {
 
     fn idle(&self) -> Result<bool, Error> {
         self.while_open(|log| log.mark_idle(false))
+    }
+
+    /// Removes the next files that a long release has left. It does not wait for a release that is under way.
+    fn continue_release(&self) -> Result<(), Error> {
+        self.while_open(|log| {
+            log.released.try_lock().map_or(Ok(()), |mut it| log.retire(&mut it, RELEASE_STEP))
+        })
     }
 
     fn check_directory(&self) -> Result<(), Error> {
@@ -134,8 +141,15 @@ const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// mark costs one more sync.
 const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
+/// The bytes of files that a release removes itself while a maintainer runs.
+const RELEASE_LIMIT: u64 = 256 << 20;
+
+/// The bytes of files that a maintainer removes each time that it wakes.
+const RELEASE_STEP: u64 = 64 << 20;
+
 /// A thread that prepares segments and writes marks. It wakes when a segment is begun, checks for an idle log every 50
 /// ms, and marks one that is never idle every 500 ms. Once a second it checks that the log's directory is still there.
+/// It also removes the files that a long [`release`](Wal::release) has left, 64 MiB each time that it wakes.
 /// The log does not start this thread by itself, because its owner may want to make these calls on a thread of its own.
 ///
 /// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
@@ -143,6 +157,7 @@ const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 /// when it fails to prepare a segment.
 #[derive(Debug)]
 pub struct Maintainer {
+    log: Weak<Inner>,
     stop: Arc<AtomicBool>,
     wakeup: Arc<Wakeup>,
     thread: Option<JoinHandle<()>>,
@@ -162,12 +177,16 @@ impl Maintainer {
             .name("oarlock-wal".into())
             .spawn(move || run(&inner, &stopped, &thread_wakeup))
             .map_err(Error::io("start a thread for", &log.inner.pool.layout.dir))?;
-        Ok(Self { stop, wakeup, thread: Some(thread) })
+        log.inner.release_limit.store(RELEASE_LIMIT, Ordering::Relaxed);
+        Ok(Self { log: Arc::downgrade(&log.inner), stop, wakeup, thread: Some(thread) })
     }
 }
 
 impl Drop for Maintainer {
     fn drop(&mut self) {
+        if let Some(log) = self.log.upgrade() {
+            log.release_limit.store(u64::MAX, Ordering::Relaxed);
+        }
         self.stop.store(true, Ordering::Release);
         self.wakeup.notify();
         if let Some(thread) = self.thread.take() {
@@ -208,6 +227,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
                 done.map(drop)
             }
         };
+        let done = done.and_then(|()| wal.continue_release());
         drop(wal);
         if must_stop(done) {
             return;
@@ -241,3 +261,6 @@ fn must_stop<T>(done: Result<T, Error>) -> bool {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,6 @@
 //! The storage traits, implemented on `oarlock-wal`.
 
 mod reader;
-mod release;
 
 mod snapshot_files;
 pub use snapshot_files::SnapshotFiles;

@@ -10,13 +10,12 @@ use oarlock_wal::{Maintainer, Vfs, Wal, snapshot};
 use prost::Message;
 
 use super::reader::WalReader;
-use super::release::{Releaser, SLICE_BYTES, release_slice};
 use crate::{
     HeaderError, LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles, SnapshotMark,
     SnapshotStore, WalView, convert,
 };
 
-pub(super) const LOG_TARGET: &str = "oarlock_raftnode::storage::wal_store";
+const LOG_TARGET: &str = "oarlock_raftnode::storage::wal_store";
 
 /// The bytes that a batch keeps free for the configuration of a snapshot mark.
 const MARK_RESERVE: u64 = 4 << 10;
@@ -128,9 +127,8 @@ impl WalOptions {
         self
     }
 
-    /// Whether threads prepare segments, write marks, and finish releases of more than 256 MiB in the background. On by
-    /// default. A simulation that must not depend on threads makes the first two calls itself, through
-    /// [`WalStore::wal`].
+    /// Whether a thread prepares segments and writes marks in the background. On by default. A simulation that must not
+    /// depend on threads makes these calls itself, through [`WalStore::wal`].
     #[must_use]
     pub fn maintainer(mut self, on: bool) -> Self {
         self.maintainer = on;
@@ -191,19 +189,15 @@ impl WalOptions {
     fn finish(self, wal: Wal) -> Result<WalStore, WalStoreError> {
         let snapshots = SnapshotFiles::open_with(self.dir.join("snap"), self.snapshots)?;
         let maintainer = self.maintainer.then(|| Maintainer::spawn(&wal)).transpose()?;
-        let slice_bytes = if self.maintainer { SLICE_BYTES } else { u64::MAX };
-        Ok(WalStore { maintainer, releaser: None, slice_bytes, wal, snapshots, buffer: Vec::new() })
+        Ok(WalStore { maintainer, wal, snapshots, buffer: Vec::new() })
     }
 }
 
 /// A [`LogStore`] in files.
 #[derive(Debug)]
 pub struct WalStore {
-    /// Declared before the log, so that the threads have ended when the log closes.
+    /// Declared before the log, so that the thread has ended when the log closes.
     maintainer: Option<Maintainer>,
-    pub(super) releaser: Option<Releaser>,
-    /// What a release frees before it returns.
-    pub(super) slice_bytes: u64,
     wal: Wal,
     snapshots: SnapshotFiles,
     /// Kept between appends to reuse its memory.
@@ -248,7 +242,6 @@ impl LogStore for WalStore {
                 data: convert::from_raft(entry.data.clone()),
             });
         }
-        let _held = self.releaser.as_ref().map(Releaser::hold);
         let result = self.wal.append(&oarlock_wal::Batch {
             metadata: batch.metadata.clone(),
             install: batch.install.as_ref().map(mark_to_wal),
@@ -274,12 +267,13 @@ impl LogStore for WalStore {
     }
 
     fn release(&mut self, before: u64) -> Result<(), LogError> {
-        self.releaser = None;
-        if release_slice(&self.wal, before, self.slice_bytes).map_err(log_error)? {
-            match Releaser::spawn(self.wal.clone(), before, self.slice_bytes / 4) {
-                Ok(releaser) => self.releaser = Some(releaser),
-                Err(_) => _ = release_slice(&self.wal, before, u64::MAX).map_err(log_error)?,
-            }
+        let released = self.wal.release(before).map_err(log_error)?;
+        if released.segments > 0 {
+            let (segments, bytes) = (released.segments, released.bytes);
+            log::info!(
+                target: LOG_TARGET, before, segments, bytes;
+                "freed {segments} segments of the log, {bytes} bytes: a snapshot covers the entries before {before}"
+            );
         }
         Ok(())
     }
@@ -289,8 +283,8 @@ impl LogStore for WalStore {
     }
 
     fn close(self: Box<Self>) -> Result<(), LogError> {
-        let Self { maintainer, releaser, wal, .. } = *self;
-        drop((maintainer, releaser));
+        let Self { maintainer, wal, .. } = *self;
+        drop(maintainer);
         wal.close().map_err(log_error)
     }
 }
