@@ -119,12 +119,21 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The processor time of a process so far, in nanoseconds: `utime` and `stime` in `proc_pid_stat(5)`.
+/// The processor time of a process so far, in nanoseconds.
 pub fn processor_time(process: u32) -> Result<f64> {
+    Ok(user_and_kernel_time(process)?.iter().sum())
+}
+
+/// The two parts of [`processor_time`]: `utime` and `stime` in `proc_pid_stat(5)`.
+pub fn user_and_kernel_time(process: u32) -> Result<[f64; 2]> {
     /// The fields between the program's name and `utime`.
     const SKIPPED: usize = 11;
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let (_, fields) = stat.rsplit_once(')').ok_or("a process without a name")?;
-    let ticks = fields.split_whitespace().skip(SKIPPED).take(2).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? * 1e9 / rustix::param::clock_ticks_per_second() as f64)
+    let mut fields = fields.split_whitespace().skip(SKIPPED);
+    let mut next = || -> Result<f64> {
+        let ticks: f64 = fields.next().ok_or("a process without times")?.parse()?;
+        Ok(ticks * 1e9 / rustix::param::clock_ticks_per_second() as f64)
+    };
+    Ok([next()?, next()?])
 }

@@ -256,6 +256,11 @@ impl Member {
         oarlock_bench_harness::machine::processor_time(self.process.id())
     }
 
+    /// The processor time of the present process in user space and in the kernel, in nanoseconds.
+    pub(crate) fn user_and_kernel_time(&self) -> Result<[f64; 2]> {
+        oarlock_bench_harness::machine::user_and_kernel_time(self.process.id())
+    }
+
     /// Resident memory in bytes: `VmRSS` in `proc(5)`.
     pub(crate) fn resident(&self) -> Result<f64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()))?;
