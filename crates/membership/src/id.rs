@@ -26,9 +26,10 @@ impl ProposalId {
     }
 }
 
-/// The id of a member, derived as in etcd (`computeMemberId` in `server/etcdserver/api/membership/member.go`): the
-/// first eight bytes of SHA-1 over the sorted peer URLs, the cluster token and, for a member added to a running
-/// cluster, the time in decimal.
+/// The id of a member, derived as in etcd.
+///
+/// As in its `computeMemberId` (`server/etcdserver/api/membership/member.go`), the id is the first eight bytes of SHA-1
+/// over the sorted peer URLs, the cluster token and, for a member added to a running cluster, the time in decimal.
 ///
 /// When a cluster is bootstrapped, every member computes all ids from the same flags, so the time is left out. For a
 /// member that is added later, the time makes sure that a member which returns with its old URLs does not get an id
@@ -55,8 +56,10 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     id_from_hash(hash)
 }
 
-/// The id of a cluster, derived as in etcd (`genID` in `server/etcdserver/api/membership/cluster.go`): the first eight
-/// bytes of SHA-1 over the ids of the initial members, ascending, each as eight bytes big-endian.
+/// The id of a cluster, derived as in etcd.
+///
+/// As in its `genID` (`server/etcdserver/api/membership/cluster.go`), the id is the first eight bytes of SHA-1 over the
+/// ids of the initial members, ascending, each as eight bytes big-endian.
 ///
 /// It is computed once, when the cluster is bootstrapped, and stays the same when members change.
 ///

@@ -20,7 +20,9 @@ pub(crate) use record::hex;
 pub use record::{Content, MarkSlot, Record};
 
 /// Iterates over the records of a log in the order in which they were written, including those that were overwritten
-/// later. One segment is in memory at a time, and stays there while one of its entries is held.
+/// later.
+///
+/// One segment is in memory at a time, and stays there while one of its entries is held.
 ///
 /// At an invalid frame, the iterator yields one [`Error::Corrupt`] and continues with the next valid frame, in this
 /// segment or the next. A dump cannot tell damage from a torn tail, which a crash leaves.

@@ -147,10 +147,12 @@ const RELEASE_LIMIT: u64 = 256 << 20;
 /// The bytes of files that a maintainer removes each time that it wakes.
 const RELEASE_STEP: u64 = 64 << 20;
 
-/// A thread that prepares segments and writes marks. It wakes when a segment is begun, checks for an idle log every 50
-/// ms, and marks one that is never idle every 500 ms. Once a second it checks that the log's directory is still there.
-/// It also removes the files that a long [`release`](Wal::release) has left, 64 MiB each time that it wakes.
-/// The log does not start this thread by itself, because its owner may want to make these calls on a thread of its own.
+/// A thread that prepares segments and writes marks.
+///
+/// It wakes when a segment is begun, checks for an idle log every 50 ms, and marks one that is never idle every 500 ms.
+/// Once a second it checks that the log's directory is still there. It also removes the files that a long
+/// [`release`](Wal::release) has left, 64 MiB each time that it wakes. The log does not start this thread by itself,
+/// because its owner may want to make these calls on a thread of its own.
 ///
 /// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
 /// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. The thread retries

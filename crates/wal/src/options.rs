@@ -12,9 +12,11 @@ use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment, 
 use crate::vfs::{Access, RealVfs, Vfs};
 use crate::{Dump, EntryId, Error, Follow, HardState, Lsn, Observer, ReadOnly, SegmentId, Wal};
 
-/// How to create or open a log. Set the options, then call [`open`](Self::open) if the log [`exists`](Self::exists),
-/// and [`create`](Self::create) if not. A relative path is resolved once, so the log stays in its directory when the
-/// process changes its working directory.
+/// How to create or open a log.
+///
+/// Set the options, then call [`open`](Self::open) if the log [`exists`](Self::exists), and [`create`](Self::create) if
+/// not. A relative path is resolved once, so the log stays in its directory when the process changes its working
+/// directory.
 ///
 /// ```
 /// # let tmp = tempfile::tempdir()?;

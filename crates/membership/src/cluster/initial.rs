@@ -84,9 +84,10 @@ pub enum UrlFault {
     Path,
 }
 
-/// Checks that a peer URL is `http://host:port` or `https://host:port` and nothing more, as in etcd (`NewURLs` in
-/// `client/pkg/types/urls.go`; etcd also allows unix sockets). A link-local IPv6 address may have a zone, as in
-/// `[fe80::1%25eth0]` or `[fe80::1%eth0]`. `oarlock-transport` can dial every URL that passes.
+/// Checks that a peer URL is `http://host:port` or `https://host:port` and nothing more.
+///
+/// So does `NewURLs` in etcd's `client/pkg/types/urls.go`, which also allows unix sockets. A link-local IPv6 address
+/// may have a zone, as in `[fe80::1%25eth0]` or `[fe80::1%eth0]`. `oarlock-transport` can dial every URL that passes.
 ///
 /// # Errors
 /// [`UrlFault`].
@@ -120,8 +121,10 @@ pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
     }
 }
 
-/// Parses the value of `--initial-cluster`: `name=url` pairs, separated by commas. A name that occurs several times has
-/// several URLs, as in etcd. The members are in the order in which their names first occur.
+/// Parses the value of `--initial-cluster`: `name=url` pairs, separated by commas.
+///
+/// A name that occurs several times has several URLs, as in etcd. The members are in the order in which their names
+/// first occur.
 ///
 /// # Errors
 /// [`InitialError::NotAPair`], [`InitialError::Empty`]. [`Cluster::from_initial`] checks names and URLs.

@@ -12,9 +12,10 @@ use crate::segment::{Files, Listing, Segment, Surveyed, open};
 use crate::vfs::Vfs;
 use crate::{Damage, Error, Lsn, SegmentId};
 
-/// Reads the batches of a log as they are written, from the oldest segment on. It takes no lock, writes nothing and
-/// starts no thread. Get one from [`Options::follow`](crate::Options::follow), call [`poll`](Self::poll) until it
-/// returns [`News::Nothing`], and poll again later.
+/// Reads the batches of a log as they are written, from the oldest segment on.
+///
+/// It takes no lock, writes nothing and starts no thread. Get one from [`Options::follow`](crate::Options::follow),
+/// call [`poll`](Self::poll) until it returns [`News::Nothing`], and poll again later.
 ///
 /// The reader keeps up when the writer rolls to a new segment, releases segments, or is killed and started again. The
 /// batches that it returns have been written, but may not be durable yet.
