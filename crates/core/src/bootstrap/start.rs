@@ -27,8 +27,7 @@ pub(super) fn found(
     id: u64,
     cluster: &Cluster,
 ) -> Result<Recovered, BootError> {
-    expect_empty(&store.state()?)?;
-    expect_no_snapshot(snapshots)?;
+    expect_unused(store, snapshots)?;
     check_founders(id, cluster)?;
     let levels = cluster.levels();
     let metadata = first_metadata(id, cluster);
@@ -66,8 +65,7 @@ pub(super) fn join(
     id: u64,
     cluster: &Cluster,
 ) -> Result<Recovered, BootError> {
-    expect_empty(&store.state()?)?;
-    expect_no_snapshot(snapshots)?;
+    expect_unused(store, snapshots)?;
     if cluster.is_removed(id) {
         return Err(BootError::Removed { id });
     }
@@ -252,8 +250,10 @@ pub(super) fn expect_empty(state: &LogState) -> Result<(), BootError> {
     }
 }
 
-/// A log without an owner has no snapshot, unless a [founding from a backup](super::found_from_backup) was interrupted.
-fn expect_no_snapshot(snapshots: &dyn SnapshotStore) -> Result<(), BootError> {
+/// Refuses a log that is not empty, and the snapshot that an interrupted [founding from a
+/// backup](super::found_from_backup) has left.
+fn expect_unused(store: &dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<(), BootError> {
+    expect_empty(&store.state()?)?;
     snapshots.newest(&|_| true)?.map_or(Ok(()), |left| Err(BootError::Unfinished(left)))
 }
 

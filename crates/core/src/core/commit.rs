@@ -80,6 +80,17 @@ impl Core {
         }));
     }
 
+    /// On a leader, adopts the commit of a conf change that `follower` has reported. A leader that was elected without
+    /// knowing of it would otherwise need a majority of the old configuration, whose removed members may have stopped.
+    /// The follower's log is the leader's up to `matched`, which is 0 on a member that does not lead.
+    pub(super) fn adopt_commit(&mut self, follower: u64) {
+        let raft = &self.raw.raft;
+        let known = raft.prs().get(follower).map_or(0, |it| it.committed_index.min(it.matched));
+        if self.raw.store().last_change(raft.raft_log.committed + 1..known + 1).is_some() {
+            self.raw.raft.raft_log.commit_to(known);
+        }
+    }
+
     /// With `learners_trail_leader`, caps the commit index in a leader's messages to learners at its applied index.
     pub(super) fn limit_learners(&self, messages: &mut [Message]) {
         let is_limited = |it: &&mut Message| {

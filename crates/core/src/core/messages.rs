@@ -81,6 +81,7 @@ impl Core {
             return Ok(self.step_read_request(message)?);
         }
         self.raw.step(message)?;
+        self.adopt_commit(from);
         if may_change_history {
             // The next message may come before the next Ready.
             self.ids.append(&self.raw.raft.raft_log.unstable.entries);

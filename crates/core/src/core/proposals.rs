@@ -294,19 +294,23 @@ impl Core {
         }
     }
 
+    /// Refuses the proposals that cannot wait, and returns true, if this leader may not append now.
+    fn refuse_if_unable(&mut self) -> bool {
+        match self.may_append() {
+            Ok(()) => return false,
+            // This node's own proposals can wait: either the transfer fails, or they are forwarded to the new leader.
+            Err(error @ ProposeError::Transferring) => self.refuse_bound(&error),
+            Err(error) => self.refuse_waiting(&error),
+        }
+        true
+    }
+
     /// Appends the waiting proposals without waiting for earlier ones to be replicated. Waiting saves processor time
     /// only with delays of several milliseconds, which every write between distant members would pay.
     fn append_waiting(&mut self) {
         while !self.proposals.waiting.is_empty() {
-            match self.may_append() {
-                // This node's own proposals can wait: either the transfer fails, or they are forwarded to the new
-                // leader.
-                Err(ProposeError::Transferring) => {
-                    return self.refuse_bound(&ProposeError::Transferring);
-                }
-                Err(error) => return self.refuse_waiting(&error),
-                Ok(()) if self.is_history_tentative() => return, // M11
-                Ok(()) => {}
+            if self.refuse_if_unable() || self.is_history_tentative() {
+                return; // a tentative history: M11
             }
             let (mut bytes, mut count) = (0, 0);
             for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
@@ -332,15 +336,8 @@ impl Core {
     /// change is uncommitted, which may last for ever, the next one is refused.
     fn append_changes(&mut self) {
         while !self.proposals.changes.is_empty() {
-            match self.may_append() {
-                Err(ProposeError::Transferring) => {
-                    return self.refuse_bound(&ProposeError::Transferring);
-                }
-                Err(error) => return self.refuse_waiting(&error),
-                Ok(()) => {}
-            }
-            if self.rises.is_under_way() {
-                return; // L5
+            if self.refuse_if_unable() || self.rises.is_under_way() {
+                return; // a rise of the levels: L5
             }
             let raft = &self.raw.raft;
             let pending = raft.has_pending_conf();

@@ -76,7 +76,8 @@ impl Core {
             .map(|mark| Restore { mark, head: convert::from_raft(snapshot.data.clone()) });
         let entries = Arc::new(ready.take_entries());
         let hard_state = ready.hs().cloned();
-        now.committed = last_index(&committed).max(install.as_ref().map(|mark| mark.index)); // O28
+        let last_committed = committed.last().map(|entry| entry.index);
+        now.committed = last_committed.max(install.as_ref().map(|mark| mark.index)); // O28
 
         // A leader may replicate while it writes its own disk (Raft thesis, 10.2.1), once its term is durable.
         let mut persisted_messages = ready.take_persisted_messages();
@@ -121,7 +122,7 @@ impl Core {
         if commits_change {
             self.pipeline.limit_commit(commit_before); // O44
         }
-        self.pipeline.apply_cursor.commit(last_index(&committed));
+        self.pipeline.apply_cursor.commit(last_committed);
         // This includes changes that were committed while this node was the leader.
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
@@ -234,10 +235,6 @@ fn mark_of(snapshot: &Snapshot) -> SnapshotMark {
         term: metadata.term,
         conf_state: metadata.get_conf_state().clone(),
     }
-}
-
-fn last_index(entries: &[Entry]) -> Option<u64> {
-    entries.last().map(|entry| entry.index)
 }
 
 #[cfg(test)]

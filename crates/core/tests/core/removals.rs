@@ -45,6 +45,45 @@ fn no_message_tells_of_a_removal_before_its_commit_is_durable() {
     assert_eq!(sim.core(2).durable_index(), before + 2, "appends wait for the leader's disk");
 }
 
+/// Without `check_quorum` the leader does not step down, so no vote would tell it of the commit.
+#[test]
+fn a_new_leader_learns_the_commit_of_a_removal_from_a_follower() {
+    let joint = ChangeEntry::joint(
+        vec![Change::Remove(2), Change::Remove(4)],
+        ConfChangeTransition::Explicit,
+    );
+    let leave = ChangeEntry::joint(Vec::new(), ConfChangeTransition::Auto);
+    for (earlier, removal) in [(None, ChangeEntry::new(Change::Remove(4))), (Some(joint), leave)] {
+        let mut sim = Sim::new_with(4, 1, |config| config.check_quorum(false));
+        sim.elect(1);
+        if let Some(earlier) = earlier {
+            sim.change(1, earlier);
+            sim.settle();
+        }
+        let index = sim.core(1).vitals().commit + 1;
+        sim.change(1, removal);
+        sim.deliver_and_write();
+        sim.deliver_all();
+        sim.work(1);
+        sim.net.clear();
+        sim.core(3).handle_campaign();
+        sim.poll(3);
+        for _ in 0..8 {
+            if sim.core(3).vitals().role != Role::Leader {
+                sim.deliver_and_write();
+            }
+        }
+        let Vitals { role, commit, .. } = sim.core(3).vitals();
+        assert_eq!((role, commit, sim.core(1).vitals().commit), (Role::Leader, index - 1, index));
+
+        sim.net.retain(|(_, to, _)| *to == 1);
+        sim.cut = vec![2, 4];
+        sim.propose(3, "a");
+        sim.settle();
+        assert_eq!(sim.lines(3), ["a"], "the leader waits for a removed member");
+    }
+}
+
 #[test]
 fn a_leader_hands_over_before_it_is_removed() {
     for (members, caller) in [(2, 1), (2, 2), (3, 1), (3, 3)] {
