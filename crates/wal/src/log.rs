@@ -68,7 +68,7 @@ impl std::fmt::Debug for Closer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Released {
-    /// Files that left the log: removed, or kept as spares.
+    /// Files that left the log: removed, kept as spares, or waiting for the maintainer to remove them.
     pub segments: u64,
     /// The size of those files in bytes.
     pub bytes: u64,
@@ -322,7 +322,8 @@ impl Wal {
     ///
     /// While a [`Maintainer`](crate::Maintainer) runs, this call removes only the first 256 MiB of files, so that its
     /// duration does not grow with the log. The other segments leave the log at once, and the maintainer removes their
-    /// files, or else [`close`](Self::close) does.
+    /// files, or else [`close`](Self::close) does. As long as such files wait, a release removes as many bytes as it
+    /// adds to them, so that they cannot pile up.
     ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
@@ -350,11 +351,9 @@ impl Wal {
         let released = Released { segments: segments.len() as u64, bytes };
         inner.counters.released.fetch_add(released.segments, Ordering::Relaxed);
         let limit = inner.release_limit.load(Ordering::Relaxed);
-        let maintainer_is_at_work = limit < u64::MAX && !waiting.is_empty();
+        let is_maintainer_behind = limit < u64::MAX && !waiting.is_empty();
         waiting.extend(segments);
-        if !maintainer_is_at_work {
-            inner.retire(&mut waiting, limit)?;
-        }
+        inner.retire(&mut waiting, if is_maintainer_behind { bytes } else { limit })?;
         Ok(released)
     }
 
@@ -435,12 +434,13 @@ impl Wal {
         &self.inner.recovery
     }
 
-    /// Syncs, writes the marks, and releases the lock on the directory. Other handles can only read afterwards: the
-    /// next owner never overwrites the files that they have open, but may release older ones. If another handle is
-    /// closing the log, this waits for it.
+    /// Syncs, writes the marks, removes the files that a long [`release`](Self::release) has left, and releases the
+    /// lock on the directory. Other handles can only read afterwards: the next owner never overwrites the files that
+    /// they have open, but may release older ones. If another handle is closing the log, this waits for it.
     ///
     /// # Errors
-    /// Any error of [`sync`](Self::sync). The lock is released all the same.
+    /// Any error of [`sync`](Self::sync), and [`Error::Io`] if a file could not be removed. The lock is released all
+    /// the same.
     pub fn close(self) -> Result<(), Error> {
         self.inner.close()
     }

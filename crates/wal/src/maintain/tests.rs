@@ -65,7 +65,8 @@ fn a_long_release_is_finished_by_the_maintainer_the_next_release_or_the_close() 
     let left = release_all(&log) - 2;
     assert!(left > 0 && waiting(&log) == left, "the release has removed more than its share");
     append(&log, 1, 20);
-    assert_eq!(left + release_all(&log), waiting(&log), "the maintainer is at work already");
+    assert!(release_all(&log) > 2);
+    assert_eq!(waiting(&log), left, "files pile up while the maintainer gets no turn");
     log.inner.release_limit.store(unlimited, Ordering::Relaxed);
     release_all(&log);
     assert_eq!(waiting(&log), 0, "without a maintainer, a release removes all files");
