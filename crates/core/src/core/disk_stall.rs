@@ -16,7 +16,8 @@ pub(super) struct DiskStall {
     /// Whether this member has lately handed over because its disk was slow (O51).
     pub(super) is_slow: bool,
     /// The members that were active just before raft-rs's last check-quorum, which resets their `recent_active` flags.
-    active: BTreeSet<u64>,
+    /// It is empty during a leader's first election timeout.
+    pub(super) active: BTreeSet<u64>,
 }
 
 impl DiskStall {
@@ -139,8 +140,7 @@ impl Core {
     }
 
     fn leads_others(&self) -> bool {
-        let leads = self.is_driven() && self.raw.raft.state == StateRole::Leader;
-        leads && !self.stall.alone
+        self.leads_in().is_some() && !self.stall.alone
     }
 
     /// To be called between two Readies, where raft-rs allows a change of role.

@@ -343,7 +343,9 @@ impl Core {
         if to == raft.id {
             return Ok(());
         }
-        if !self.is_active(to) {
+        // A new leader cannot tell a silent member from one whose first answer is under way.
+        let can_tell = !self.stall.active.is_empty() || self.support.silent.contains(&to);
+        if can_tell && !self.is_active(to) {
             return Err(TransferError::Unreachable { to });
         }
         self.begin_transfer(to);

@@ -13,7 +13,8 @@ use super::Core;
 pub(super) struct Support {
     term: u64,
     supporters: Vec<u64>,
-    silent: Vec<u64>,
+    /// The peers whose hosts have not been heard for an election timeout.
+    pub(super) silent: Vec<u64>,
     /// Whether a leader and its supporters form a majority.
     is_majority: bool,
     /// Whether a voter has a priority. The leader then always has to know whether that voter keeps up (M7).

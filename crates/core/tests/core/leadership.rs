@@ -31,6 +31,33 @@ fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader);
 }
 
+/// The majority that elects a leader and commits its first entries need not include the target of a transfer.
+#[test]
+fn a_new_leader_offers_leadership_to_a_member_whose_first_answer_is_late() {
+    let mut sim = Sim::new(3, 1);
+    sim.cut = vec![3];
+    sim.elect(1);
+    sim.settle();
+    assert_eq!(sim.core(1).handle_transfer(3), Ok(()));
+    sim.cut.clear();
+    an_election_timeout(&mut sim, &[1, 2, 3]);
+    assert_eq!(sim.node(3).core.vitals().role, Role::Leader);
+}
+
+#[test]
+fn a_new_leader_refuses_a_transfer_once_it_knows_that_the_target_is_silent() {
+    let knows: [fn(&mut Sim); 2] =
+        [|sim| an_election_timeout(sim, &[1, 2]), |sim| sim.core(1).handle_support(&[2], &[3])];
+    for learn in knows {
+        let mut sim = Sim::new(3, 1);
+        sim.cut = vec![3];
+        sim.elect(1);
+        sim.settle();
+        learn(&mut sim);
+        assert_eq!(sim.core(1).handle_transfer(3), Err(TransferError::Unreachable { to: 3 }));
+    }
+}
+
 /// Large packets to member 3 are lost and small ones arrive, as with a wrong MTU.
 #[test]
 fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
