@@ -127,8 +127,9 @@ impl WalOptions {
         self
     }
 
-    /// Whether a thread prepares segments and writes marks in the background. On by default. A simulation that must not
-    /// depend on threads makes these calls itself, through [`WalStore::wal`].
+    /// Whether a thread prepares segments, writes marks, and removes the files of a long release in the background. On
+    /// by default. A simulation that must not depend on threads prepares and marks through [`WalStore::wal`], and each
+    /// of its releases removes all its files at once.
     #[must_use]
     pub fn maintainer(mut self, on: bool) -> Self {
         self.maintainer = on;
