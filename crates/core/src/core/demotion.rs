@@ -7,7 +7,6 @@ use oarlock_logstore::convert;
 use oarlock_membership::{ChangeRequest, Cluster, Configuration};
 use oarlock_wire::{Forward, ForwardKind};
 use raft::StateRole;
-use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use super::proposals::{Queued, entry_of};
@@ -45,19 +44,6 @@ impl Core {
                 self.begin_transfer(to);
             }
             None => self.refuse(&change, ProposeError::Busy(Busy::NoSuccessor)),
-        }
-    }
-
-    /// Repeats `MsgTimeoutNow` when the successor answers a heartbeat. raft-rs sends it once, and a member ignores it
-    /// while it has a conf change to apply, such as its own recent promotion.
-    pub(in crate::core) fn repeat_transfer(&mut self, message: &Message) {
-        let (raft, from) = (&mut self.raw.raft, message.from);
-        if raft.lead_transferee == Some(from)
-            && message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && self.proposals.transfer_for.is_some_and(|(_, term)| term == raft.term)
-            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
-        {
-            raft.send_timeout_now(from);
         }
     }
 

@@ -89,6 +89,18 @@ impl Core {
         Ok(())
     }
 
+    /// Repeats `MsgTimeoutNow` when the target of a transfer answers a heartbeat. raft-rs sends it once, and a member
+    /// ignores it while it has a conf change to apply, such as its own recent promotion.
+    fn repeat_transfer(&mut self, message: &Message) {
+        let (raft, from) = (&mut self.raw.raft, message.from);
+        if raft.lead_transferee == Some(from)
+            && message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
+        {
+            raft.send_timeout_now(from);
+        }
+    }
+
     /// Tells the log view whether raft-rs holds entries that the view has not seen. Call it before anything that may
     /// make raft-rs count unapplied conf changes (campaigning, and votes that carry a commit index): the view answers
     /// that from a list of its own.

@@ -6,6 +6,7 @@ use oarlock_core::{Role, TransferError};
 use oarlock_membership::{Change, ChangeEntry};
 use raft::eraftpb::{Message, MessageType};
 
+use crate::support::member;
 use crate::support::sim::{Packet, Sim, elected};
 
 /// Lets an election timeout pass for these members, and delivers their messages.
@@ -56,6 +57,26 @@ fn a_new_leader_refuses_a_transfer_once_it_knows_that_the_target_is_silent() {
         learn(&mut sim);
         assert_eq!(sim.core(1).handle_transfer(3), Err(TransferError::Unreachable { to: 3 }));
     }
+}
+
+/// raft-rs asks the target once, and the target does not campaign while it has a conf change to apply.
+#[test]
+fn the_target_of_a_transfer_is_asked_again_once_it_has_applied_a_change() {
+    let mut sim = elected(3);
+    sim.change(1, ChangeEntry::new(Change::AddLearner(member(4))));
+    for _ in 0..8 {
+        sim.deliver_and_write();
+        while sim.apply(1) {}
+    }
+    assert!(sim.core(2).has_unapplied_change());
+    assert_eq!(sim.core(1).handle_transfer(2), Ok(()));
+    sim.poll(1);
+    (0..4).for_each(|_| sim.deliver_and_write());
+    sim.settle();
+    assert_eq!(sim.leader(), Some(1), "the target campaigned before it had applied the change");
+    sim.tick(1);
+    sim.settle();
+    assert_eq!(sim.leader(), Some(2), "writes are stopped until the transfer times out");
 }
 
 /// Large packets to member 3 are lost and small ones arrive, as with a wrong MTU.

@@ -48,7 +48,11 @@ fn observed(config: Config) -> (TestCluster, Arc<Roles>) {
     let handle = cluster.start(identity, builder.observer(Arc::clone(&roles) as _), &journal);
     let node = cluster.nodes.get_mut(&id).expect("a member");
     (node.handle, node.journal) = (Some(handle), journal);
-    cluster.elect(cluster.ids()[1]);
+    let leader = cluster.ids()[1];
+    cluster.elect(leader);
+    // A member that still applies the founding changes ignores a transfer, and without ticks it is not asked again.
+    cluster.handle(leader).propose("first").wait().expect("applied");
+    cluster.settle(1);
     (cluster, roles)
 }
 

@@ -133,7 +133,7 @@ fn a_transfer_ends_leases_for_the_rest_of_the_term() {
     sim.core(1).handle_transfer(2).expect("it may");
     sim.poll(1);
     assert_eq!(sim.core(1).lease_read(), None, "its target may lead at once");
-    sim.cut.clear();
+    sim.cut = vec![2];
     sim.net.clear();
     for _ in 0..12 {
         sim.tick(1);
