@@ -16,7 +16,7 @@ pub(super) struct DiskStall {
     /// Whether this member has lately handed over because its disk was slow (O51).
     pub(super) is_slow: bool,
     /// The members that were active just before raft-rs's last check-quorum, which resets their `recent_active` flags.
-    /// It is empty during a leader's first election timeout.
+    /// A tick in another role clears it, so it is empty during a new leader's first election timeout.
     pub(super) active: BTreeSet<u64>,
 }
 

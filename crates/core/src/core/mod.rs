@@ -331,7 +331,8 @@ impl Core {
     ///
     /// # Errors
     /// This node is not the leader, or `to` is no voter or has not answered for an election timeout. Such a member
-    /// could not take over, and this node would accept no proposals until raft-rs gives up.
+    /// could not take over, and this node would accept no proposals until raft-rs gives up. A leader in its first
+    /// election timeout also tries a member that it has not heard yet.
     pub fn handle_transfer(&mut self, to: u64) -> Result<(), TransferError> {
         let raft = &self.raw.raft;
         if self.leads_in().is_none() {
@@ -343,9 +344,11 @@ impl Core {
         if to == raft.id {
             return Ok(());
         }
-        // A new leader cannot tell a silent member from one whose first answer is under way.
+        // A new leader cannot tell a silent member from one whose first answer is under way. It tries only one such
+        // member at a time, because each new target starts raft-rs's timeout again.
         let can_tell = !self.stall.active.is_empty() || self.support.silent.contains(&to);
-        if can_tell && !self.is_active(to) {
+        let has_other_target = raft.lead_transferee.is_some_and(|other| other != to);
+        if (can_tell || has_other_target) && !self.is_active(to) {
             return Err(TransferError::Unreachable { to });
         }
         self.begin_transfer(to);
