@@ -23,9 +23,9 @@ use self::world::World;
 
 const SEEDS: u64 = 48;
 
-/// Seeds with rare situations: a wiped founder that only its own cluster refuses, and a removed member that is rescued,
-/// and asks a joiner that replays the removal.
-const EXTRA_SEEDS: [u64; 2] = [113, 7989];
+/// Seeds with rare situations. The first three have a wiped founder that only its own cluster refuses, which about one
+/// seed in a hundred has. In the last, a removed member is rescued, and asks a joiner that replays the removal.
+const EXTRA_SEEDS: [u64; 4] = [149, 313, 333, 7989];
 
 /// Situations without which the runs would prove little.
 const EXPECTED: [&str; 17] = [
