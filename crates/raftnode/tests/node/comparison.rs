@@ -45,8 +45,10 @@ fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
     // The damage is also found if the damaged member leads.
     cluster.nodes[&successor].journal.lines.lock()[3].push('?');
     for id in cluster.ids() {
-        let difference =
-            wait_for("the damage to be found", || cluster.handle(id).comparison().difference);
+        // A comparison that the next one overtakes may lack the answer that makes a majority, and then names nobody.
+        let difference = wait_for("the damage to be found", || {
+            cluster.handle(id).comparison().difference.filter(|it| !it.members.is_empty())
+        });
         assert_eq!(difference.members, [successor], "{difference:?}, told by {id:x}");
     }
 }

@@ -123,12 +123,18 @@ fn through_cuts_what_arrives_is_in_order_and_nothing_twice() {
     let seed = fastrand::u64(..);
     let mut rng = fastrand::Rng::with_seed(seed);
     let pair = Pair::new(&options());
-    send_while(&pair, &mut rng, |_| pair.proxy.cut());
+    let connects = || pair.one.stats().peers[&2].connects;
+    let mut at_last_cut = 0;
+    send_while(&pair, &mut rng, |_| {
+        eventually("a new connection", || connects() > at_last_cut);
+        at_last_cut = connects();
+        pair.proxy.cut();
+    });
     all_are_accounted_for(&pair, (BURSTS * BURST_LEN).into());
     pair.gets_through("the end");
     let count = intact_and_in_order(&pair.second.events(), seed);
     assert!(count > 0, "seed {seed}");
-    assert!(pair.one.stats().peers[&2].connects > 4, "it was cut again and again, seed {seed}");
+    assert!(connects() > 4, "it was cut again and again, seed {seed}");
 }
 
 /// TCP's own checksum misses one error in 65,536.
