@@ -150,6 +150,9 @@ fn next(column: &mut &[u8]) -> Result<u64, WireError> {
 }
 
 /// Decodes `head`, which is a part of `frame`.
+///
+/// Protobuf merges the occurrences of a nested field. Here a later occurrence of the columns or of the snapshot
+/// replaces the earlier values. Our encoder writes each field at most once.
 pub(super) fn join(
     frame: &Bytes,
     head: &[u8],
