@@ -1,8 +1,6 @@
 //! How a leader reacts to its own stalled disk (O12). Check-quorum does not notice one: heartbeats do not wait for the
 //! disk, so followers keep answering.
 
-use std::collections::BTreeSet;
-
 use raft::{INVALID_ID, StateRole};
 
 use super::Core;
@@ -15,19 +13,11 @@ pub(super) struct DiskStall {
     ticks: usize,
     /// Whether this member has lately handed over because its disk was slow (O51).
     pub(super) is_slow: bool,
-    /// The members that were active just before raft-rs's last check-quorum, which resets their `recent_active` flags.
-    /// A tick in another role clears it, so it is empty during a new leader's first election timeout.
-    pub(super) active: BTreeSet<u64>,
 }
 
 impl DiskStall {
     pub(super) const fn is_stalled(&self) -> bool {
         self.stalled
-    }
-
-    /// Stops counting a silent member as active.
-    pub(super) fn forget(&mut self, id: u64) {
-        self.active.remove(&id);
     }
 
     /// Whether proposals are refused.
@@ -90,53 +80,6 @@ impl Core {
         let raft = Some(&self.raw.raft).filter(|raft| raft.state == StateRole::Leader)?;
         let others = self.configuration.voters().iter().filter(|id| **id != raft.id);
         others.filter_map(|id| Some(raft.prs().get(*id)?.matched)).max()
-    }
-
-    /// Records the active members before a tick in which check-quorum may reset them.
-    pub(super) fn note_active(&mut self) {
-        let raft = &self.raw.raft;
-        if raft.state != StateRole::Leader {
-            self.stall.active.clear();
-        } else if raft.election_elapsed + 1 >= raft.election_timeout() {
-            let active = raft.prs().iter().filter(|(_, progress)| progress.recent_active);
-            self.stall.active = active.map(|(id, _)| *id).collect();
-        }
-    }
-
-    /// The best voter to hand leadership over to: of the active ones, that with the highest priority, then the longest
-    /// log, then the lowest id. `None` if there is none, or this node does not lead.
-    ///
-    /// Once per election timeout check-quorum makes raft-rs forget who is active, until the next heartbeats are
-    /// answered. Meanwhile the members that were active before count as active.
-    #[must_use]
-    pub fn successor(&self) -> Option<u64> {
-        self.successor_among(|_| true)
-    }
-
-    /// The best [`successor`](Self::successor) among the voters that are `eligible`.
-    pub(super) fn successor_among(&self, eligible: impl Fn(u64) -> bool) -> Option<u64> {
-        let raft = &self.raw.raft;
-        if raft.state != StateRole::Leader {
-            return None;
-        }
-        let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
-        let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
-        let fitness = |id: &u64| (self.priorities.can_lead(*id), matched(id));
-        let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
-        let voters = self.configuration.voters();
-        let others = || voters.iter().copied().filter(|id| *id != raft.id && eligible(*id)).rev();
-        let preferred = |id: &u64| self.is_active(*id) && self.priority_as_successor(*id) > 0;
-        if let Some(best) = others().filter(preferred).max_by_key(rank) {
-            return Some(best);
-        }
-        let best = others().filter(active).max_by_key(fitness);
-        best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(fitness))
-    }
-
-    /// Whether a member has answered this leader within the last election timeout or two.
-    pub(super) fn is_active(&self, id: u64) -> bool {
-        let now = self.raw.raft.prs().get(id).is_some_and(|pr| pr.recent_active);
-        now || self.stall.active.contains(&id)
     }
 
     fn leads_others(&self) -> bool {

@@ -71,6 +71,7 @@ impl Core {
         self.update_priority(Some(&message));
         self.note_answer(&message);
         self.note_applied(&message);
+        self.transfer.note_answer(&message);
         self.repeat_transfer(&message);
         self.note_unstable_entries();
         if self.answer_earlier_term(&message) || self.take_learners_read(&message) {
@@ -87,18 +88,6 @@ impl Core {
             self.ids.append(&self.raw.raft.raft_log.unstable.entries);
         }
         Ok(())
-    }
-
-    /// Repeats `MsgTimeoutNow` when the target of a transfer answers a heartbeat. raft-rs sends it once, and a member
-    /// ignores it while it has a conf change to apply, such as its own recent promotion.
-    fn repeat_transfer(&mut self, message: &Message) {
-        let (raft, from) = (&mut self.raw.raft, message.from);
-        if raft.lead_transferee == Some(from)
-            && message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
-        {
-            raft.send_timeout_now(from);
-        }
     }
 
     /// Tells the log view whether raft-rs holds entries that the view has not seen. Call it before anything that may

@@ -17,7 +17,7 @@ use raft::{RawNode, StateRole};
 use crate::bootstrap::Recovered;
 use crate::effects::Event;
 use crate::log_view::LoggedIds;
-use crate::{Busy, Config, LogView, Quarantine, Role, StartError, TransferError};
+use crate::{Busy, Config, LogView, Quarantine, Role, StartError};
 
 // From a Ready to its effects.
 mod apply;
@@ -63,10 +63,12 @@ mod promotion;
 pub use promotion::has_caught_up;
 
 // Who should lead.
+mod activity;
 mod apply_stall;
 mod disk_stall;
 mod full_disk;
 mod priority;
+mod transfer;
 
 mod status;
 
@@ -159,6 +161,8 @@ pub struct Core {
 
     ticks: ticks::Ticks,
     support: support::Support,
+    activity: activity::Activity,
+    transfer: transfer::Transfer,
     stall: disk_stall::DiskStall,
     apply_stall: apply_stall::ApplyStall,
     full_disk: full_disk::FullDisk,
@@ -266,6 +270,8 @@ impl Core {
             commit_at_start: recovered.hard_state.commit,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
             support: support::Support::default(),
+            activity: activity::Activity::default(),
+            transfer: transfer::Transfer::default(),
             stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
             full_disk: full_disk::FullDisk::new(config),
@@ -325,46 +331,6 @@ impl Core {
     pub const fn reconfigure(&mut self, config: &Config) {
         self.max_apply_bytes = config.0.max_apply_bytes;
         self.catch_up = config.0.snapshot_catchup_entries;
-    }
-
-    /// Starts to transfer leadership to `to`. A later change of the leader shows whether `to` has taken over.
-    ///
-    /// # Errors
-    /// This node is not the leader, or `to` is no voter or has not answered for an election timeout. Such a member
-    /// could not take over, and this node would accept no proposals until raft-rs gives up. A leader in its first
-    /// election timeout also tries a member that it has not heard yet.
-    pub fn handle_transfer(&mut self, to: u64) -> Result<(), TransferError> {
-        let raft = &self.raw.raft;
-        if self.leads_in().is_none() {
-            return Err(TransferError::NotLeader { leader: raft.leader_id });
-        }
-        if !self.configuration.voters().contains(&to) {
-            return Err(TransferError::NotVoter { to });
-        }
-        if to == raft.id {
-            return Ok(());
-        }
-        // A new leader cannot tell a silent member from one whose first answer is under way. It tries only one such
-        // member at a time, because each new target starts raft-rs's timeout again.
-        let can_tell = !self.stall.active.is_empty() || self.support.silent.contains(&to);
-        let has_other_target = raft.lead_transferee.is_some_and(|other| other != to);
-        if (can_tell || has_other_target) && !self.is_active(to) {
-            return Err(TransferError::Unreachable { to });
-        }
-        self.begin_transfer(to);
-        Ok(())
-    }
-
-    /// Whether leadership is being transferred. raft-rs gives up after an election timeout.
-    #[must_use]
-    pub fn is_transferring(&self) -> bool {
-        self.raw.raft.lead_transferee.is_some()
-    }
-
-    pub(super) fn begin_transfer(&mut self, to: u64) {
-        self.lease.transfer_begins(self.raw.raft.term);
-        self.priorities.transfer_begins(to);
-        self.raw.transfer_leader(to);
     }
 
     /// Sets or clears backpressure. While it is set, a leader refuses proposals with this reason, and a follower drops

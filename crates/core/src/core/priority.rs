@@ -64,7 +64,7 @@ impl Priorities {
     }
 }
 
-fn is_answer(message: &Message) -> bool {
+pub(super) fn is_answer(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
         MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse

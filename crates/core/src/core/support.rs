@@ -21,6 +21,13 @@ pub(super) struct Support {
     has_preferred: bool,
 }
 
+impl Support {
+    /// Whether the peer `id` supports this node in `term`.
+    pub(super) fn is_supporter(&self, id: u64, term: u64) -> bool {
+        self.term == term && self.supporters.contains(&id)
+    }
+}
+
 impl Core {
     /// Reports which peers are alive, for a driver that watches the peers' hosts and starts all
     /// [campaigns](Self::handle_campaign) itself. Call it before each tick, and whenever the lists change.
@@ -32,10 +39,10 @@ impl Core {
         if !self.is_driven() || self.installing() {
             return;
         }
-        let Self { raw, support, stall, .. } = self;
+        let Self { raw, support, activity, .. } = self;
         let raft = &mut raw.raft;
         let (term, timeout) = (raft.term, raft.election_timeout());
-        let had_support = |id: u64| support.term == term && support.supporters.contains(&id);
+        let had_support = |id: u64| support.is_supporter(id, term);
         let mut is_majority = false;
         if raft.state == StateRole::Leader {
             is_majority = has_quorum(raft, supporters);
@@ -45,7 +52,7 @@ impl Core {
                 progress.recent_active =
                     supporters.contains(id) || progress.recent_active && !is_lost;
                 if is_lost {
-                    stall.forget(*id);
+                    activity.forget(*id);
                     has_lost = true;
                 }
             }

@@ -101,7 +101,11 @@ impl Core {
             self.note_unstable_entries();
             self.update_priority(None);
             self.note_active();
+            let was_transferring = self.is_transferring();
             self.raw.tick();
+            if was_transferring && !self.is_transferring() {
+                self.transfer.time_out();
+            }
         }
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader && raft.election_elapsed == 0 {

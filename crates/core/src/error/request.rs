@@ -336,15 +336,20 @@ pub enum TransferError {
         /// The requested leader.
         to: u64,
     },
-    /// The target has not answered the leader for an election timeout, so it could not take over. The transfer was not
-    /// started, and writes continue.
-    #[error("member {to:x} does not answer this leader")]
+    /// The target has not answered the leader for an election timeout, so it could not take over. The request has had no
+    /// effect.
+    #[error(
+        "member {to:x} does not answer this leader: check that it runs and is connected, or choose another voter"
+    )]
     Unreachable {
         /// The requested leader.
         to: u64,
     },
-    /// The target did not take over in time. The old leader continues, or another member was elected.
-    #[error("leadership was not taken over in time")]
+    /// The target did not take over in time, or a later request has replaced it. The old leader continues, or another
+    /// member was elected.
+    #[error(
+        "leadership was not taken over in time: check which member leads, and that the target keeps up"
+    )]
     TimedOut,
     /// No other voter is connected.
     #[error("no other voter is connected")]

@@ -59,19 +59,6 @@ fn a_new_leader_refuses_a_transfer_once_it_knows_that_the_target_is_silent() {
     }
 }
 
-#[test]
-fn transfers_to_silent_members_in_turn_do_not_stop_the_writes_of_a_new_leader() {
-    let mut sim = Sim::new(5, 1);
-    sim.cut = vec![4, 5];
-    sim.elect(1);
-    for to in [4, 5].into_iter().cycle().take(12) {
-        let _ = sim.core(1).handle_transfer(to);
-        sim.tick(1);
-        sim.settle();
-    }
-    assert!(!sim.core(1).is_transferring(), "writes are stopped");
-}
-
 /// raft-rs asks the target once, and the target does not campaign while it has a conf change to apply.
 #[test]
 fn the_target_of_a_transfer_is_asked_again_once_it_has_applied_a_change() {

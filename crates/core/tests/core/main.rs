@@ -24,3 +24,4 @@ mod schedules;
 mod snapshots;
 mod synchronous;
 mod terms;
+mod transfers;

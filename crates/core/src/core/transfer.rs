@@ -1,0 +1,148 @@
+//! Transfers of the leadership, and the choice of a successor (O53).
+//!
+//! A leader appends no proposals during a transfer, and raft-rs gives up after an election timeout. Two rules keep
+//! further requests from prolonging that pause: a new target gets only the time that is left, and a member that has
+//! been silent throughout a failed transfer is no target until it answers.
+
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+use super::priority::is_answer;
+use crate::TransferError;
+
+/// The members that have not answered during this leader's transfers. raft-rs's `recent_active` cannot tell: a member
+/// keeps that flag until the next check-quorum, and for ever if check-quorum is off.
+#[derive(Debug, Default)]
+pub(super) struct Transfer {
+    /// The term in which the last transfer began.
+    term: u64,
+    /// The members that have not answered since the present transfer began.
+    unheard: Vec<u64>,
+    /// The members that have not answered since the last failed transfer began.
+    missed: Vec<u64>,
+}
+
+impl Transfer {
+    fn begin(&mut self, term: u64, peers: Vec<u64>) {
+        if self.term != term {
+            self.missed.clear();
+        }
+        self.term = term;
+        self.unheard = peers;
+    }
+
+    pub(super) fn note_answer(&mut self, message: &Message) {
+        if message.term == self.term && is_answer(message) {
+            self.unheard.retain(|id| *id != message.from);
+            self.missed.retain(|id| *id != message.from);
+        }
+    }
+
+    /// raft-rs has given up the present transfer.
+    pub(super) fn time_out(&mut self) {
+        self.missed = std::mem::take(&mut self.unheard);
+    }
+}
+
+impl Core {
+    /// Starts to transfer leadership to `to`. A later change of the leader shows whether `to` has taken over. If a
+    /// transfer is under way, `to` replaces its target, and gets the rest of its time.
+    ///
+    /// # Errors
+    /// This node is not the leader, or `to` is no voter or has not answered for an election timeout. Such a member
+    /// could not take over, and this node would accept no proposals until raft-rs gives up. A leader in its first
+    /// election timeout also tries a member that it has not heard yet.
+    pub fn handle_transfer(&mut self, to: u64) -> Result<(), TransferError> {
+        let raft = &self.raw.raft;
+        if self.leads_in().is_none() {
+            return Err(TransferError::NotLeader { leader: raft.leader_id });
+        }
+        if !self.configuration.voters().contains(&to) {
+            return Err(TransferError::NotVoter { to });
+        }
+        if to == raft.id {
+            return Ok(());
+        }
+        if self.is_silent(to) || self.has_missed_transfer(to) {
+            return Err(TransferError::Unreachable { to });
+        }
+        self.begin_transfer(to);
+        Ok(())
+    }
+
+    /// Whether leadership is being transferred. raft-rs gives up after an election timeout.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.raw.raft.lead_transferee.is_some()
+    }
+
+    pub(super) fn begin_transfer(&mut self, to: u64) {
+        let raft = &self.raw.raft;
+        self.lease.transfer_begins(raft.term);
+        self.priorities.transfer_begins(to);
+        if self.is_transferring() {
+            // raft-rs restarts this counter for each new target, which would also put off check-quorum.
+            let elapsed = raft.election_elapsed;
+            self.raw.transfer_leader(to);
+            self.raw.raft.election_elapsed = elapsed;
+        } else {
+            let peers = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
+            self.transfer.begin(raft.term, peers.collect());
+            self.raw.transfer_leader(to);
+        }
+    }
+
+    /// Whether a member has been silent throughout a failed transfer, and ever since. Support counts as an answer,
+    /// because a quiescent leader sends no heartbeats.
+    fn has_missed_transfer(&self, id: u64) -> bool {
+        let term = self.raw.raft.term;
+        self.transfer.term == term
+            && self.transfer.missed.contains(&id)
+            && !self.support.is_supporter(id, term)
+    }
+
+    /// Repeats `MsgTimeoutNow` when the target of a transfer answers a heartbeat. raft-rs sends it once, and a member
+    /// ignores it while it has a conf change to apply, such as its own recent promotion.
+    pub(super) fn repeat_transfer(&mut self, message: &Message) {
+        let (raft, from) = (&mut self.raw.raft, message.from);
+        if raft.lead_transferee == Some(from)
+            && message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
+        {
+            raft.send_timeout_now(from);
+        }
+    }
+
+    /// The best voter to hand leadership over to: of the active ones, that with the highest priority, then the longest
+    /// log, then the lowest id. `None` if there is none, or this node does not lead.
+    ///
+    /// Once per election timeout check-quorum makes raft-rs forget who is active, until the next heartbeats are
+    /// answered. Meanwhile the members that were active before count as active.
+    #[must_use]
+    pub fn successor(&self) -> Option<u64> {
+        self.successor_among(|_| true)
+    }
+
+    /// The best [`successor`](Self::successor) among the voters that are `eligible`.
+    pub(super) fn successor_among(&self, eligible: impl Fn(u64) -> bool) -> Option<u64> {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return None;
+        }
+        let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
+        let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
+        let fitness = |id: &u64| (self.priorities.can_lead(*id), matched(id));
+        let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
+        let voters = self.configuration.voters();
+        let is_candidate =
+            |id: &u64| *id != raft.id && eligible(*id) && !self.has_missed_transfer(*id);
+        let others = || voters.iter().copied().filter(is_candidate).rev();
+        let preferred = |id: &u64| self.is_active(*id) && self.priority_as_successor(*id) > 0;
+        if let Some(best) = others().filter(preferred).max_by_key(rank) {
+            return Some(best);
+        }
+        let best = others().filter(active).max_by_key(fitness);
+        best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(fitness))
+    }
+}
