@@ -1,4 +1,4 @@
-//! Splits whose parent is deleted at once, and splits whose child's id is taken on some hosts.
+//! Splits whose parent is deleted at once, splits after a restore, and splits whose child's id is taken on some hosts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use oarlock_host::raftnode::Role;
 use oarlock_host::{Error, host_of};
 
 use crate::Seen;
-use crate::fleet::{Fleet, PATIENCE};
+use crate::fleet::{Fleet, PATIENCE, STEP};
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
 const PARENT: u64 = 1;
@@ -38,25 +38,23 @@ fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
     panic!("waited in vain until {what}");
 }
 
-/// One host splits, the parent is deleted, and that host is lost. The others have not applied the split by then.
-pub(crate) fn delete_parent(seed: u64) -> Seen {
-    let (hosts, mut random) = ([1, 2, 3], Rng::with_seed(!seed));
-    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+/// Holds the state machines of the followers of a parent that will be deleted. Returns the leader's host and theirs.
+fn hold_followers(fleet: &mut Fleet, hosts: &[u32]) -> (u32, Vec<u32>) {
     fleet.ledger.lock().deleted.insert(PARENT);
-    let leader = fleet.leader(&hosts, PARENT).expect("it is led");
+    let leader = fleet.leader(hosts, PARENT).expect("it is led");
     let first = host_of(leader.id());
-    let mut others: Vec<_> = hosts.into_iter().filter(|host| *host != first).collect();
-    random.shuffle(&mut others);
+    let others: Vec<_> = hosts.iter().copied().filter(|host| *host != first).collect();
     fleet.until("all have applied their logs", |it| {
         hosts.iter().all(|host| it.host(*host).status().asleep == 1)
     });
     fleet.held.extend(&others);
-    if random.bool() {
-        fleet.partition(&others[1..]);
-        seen.insert("hosts that lack the split", 1);
-    }
+    (first, others)
+}
+
+/// Lets the leader on host `first` split. If it `is_cut_off`, it cannot tell the others of the commit.
+fn split(fleet: &mut Fleet, first: u32, is_cut_off: bool) {
+    let leader = fleet.node(first, PARENT).expect("it runs");
     let (commit, split) = (leader.vitals().commit, leader.propose(encode(ORIGINAL, CHILD)));
-    let is_cut_off = random.bool(); // before it can tell the others of the commit
     if is_cut_off {
         fleet.held.insert(first);
         fleet.until("it is committed", |_| leader.vitals().commit > commit);
@@ -65,6 +63,35 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
     }
     fleet.until("it splits", |_| split.is_ready());
     split.wait().expect("a majority runs");
+}
+
+/// Lets the `others` apply again. They must complete the split without host `first`, and then delete the parent.
+fn assert_child_outlives(fleet: &mut Fleet, first: u32, others: &[u32]) {
+    assert!(fleet.node(others[0], CHILD).is_none(), "the child has begun empty (H13)");
+    fleet.held.clear();
+    for &host in others {
+        fleet.host(host).remove_host(first);
+    }
+    others.iter().for_each(|host| write(fleet, *host, CHILD, "the child serves (H13)"));
+    fleet.until("the parent is gone (H15)", |it| {
+        let is_done =
+            |host| it.host(host).groups() == [CHILD] && it.host(host).status().removals == 0;
+        others.iter().copied().all(is_done)
+    });
+}
+
+/// One host splits, the parent is deleted, and that host is lost. The others have not applied the split by then.
+pub(crate) fn delete_parent(seed: u64) -> Seen {
+    let (hosts, mut random) = ([1, 2, 3], Rng::with_seed(!seed));
+    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+    let (first, mut others) = hold_followers(&mut fleet, &hosts);
+    random.shuffle(&mut others);
+    if random.bool() {
+        fleet.partition(&others[1..]);
+        seen.insert("hosts that lack the split", 1);
+    }
+    let is_cut_off = random.bool();
+    split(&mut fleet, first, is_cut_off);
     if is_cut_off || random.bool() {
         hosts.iter().for_each(|host| fleet.host(*host).remove(PARENT).expect("it exists"));
         seen.insert("deletions on each host", 1);
@@ -86,18 +113,62 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
         }
         fleet.step();
     }
-    assert!(fleet.node(others[0], CHILD).is_none(), "the child has begun empty (H13)");
-    fleet.held.clear();
-    for &host in &others {
-        fleet.host(host).remove_host(first);
-    }
-    others.iter().for_each(|host| write(&mut fleet, *host, CHILD, "the child serves (H13)"));
-    fleet.until("the parent is gone (H15)", |it| {
-        let is_done =
-            |host| it.host(host).groups() == [CHILD] && it.host(host).status().removals == 0;
-        others.iter().copied().all(is_done)
-    });
+    assert_child_outlives(&mut fleet, first, &others);
     seen
+}
+
+/// One survivor has the split, and needs the vote of the other to commit it. Both restart, and apply nothing for some
+/// seconds afterwards.
+#[test]
+fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
+    let hosts = [1, 2, 3];
+    let mut fleet = founded(&hosts, 0);
+    let (first, others) = hold_followers(&mut fleet, &hosts);
+    fleet.partition(&others[1..]);
+    split(&mut fleet, first, true);
+    for host in hosts {
+        fleet.host(host).remove(PARENT).expect("it exists");
+    }
+    fleet.stop(first);
+    fleet.partition(&[]);
+    fleet.start(&others);
+    fleet.steps(120);
+    for &host in &others {
+        assert_eq!(fleet.host(host).status().removals, 1, "host {host} has not waited (H13)");
+    }
+    assert_child_outlives(&mut fleet, first, &others);
+}
+
+/// A split takes the child's members from the node, and the state machine may come to it before the node's next pass.
+#[test]
+fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
+    let mut fleet = Fleet::new(4, 0);
+    fleet.start(&[1, 2, 3, 4]);
+    fleet.found(PARENT, &[1, 2, 3]);
+    write(&mut fleet, 3, PARENT, "the group serves");
+    fleet.partition(&[3]);
+    fleet.held.insert(3);
+    write(&mut fleet, 1, PARENT, "the majority serves");
+    let added = fleet.add(1, PARENT, 4);
+    for host in [1, 2] {
+        write(&mut fleet, host, PARENT, "the addition is applied");
+        let node = fleet.node(host, PARENT).expect("it runs");
+        let compacted = node.compact_log(node.vitals().commit, STEP * PATIENCE);
+        fleet.until("the log is compacted", |_| compacted.is_ready());
+        compacted.wait().expect("its disk works");
+    }
+    fleet.partition(&[]);
+    fleet.steps(100);
+
+    let late = fleet.node(3, PARENT).expect("it runs");
+    assert!(late.cluster().member(added).is_none(), "its state machine was not held");
+    while fleet.processes[&3].apply(|_| true) {}
+    let members = late.cluster();
+    assert_eq!(late.stats().snapshots_installed, 1);
+    assert!(
+        members.member(added).is_some(),
+        "a fork here would get other members than those at its entry (H9)"
+    );
 }
 
 /// Gives a host another group with the child's id, or the tombstone of one. Returns its cluster id if it stays.

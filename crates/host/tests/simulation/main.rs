@@ -168,25 +168,10 @@ fn a_child_outlives_its_deleted_parent_and_the_host_that_has_split_first() {
     assert_covers(LIFE_SEEDS, &[], lives::delete_parent, &expected);
 }
 
-/// In these seeds, both other hosts restart, and apply nothing for some seconds afterwards.
-#[test]
-fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
-    for seed in [34, 129] {
-        lives::delete_parent(seed);
-    }
-}
-
 #[test]
 fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
     let expected = ["first ids that won", "live ids", "new ids that won", "tombstones"];
     assert_covers(LIFE_SEEDS, &[], lives::collide, &expected);
-}
-
-/// Few seeds have that order of events (H9). If the planted bug for it escapes, search with it for another seed.
-#[test]
-fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
-    run_seeds(222..223, World::run, |_| false);
-    run_seeds(2004..2005, World::run, |_| false);
 }
 
 #[test]
