@@ -102,11 +102,12 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     }
     let log = WalView::open(dir).map_err(|error| unreadable(&error))?;
     let (machine, shared) = machine::new::<S>(&place);
-    let is_reached = |it: Replayed<_>| it.cluster.levels().machine >= S::VERSION;
     if S::VERSION > 0
-        && migration::dry_run::<S>(&log, &*log.snapshots(), false).is_ok_and(is_reached)
+        && let Ok(replayed) = migration::dry_run::<S>(&log, &*log.snapshots(), false)
     {
-        shared.is_upgrade.store(false, Ordering::Relaxed);
+        let reached = replayed.cluster.levels().machine;
+        shared.is_upgrade.store(reached < S::VERSION, Ordering::Relaxed);
+        shared.version_at_start.store(reached, Ordering::Relaxed);
     }
     shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
     drop(shared);

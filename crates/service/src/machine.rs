@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, RwLock};
 
 use oarlock_raftnode::sessions::{Limits, Outcome, SessionCommand, SessionMachine, Sessions};
@@ -38,6 +38,9 @@ pub(crate) struct Shared<S> {
     /// Whether the cluster had yet to reach this program's version when the member started. Otherwise it is too late
     /// to refuse a field that the version drops.
     pub(crate) is_upgrade: AtomicBool,
+    /// The version that the cluster had reached when the member started, or 0 for a new member. The snapshot and the
+    /// entries that the member loads may be older.
+    pub(crate) version_at_start: AtomicU32,
     pub(crate) waits: Waits,
 }
 
@@ -55,6 +58,7 @@ pub(crate) struct Machine<S> {
     pub(crate) is_dry_run: bool,
     /// Whether an older version has stored a field of the state under a name that this one no longer writes.
     has_alias: bool,
+    has_warned_of_skip: bool,
     /// The fingerprint of the state, if it has not changed since one was computed.
     fingerprint: Cell<Option<u64>>,
 }
@@ -65,6 +69,7 @@ impl<S: Service> Machine<S> {
             state: RwLock::default(),
             versions: Arc::new(Versions::of::<S>()),
             is_upgrade: AtomicBool::new(true),
+            version_at_start: AtomicU32::new(0),
             waits: Waits::default(),
         });
         Self {
@@ -72,6 +77,7 @@ impl<S: Service> Machine<S> {
             dir: dir.to_owned(),
             is_dry_run: false,
             has_alias: false,
+            has_warned_of_skip: false,
             fingerprint: Cell::new(None),
         }
     }
@@ -110,6 +116,26 @@ impl<S: Service> Machine<S> {
             stored.writer
         )
         .into())
+    }
+
+    /// Warns once if the state skips a version that may have had a migration (V12). The writer's version does not show
+    /// that, since a program that is held back has not run its own migration.
+    fn warn_of_skipped_version(&mut self) {
+        if self.is_dry_run || self.has_warned_of_skip {
+            return;
+        }
+        let at_start = self.shared.version_at_start.load(Ordering::Relaxed);
+        let in_force = self.shared.versions.in_force(at_start);
+        // The oldest migrations are removed first, so a program that has the next one has all later ones.
+        let next = in_force.saturating_add(1);
+        if next < S::VERSION && is_unknown_migration::<S>(next) {
+            self.has_warned_of_skip = true;
+            log::warn!(
+                "the state goes from version {in_force} straight to {}: if a version in between had a migration that \
+                 this program lacks, that migration is skipped; set `Service::REMOVED_MIGRATION` to prevent that",
+                S::VERSION
+            );
+        }
     }
 
     /// Runs a migration, unless an earlier entry has (V9).
@@ -158,22 +184,17 @@ fn go_through<S: Service>() -> String {
     )
 }
 
+/// Whether the program neither has a migration of this version, nor names it as removed.
+pub(crate) fn is_unknown_migration<S: Service>(version: u32) -> bool {
+    version > S::REMOVED_MIGRATION && S::MIGRATIONS.iter().all(|(known, _)| *known != version)
+}
+
 /// Nothing else shows that a program has left a migration out without saying so (V12).
-fn warn_of_unknown_migration<S: Service>(writer: u32, migrated: u32) {
-    let knows = |version| S::MIGRATIONS.iter().any(|it| it.0 == version);
-    if (S::REMOVED_MIGRATION + 1..=S::VERSION).contains(&migrated) && !knows(migrated) {
+fn warn_of_unknown_migration<S: Service>(migrated: u32) {
+    if migrated <= S::VERSION && is_unknown_migration::<S>(migrated) {
         log::warn!(
             "the state has run migration {migrated}, which this program lacks, so it would load an older backup or \
              directory without that migration: set `Service::REMOVED_MIGRATION` to {migrated}"
-        );
-    } else if S::REMOVED_MIGRATION == 0
-        && writer.saturating_add(1) < S::VERSION
-        && !knows(writer + 1)
-    {
-        log::warn!(
-            "the state goes from version {writer} straight to {}: if a version in between had a migration that this \
-             program lacks, that migration is skipped; set `Service::REMOVED_MIGRATION` to prevent that",
-            S::VERSION
         );
     }
 }
@@ -212,6 +233,9 @@ impl<S: Service> StateMachine for Machine<S> {
         if self.is_dry_run {
             return Ok(None);
         }
+        if command.writer < S::VERSION {
+            self.warn_of_skipped_version(); // the member may have no snapshot
+        }
         let entry = Entry { index: entry.index, version: self.shared.versions.in_force(0) };
         self.change(|state| Some(state.apply_at(command.value, entry)))
     }
@@ -245,7 +269,7 @@ impl<S: Service> StateMachine for Machine<S> {
         }
         let (stored, _) = decoded.map_err(unreadable)?;
         if !self.is_dry_run {
-            warn_of_unknown_migration::<S>(stored.writer, migrated);
+            warn_of_unknown_migration::<S>(migrated);
         }
         self.shared.versions.may_nest.fetch_or(stored.is_nested, Ordering::Relaxed);
         let is_ahead = stored.needed > self.shared.versions.level(); // it was written with `has_alias`
@@ -255,6 +279,7 @@ impl<S: Service> StateMachine for Machine<S> {
         state.after_load();
         self.change(|old| std::mem::swap(old, &mut state))?;
         self.shared.versions.set_migrated(migrated);
+        self.warn_of_skipped_version();
         self.shared.waits.wake();
         Ok(()) // the old state is dropped here, while readers go on
     }

@@ -125,6 +125,7 @@ pub(crate) fn check_upgrade<S: Service>(
 ) -> Result<(), ApplyError> {
     let is_upgrade = reached.machine < S::VERSION;
     shared.is_upgrade.store(is_upgrade, Relaxed);
+    shared.version_at_start.store(reached.machine, Relaxed);
     if !is_upgrade {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use fastrand::Rng;
 use oarlock_raftnode::{Bytes, Committed, Levels, SnapshotId, StateMachine};
 
 use super::{SimulationError, is_same, panic_text, shown};
-use crate::machine::Machine;
+use crate::machine::{Machine, is_unknown_migration};
 use crate::{Service, codec};
 
 /// The most commands before the upgrade, during it, and after it.
@@ -24,7 +24,8 @@ const COMMANDS: usize = 24;
 ///
 /// Members change their program at every possible entry, and read each other's snapshots in both directions. They must
 /// end with equal states. That finds a changed rule, a new field in an old command, a field that is dropped or renamed,
-/// and a migration that panics or is not deterministic. Use [`simulate`](super::simulate) for each version by itself.
+/// and a migration that panics or is not deterministic. It also fails if `New` drops a migration of `Old` without
+/// naming it in [`Service::REMOVED_MIGRATION`]. Use [`simulate`](super::simulate) for each version by itself.
 ///
 /// ```
 /// # use oarlock_service::{Rng, Service, simulate_upgrade};
@@ -63,6 +64,7 @@ where
             if New::VERSION <= Old::VERSION {
                 return Err(format!("the new `Service::VERSION` must be above {}", Old::VERSION));
             }
+            check_removed_migrations::<Old, New>()?;
             let (rng, mut log) = (&mut Rng::with_seed(seed), migrations::<Old>(0));
             for _ in 0..rng.usize(..=COMMANDS) {
                 log.push(Logged::of::<Old>(&old_command(rng))?.0);
@@ -90,6 +92,19 @@ where
             .unwrap_or_else(|panic| Err(format!("the service panics: {}", panic_text(&*panic))));
         report.map_err(|report| SimulationError { seed, report })
     })
+}
+
+/// Fails unless `New` has or names each migration that `Old` has or names (V12).
+fn check_removed_migrations<Old: Service, New: Service>() -> Result<(), String> {
+    let known = Old::MIGRATIONS.iter().map(|(version, _)| *version).chain([Old::REMOVED_MIGRATION]);
+    let Some(dropped) = known.filter(|version| is_unknown_migration::<New>(*version)).max() else {
+        return Ok(());
+    };
+    Err(format!(
+        "version {} drops migration {dropped} without naming it, so it would load an older backup or directory without \
+         that migration: keep the migration, or set `Service::REMOVED_MIGRATION` to {dropped}",
+        New::VERSION
+    ))
 }
 
 struct Logged {

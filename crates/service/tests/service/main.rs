@@ -8,6 +8,7 @@ mod members;
 mod nesting;
 mod own_data;
 mod processes;
+mod removed_migrations;
 mod rescue;
 mod simulation;
 mod snapshots;
