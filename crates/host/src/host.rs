@@ -148,6 +148,9 @@ impl<M: Machines> Host<M> {
     /// the two ids ever gets a leader, and the hosts remove their members of the other. A split that was proposed on
     /// this host ends with an unknown outcome.
     ///
+    /// A member pauses only when it learns that the split is committed. If most voters pause before that, it has no
+    /// leader until they are resumed, and pauses afterwards. So check the other hosts again after this call.
+    ///
     /// # Errors
     /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call is safe to retry.
     pub fn rename_child(&self, parent: u64) -> Result<u64, Error> {
