@@ -46,6 +46,10 @@ pub struct Difference {
     /// identified.
     #[serde(serialize_with = "hex::many")]
     pub members: Vec<u64>,
+    /// If the next comparison overtook this one before a majority agreed: the voters that had not answered, ascending.
+    /// `members` is then empty, and a later comparison may still identify the damaged members. Otherwise empty.
+    #[serde(serialize_with = "hex::many")]
+    pub unanswered: Vec<u64>,
 }
 
 /// Collects the fingerprints of one comparison, and finds the members that differ. Snapshots do not store comparisons:
@@ -117,7 +121,12 @@ impl Fingerprints {
             None if is_last && voters.len() > 1 => Vec::new(),
             None => return None,
         };
-        let difference = Difference { index: self.known.index, term: self.term, members };
+        let mut unanswered = Vec::new();
+        if right.is_none() {
+            unanswered.extend(self.voters.iter().filter(|id| !self.found.contains_key(id)));
+        }
+        let difference =
+            Difference { index: self.known.index, term: self.term, members, unanswered };
         if self.known.difference.as_ref() == Some(&difference) {
             return None;
         }
@@ -144,7 +153,7 @@ mod tests {
     }
 
     fn difference(index: u64, members: &[u64]) -> Option<Difference> {
-        Some(Difference { index, term: 3, members: members.to_vec() })
+        Some(Difference { index, term: 3, members: members.to_vec(), unanswered: Vec::new() })
     }
 
     #[test]
@@ -181,7 +190,9 @@ mod tests {
         let (mut prints, cluster, ids) = begun(5);
         assert_eq!(prints.add(7, ids[0], 1), None);
         assert_eq!(prints.add(7, ids[3], 2), None, "the others may still tell who is right");
-        assert_eq!(prints.begin(8, 3, &cluster), difference(7, &[]), "they did not answer");
+        let unanswered = vec![ids[1], ids[2], ids[4]];
+        let overtaken = Difference { index: 7, term: 3, members: Vec::new(), unanswered };
+        assert_eq!(prints.begin(8, 3, &cluster), Some(overtaken), "they did not answer");
     }
 
     #[test]

@@ -1,16 +1,72 @@
 //! Comparisons of the members' states on real nodes (O30).
 
+use std::io::Read;
+use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::Config;
+use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::{
+    ApplyError, Committed, Config, Fingerprint, NodeBuilder, NodeHandle, RestoreError, SnapshotId,
+    SnapshotView, StateMachine,
+};
+use parking_lot::Mutex;
 
-use crate::support::{self, TestCluster, wait_for};
+use crate::support::{self, Journal, TestCluster, wait_for};
 
 fn config() -> Config {
     support::config().comparison_interval(Duration::from_millis(100))
 }
 
+type OwnNode = Arc<Mutex<Option<NodeHandle<usize>>>>;
+
+/// While it is given its own node, each of its fingerprints waits until both other members have answered.
+struct AnswersLast(Journal, OwnNode);
+
+impl StateMachine for AnswersLast {
+    type Output = usize;
+
+    fn apply(&mut self, entry: &Committed<'_>) -> Result<usize, ApplyError> {
+        self.0.apply(entry)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, id: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
+        self.0.restore(id, content)
+    }
+
+    fn fingerprint(&mut self) -> Option<Fingerprint> {
+        let (fingerprint, own_node) = (self.0.fingerprint()?, Arc::clone(&self.1));
+        Some(Box::new(move || {
+            let is_last = |node: &NodeHandle<usize>| node.comparison().answered.len() >= 2;
+            wait_for("the others", || own_node.lock().as_ref().is_none_or(is_last).then_some(()));
+            fingerprint()
+        }))
+    }
+}
+
 impl TestCluster {
+    fn restart_to_answer_last(&mut self, id: u64) -> OwnNode {
+        self.stop(id);
+        let node = self.nodes.get_mut(&id).expect("a member");
+        let (mut log, snapshots) = (node.store.clone(), node.snapshots.clone());
+        let recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("it boots");
+        let transport = Arc::new(self.network.endpoint(recovered.identity()));
+        let own_node = OwnNode::default();
+        node.journal = Journal::default();
+        let machine = AnswersLast(node.journal.clone(), Arc::clone(&own_node));
+        let builder =
+            NodeBuilder::new(self.config.clone(), recovered, Box::new(log), Arc::new(snapshots));
+        let started = builder.start(machine, |handler| {
+            transport.start(handler);
+            Ok(transport)
+        });
+        node.handle = Some(started.expect("it starts"));
+        own_node
+    }
+
     /// Waits for a comparison after the present one in which all running members have answered.
     fn compared(&self) {
         let running = self.nodes.values().filter(|node| node.handle.is_some()).count();
@@ -35,6 +91,7 @@ fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
     cluster.restart(away);
     cluster.compared();
     let successor = cluster.ids().into_iter().find(|id| ![away, leader].contains(id)).expect("one");
+    let own_node = cluster.restart_to_answer_last(successor);
     cluster.lead(successor);
     cluster.handle(away).propose("after").wait().expect("applied");
     cluster.compared();
@@ -42,15 +99,30 @@ fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
         assert_eq!(cluster.handle(id).comparison().difference, None, "all members are equal");
     }
 
-    // The damage is also found if the damaged member leads.
+    // The damage is also found if the damaged member leads. It answers last, so that no comparison is overtaken
+    // between its answer and that of a majority.
+    *own_node.lock() = Some(cluster.handle(successor).clone());
     cluster.nodes[&successor].journal.lines.lock()[3].push('?');
     for id in cluster.ids() {
-        // A comparison that the next one overtakes may lack the answer that makes a majority, and then names nobody.
-        let difference = wait_for("the damage to be found", || {
-            cluster.handle(id).comparison().difference.filter(|it| !it.members.is_empty())
-        });
+        let difference =
+            wait_for("the damage to be found", || cluster.handle(id).comparison().difference);
         assert_eq!(difference.members, [successor], "{difference:?}, told by {id:x}");
+        assert!(difference.unanswered.is_empty(), "{difference:?}, told by {id:x}");
     }
+    *own_node.lock() = None;
+}
+
+#[test]
+fn an_overtaken_comparison_names_the_voter_that_has_not_answered() {
+    let mut cluster = TestCluster::new(3, config());
+    cluster.compared();
+    let away = cluster.follower();
+    cluster.stop(away);
+    cluster.compared();
+    let damaged = cluster.leader();
+    cluster.nodes[&damaged].journal.lines.lock().push("damage".into());
+    let difference = wait_for("the damage", || cluster.handle(damaged).comparison().difference);
+    assert_eq!((difference.members, difference.unanswered), (Vec::new(), vec![away]));
 }
 
 /// The entries of earlier comparisons are in the log, and may report damage that was mended since.

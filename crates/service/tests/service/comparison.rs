@@ -56,7 +56,11 @@ fn a_member_that_differs_is_named_and_the_order_of_hashes_is_no_difference() {
     nodes[0].propose(true).wait().expect("it is applied");
     let odd = nodes.iter().find(|node| node.read(|it| it.0.len() > 100).wait().expect("a read"));
     for node in &nodes {
-        let alarm = event(node, |event| matches!(event, NodeEvent::StatesDiffer(_)));
+        // A comparison that lacks a voter's answer says so, and a later one decides.
+        let alarm = event(
+            node,
+            |event| matches!(event, NodeEvent::StatesDiffer(found) if found.unanswered.is_empty()),
+        );
         let NodeEvent::StatesDiffer(difference) = alarm else { unreachable!() };
         assert_eq!(difference.members, [odd.expect("one differs").handle().id()]);
         assert!(node.handle().status().comparison.difference.is_some());

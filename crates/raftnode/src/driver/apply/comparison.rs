@@ -72,18 +72,24 @@ impl<R> Apply<'_, R> {
 }
 
 fn report(shared: &NodeState, difference: &Difference) {
-    let (id, Difference { index, members, .. }) = (Hex(shared.id), difference);
+    let (id, Difference { index, members, unanswered, .. }) = (Hex(shared.id), difference);
     let ids = HexList(members);
-    if members.is_empty() {
+    if !unanswered.is_empty() {
+        let names = labels(shared, unanswered);
+        log::error!(
+            id:%, index, unanswered:? = HexList(unanswered);
+            "members have different states after entry {index}, but the next comparison began before {names} had \
+             answered, so the wrong state is not identified yet. If this repeats, start the voters that are down, or \
+             lengthen the interval between comparisons"
+        );
+    } else if members.is_empty() {
         log::error!(
             id:%, index;
             "members have different states after entry {index}, and no majority of them agrees: a machine is damaged, \
              or the state machine is not deterministic"
         );
     } else {
-        let names: Vec<String> =
-            members.iter().map(|member| shared.member_label(*member)).collect();
-        let names = names.join(", ");
+        let names = labels(shared, members);
         log::error!(
             id:%, index, members:? = ids;
             "after entry {index}, the state of {names} is not that of the majority: either the memory or the disk of \
@@ -93,4 +99,9 @@ fn report(shared: &NodeState, difference: &Difference) {
         );
     }
     shared.observer.states_differ(difference);
+}
+
+fn labels(shared: &NodeState, members: &[u64]) -> String {
+    let labels: Vec<String> = members.iter().map(|member| shared.member_label(*member)).collect();
+    labels.join(", ")
 }
