@@ -336,8 +336,8 @@ pub enum TransferError {
         /// The requested leader.
         to: u64,
     },
-    /// The target has not answered the leader for an election timeout, so it could not take over. The request has had no
-    /// effect.
+    /// The target has not answered the leader for an election timeout, so it could not take over. The request has
+    /// had no effect.
     #[error(
         "member {to:x} does not answer this leader: check that it runs and is connected, or choose another voter"
     )]
