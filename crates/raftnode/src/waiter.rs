@@ -205,7 +205,7 @@ mod tests {
     fn a_lost_resolver_resolves() {
         let (resolver, pending) = pending::<u32, Lost>();
         drop(resolver);
-        let told = pending.wait_timeout(Duration::from_secs(5)).expect("it resolves");
+        let told = pending.wait_timeout(Duration::from_secs(20)).expect("it resolves");
         assert_eq!(told, Err(Lost));
     }
 

@@ -147,6 +147,25 @@ mod tests {
         assert!(positions.remove(7).is_none());
     }
 
+    /// O12: a search of all positions for each expired proposal would hold up the ticks for seconds.
+    #[test]
+    fn forgetting_many_proposals_takes_linear_work() {
+        const COUNT: u64 = 30_000;
+        let mut positions = ProposalPositions::default();
+        for n in 1..=COUNT {
+            positions.insert(position(n, n));
+        }
+        let mut swept = 0;
+        for n in 1..=COUNT {
+            let before = positions.positions.len();
+            positions.forget(forward(n).id);
+            if positions.positions.len() < before {
+                swept += before as u64;
+            }
+            assert!(swept <= 3 * COUNT, "{swept} positions were searched to forget {n}");
+        }
+    }
+
     #[test]
     fn what_is_forgotten_goes_away_in_time() {
         let mut positions = ProposalPositions::default();

@@ -5,11 +5,14 @@ use std::time::{Duration, Instant};
 
 use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::{
-    Busy, ChangeMembersError, Config, NodeEnd, ProposeError, ReadError, Role, TransferError,
-    Unknown, WriteMode,
+    Busy, ChangeMembersError, Config, NodeEnd, NodeHandle, ProposeError, ReadError, Role,
+    TransferError, Unknown, WriteMode,
 };
 
-use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{
+    PATIENCE, TestCluster, config, config_without_elections, member, returns, wait_for,
+};
+use crate::virtual_time::{VirtualCluster, answer};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 9;
@@ -36,14 +39,18 @@ fn propose_until(cluster: &TestCluster, at: u64, error: &ProposeError) {
 /// A leader whose state machine lags refuses proposals, and tells the followers that forward them.
 #[test]
 fn a_leader_with_too_much_to_apply_is_busy() {
-    let mut cluster = TestCluster::new(3, config().max_apply_backlog(2_000));
-    let leader = cluster.leader();
+    let mut cluster = TestCluster::new(3, config_without_elections().max_apply_backlog(2_000));
+    let leader = cluster.ids()[0];
+    cluster.elect(leader);
     let follower = cluster.follower();
-    let _hangs = cluster.handle(leader).propose("hang");
+    let journal = cluster.nodes[&leader].journal.clone();
+    let gate = journal.gate.lock();
+    let _hangs = cluster.handle(leader).propose("wait");
     propose_until(&cluster, leader, &busy(Busy::ApplyLag));
     let backlog = cluster.handle(leader).status().apply_backlog;
     assert!(backlog > 2_000 && backlog < 4 << 20, "{backlog}");
     propose_until(&cluster, follower, &busy(Busy::Leader));
+    drop(gate);
     wait_for("it to go on", || cluster.handle(leader).propose("y").wait().ok());
     cluster.stop(follower);
 }
@@ -99,44 +106,32 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
 #[test]
 fn requests_end_by_their_deadlines_without_a_majority() {
     let timeout = Duration::from_millis(400);
-    let mut cluster = TestCluster::new(3, config().request_timeout(timeout).check_quorum(false));
-    let leader = cluster.leader();
-    wait_for("answers of the others, without which they are offered no leadership", || {
-        let peers = cluster.handle(leader).status().peers;
-        peers.iter().all(|peer| peer.recently_active).then_some(())
-    });
-    for id in cluster.ids() {
-        if id != leader {
-            cluster.stop(id);
-        }
-    }
-    let handle = cluster.handle(leader);
-    let other = *cluster.ids().iter().find(|id| **id != leader).expect("three");
-    let began = Instant::now();
+    let config = config().request_timeout(timeout).check_quorum(false);
+    let cluster = VirtualCluster::new(&config);
+    let (handle, other) = (&cluster.members[0].node, cluster.members[1].node.id());
+    cluster.members[0].is_cut_off.set(true);
     let unknown = ProposeError::OutcomeUnknown(Unknown::Deadline);
     let (propose, change) =
         (handle.propose("a"), handle.change_members(Change::AddLearner(member(JOINER))));
     let publish = handle.publish("m", Vec::new());
     let update = handle.update_member(other, vec!["http://moved:1".into()]);
     let (read, lease) = (handle.read_index(), handle.read_lease());
-    assert_eq!(propose.wait().err(), Some(unknown.clone()));
+    cluster.advance(timeout);
+    assert_eq!(answer(propose).err(), Some(unknown.clone()));
     for pending in [change, publish, update] {
-        let error = pending.wait().expect_err("no majority");
+        let error = answer(pending).expect_err("no majority");
         assert!(matches!(&error, ChangeMembersError::Propose(e) if *e == unknown), "{error}");
     }
-    let late = Duration::from_secs(2);
-    assert!(began.elapsed() < timeout + late, "{:?}", began.elapsed());
-    assert_eq!(read.wait(), Err(ReadError::TimedOut));
-    assert_eq!(lease.wait(), Err(ReadError::TimedOut));
-    assert!(began.elapsed() < timeout + late, "{:?}", began.elapsed());
+    assert_eq!(answer(read), Err(ReadError::TimedOut));
+    assert_eq!(answer(lease), Err(ReadError::TimedOut));
     // Handing over has a bound of its own: two election timeouts.
-    let began = Instant::now();
-    assert_eq!(handle.transfer_leader(other).wait(), Err(TransferError::TimedOut));
-    assert!(began.elapsed() < Duration::from_secs(2) + late, "{:?}", began.elapsed());
+    let transfer = handle.transfer_leader(other);
+    cluster.advance(2 * config.election_timeout());
+    assert_eq!(answer(transfer), Err(TransferError::TimedOut));
     assert_eq!(handle.vitals().role, Role::Leader);
 }
 
-/// The node thread itself hangs in a sync. No call waits much longer than its timeout.
+/// The node thread itself hangs in a sync. Every call returns while it still hangs.
 #[test]
 #[expect(deprecated, reason = "tests released methods")]
 fn a_node_thread_that_hangs_holds_up_no_call() {
@@ -152,26 +147,26 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     trace.shut(true);
     let handle = cluster.handle(id).clone();
     let stuck = handle.propose("stuck");
-    let patience = Duration::from_secs(4); // a deadline, a second beyond it, and slack for a busy machine
-    let timed = |what: &str, as_expected: &dyn Fn() -> bool| {
-        let began = Instant::now();
-        assert!(as_expected(), "{what}");
-        assert!(began.elapsed() < patience, "{what}: {:?}", began.elapsed());
+    let ends = |what: &str, as_expected: fn(&NodeHandle<usize>) -> bool| {
+        let handle = handle.clone();
+        assert!(returns(what, move || as_expected(&handle)), "{what}");
     };
-    let change = || Change::AddLearner(member(JOINER));
-    timed("propose", &|| handle.propose("a").wait().is_err());
-    timed("change_members", &|| handle.change_members(change()).wait().is_err());
-    timed("joint", &|| handle.change_members_jointly(vec![change()]).wait().is_err());
-    timed("publish", &|| handle.publish("m", Vec::new()).wait().is_err());
-    timed("read_index", &|| handle.read_index().wait().is_err());
-    timed("read_lease", &|| handle.read_lease().wait().is_err());
-    timed("transfer_leader", &|| handle.transfer_leader(7).wait().is_err());
-    timed("status", &|| handle.status().id == id);
-    timed("wait_applied", &|| !handle.wait_applied(99, Duration::from_millis(50)));
-    timed("wait_leader", &|| handle.wait_leader(Duration::from_millis(50)).is_some());
+    fn change() -> Change {
+        Change::AddLearner(member(JOINER))
+    }
+    ends("propose", |handle| handle.propose("a").wait().is_err());
+    ends("change_members", |handle| handle.change_members(change()).wait().is_err());
+    ends("joint", |handle| handle.change_members_jointly(vec![change()]).wait().is_err());
+    ends("publish", |handle| handle.publish("m", Vec::new()).wait().is_err());
+    ends("read_index", |handle| handle.read_index().wait().is_err());
+    ends("read_lease", |handle| handle.read_lease().wait().is_err());
+    ends("transfer_leader", |handle| handle.transfer_leader(7).wait().is_err());
+    ends("status", |handle| handle.status().id == handle.id());
+    ends("wait_applied", |handle| !handle.wait_applied(99, Duration::from_millis(50)));
+    ends("wait_leader", |handle| handle.wait_leader(Duration::from_millis(50)).is_some());
     handle.campaign(); // these wait for nothing
     handle.advance_ticks(1);
-    timed("shutdown", &|| matches!(handle.shutdown(), NodeEnd::Stopped));
+    ends("shutdown", |handle| matches!(handle.shutdown(), NodeEnd::Stopped));
     assert!(!stuck.wait().expect_err("nobody knows").is_definite());
     trace.shut(false);
 }

@@ -11,7 +11,11 @@ use oarlock_raftnode::{
     PeerStatus, ProposeError, ReadError, Role, TransferError,
 };
 
-use crate::support::{self, Journal, PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{
+    self, HOUR, Journal, PATIENCE, TestCluster, config, config_without_elections, member, returns,
+    wait_for,
+};
+use crate::virtual_time::{VirtualCluster, answer};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
@@ -118,20 +122,31 @@ fn without_a_majority_requests_end_at_their_deadline() {
     let deadline = Instant::now() + Duration::from_millis(200);
     let propose = cluster.handle(leader).propose_by("lost", deadline);
     let read = cluster.handle(leader).read_index_by(deadline);
-    assert_eq!(propose.wait(), Err(ProposeError::NoLeader));
+    assert_eq!(propose.wait_timeout(PATIENCE).expect("it ends"), Err(ProposeError::NoLeader));
     assert!(matches!(read.wait(), Err(ReadError::NoLeader | ReadError::TimedOut)));
 }
 
 #[test]
+fn writes_go_on_within_three_election_timeouts_of_the_leaders_death() {
+    let cluster = VirtualCluster::new(&config());
+    let [leader, survivor, _] = &cluster.members;
+    leader.is_cut_off.set(true);
+    cluster.advance(3 * config().election_timeout());
+    let write = survivor.node.propose("after");
+    cluster.run();
+    answer(write).expect("two of three");
+}
+
+#[test]
 fn an_isolated_leader_cannot_say_what_became_of_a_proposal() {
-    let cluster = TestCluster::new(3, config());
-    let leader = cluster.leader();
-    cluster.network.isolate(leader);
-    let deadline = Instant::now() + Duration::from_millis(200);
-    let error = cluster.handle(leader).propose_by("x", deadline).wait().expect_err("no majority");
+    let cluster = VirtualCluster::new(&config());
+    let leader = &cluster.members[0];
+    leader.is_cut_off.set(true);
+    let timeout = Duration::from_millis(200);
+    let proposed = leader.node.propose_by("x", cluster.now() + timeout);
+    cluster.advance(timeout);
+    let error = answer(proposed).expect_err("no majority");
     assert!(!error.is_definite(), "it was appended: {error}");
-    cluster.network.heal();
-    cluster.leader();
 }
 
 #[test]
@@ -234,19 +249,14 @@ fn leadership_is_handed_over() {
 
 #[test]
 fn a_graceful_stop_hands_leadership_over_first() {
-    let mut cluster = TestCluster::new(3, config().election_ticks(500));
+    let mut cluster = TestCluster::new(3, config_without_elections());
     let leader = cluster.ids()[0];
     cluster.elect(leader);
     cluster.handle(leader).propose("a").wait().expect("applied");
-    let began = Instant::now();
     let node = cluster.nodes.get_mut(&leader).expect("a member");
-    node.handle.take().expect("it runs").shutdown_gracefully(Duration::from_secs(5));
+    let handle = node.handle.take().expect("it runs");
+    returns("the stop", move || handle.shutdown_gracefully(HOUR));
     cluster.leader();
-    assert!(
-        began.elapsed() < Duration::from_secs(5),
-        "nobody had to time out: {:?}",
-        began.elapsed()
-    );
 }
 
 /// The first successor no longer answers. After an election timeout the leader chooses another.
@@ -457,31 +467,35 @@ fn with_an_inert_ticker_time_passes_only_by_request() {
 fn a_state_machine_that_hangs_does_not_hold_up_a_stop() {
     let mut cluster = TestCluster::new(1, config().stop_timeout(Duration::from_millis(100)));
     let id = cluster.leader();
-    let stuck = cluster.handle(id).propose("hang");
-    wait_for("it to be committed", || {
-        let vitals = cluster.handle(id).vitals();
-        (vitals.commit > vitals.applied).then_some(())
-    });
-    let began = Instant::now();
-    cluster.stop(id);
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    let node = cluster.handle(id);
+    node.publish("m", Vec::new()).wait().expect("no entry of the node's own follows");
+    let journal = cluster.nodes[&id].journal.clone();
+    let (_gate, before) = (journal.gate.lock(), node.status().commit);
+    let stuck = node.propose("wait");
+    wait_for("it to be committed", || (node.vitals().commit > before).then_some(()));
+    cluster.stop_hanging(id);
     assert!(!stuck.wait().expect_err("it was committed, and nobody knows").is_definite());
 }
 
 #[test]
 fn what_is_too_much_is_refused_at_once() {
-    let mut cluster = TestCluster::new(3, config().max_waiting_proposals(2).max_request_bytes(10));
-    let stays = cluster.ids()[0];
-    let too_large = cluster.handle(stays).propose("12345678901").wait();
+    let config = config().max_waiting_proposals(2).max_request_bytes(10);
+    let cluster = VirtualCluster::new(&config);
+    let node = &cluster.members[1].node;
+    let too_large = answer(node.propose("12345678901"));
     assert_eq!(too_large, Err(ProposeError::TooLarge { bytes: 11, max: 10 }));
-    for id in cluster.ids().into_iter().skip(1) {
-        cluster.stop(id);
+    cluster.members[1].is_cut_off.set(true);
+    cluster.advance(3 * config.election_timeout());
+    assert_eq!(node.leader(), 0);
+    let timeout = Duration::from_millis(300);
+    let mut pending = Vec::new();
+    for _ in 0..20 {
+        pending.push(node.propose_by("x", cluster.now() + timeout));
+        cluster.run();
     }
-    wait_for("it to be without a leader", || (cluster.handle(stays).leader() == 0).then_some(()));
-    let deadline = Instant::now() + Duration::from_millis(300);
-    let pending: Vec<_> =
-        (0..20).map(|_| cluster.handle(stays).propose_by("x", deadline)).collect();
-    let results: Vec<_> = pending.into_iter().map(|pending| pending.wait()).collect();
+    assert!(pending[4..].iter().all(oarlock_raftnode::Pending::is_ready), "a refusal waits");
+    cluster.advance(timeout);
+    let results: Vec<_> = pending.into_iter().map(answer).collect();
     let busy = |result: &&Result<_, ProposeError>| matches!(result, Err(ProposeError::Busy(_)));
     assert!(results.iter().filter(busy).count() >= 16, "{results:?}");
     assert!(results.iter().all(|result| result.as_ref().is_err_and(ProposeError::is_definite)));

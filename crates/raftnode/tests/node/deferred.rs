@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use oarlock_raftnode::SnapshotStore;
 
-use crate::support::{Machine, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{HOUR, TestCluster, config, returns, wait_for};
+use crate::virtual_time::{VirtualCluster, answer};
 
 /// Three members whose first tick comes after the test. Returns the cluster and its leader.
 fn without_ticks() -> (TestCluster, u64) {
@@ -16,56 +17,46 @@ fn without_ticks() -> (TestCluster, u64) {
     (cluster, leader)
 }
 
-/// A node thread that sleeps through a report wakes after a second. So several tries must be far below that. The time
-/// for which a busy machine holds up the three threads on the way does not count.
-fn assert_prompt(what: &str, mut wait: impl FnMut() -> Duration) {
-    let is_prompt = |_: &usize| {
-        let machine = Machine::watch();
-        wait() < Duration::from_millis(15) + 3 * machine.latest()
-    };
-    assert_eq!((0..30).filter(is_prompt).take(10).count(), 10, "{what} waits for a timer");
-}
-
-fn timed<T>(work: impl FnOnce() -> T) -> Duration {
-    let begun = std::time::Instant::now();
-    work();
-    begun.elapsed()
-}
-
+/// The clock stands still, so a node that sleeps through the report of the apply loop is never woken.
 #[test]
 #[expect(deprecated, reason = "tests released methods")]
 fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
-    let (cluster, leader) = without_ticks();
-    let (node, gate) = (cluster.handle(leader), &cluster.nodes[&leader].journal.gate);
+    let cluster = VirtualCluster::new(&config());
+    let leader = &cluster.members[0];
     let hold_up_an_entry = || {
-        let (gate, index) = (gate.lock(), node.vitals().commit + 1);
-        drop(node.propose("wait"));
-        wait_for("the commit", || (node.vitals().commit >= index).then_some(()));
-        (gate, index)
+        leader.apply_hangs.set(true);
+        drop(leader.node.propose("slow"));
+        cluster.run();
+        leader.node.vitals().commit
     };
-    // A message that is still under way would wake the node thread, and hide a report that does not.
-    let fall_asleep = || std::thread::sleep(Duration::from_millis(200));
-    assert_prompt("a read", || {
-        let ((gate, _), read) = (hold_up_an_entry(), node.read_index());
-        fall_asleep();
-        drop(gate);
-        timed(|| read.wait().expect("confirmed"))
-    });
-    assert_prompt("the applied index", || {
-        let (gate, index) = hold_up_an_entry();
-        fall_asleep();
-        drop(gate);
-        let took = timed(|| node.wait_applied(index, PATIENCE));
-        assert!(node.status().applied >= index);
-        took
-    });
-    assert_prompt("a future of the applied index", || {
-        let (gate, index) = hold_up_an_entry();
-        let applied = node.until_applied(index, PATIENCE);
-        fall_asleep();
-        drop(gate);
-        timed(|| applied.wait().expect("applied"))
-    });
+    let finish_the_apply = || {
+        leader.apply_hangs.set(false);
+        cluster.run();
+    };
+
+    let index = hold_up_an_entry();
+    let read = leader.node.read_index();
+    cluster.run();
+    assert!(!read.is_ready());
+    finish_the_apply();
+    assert!(read.is_ready(), "a read waits for a timer");
+    assert_eq!(answer(read), Ok(index));
+
+    let index = hold_up_an_entry();
+    let applied = leader.node.until_applied(index, HOUR);
+    cluster.run();
+    assert!(!applied.is_ready());
+    finish_the_apply();
+    assert_eq!(answer(applied), Ok(index));
+
+    let (index, node) = (hold_up_an_entry(), leader.node.clone());
+    let waiting = std::thread::spawn(move || node.wait_applied(index, HOUR));
+    std::thread::sleep(Duration::from_millis(50)); // so that the thread waits by now, most likely
+    finish_the_apply();
+    assert!(returns("the applied index", move || waiting.join().expect("no panic")));
+    let status = leader.node.request_status();
+    cluster.run();
+    assert_eq!(answer(status).expect("it runs").applied, index);
 }
 
 #[test]

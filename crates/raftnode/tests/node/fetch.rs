@@ -251,9 +251,7 @@ fn a_node_stops_while_its_log_is_read() {
     cold.shut(true);
     cluster.network.heal();
     wait_for("the log to be read", || cold.waiting());
-    let began = Instant::now();
-    assert!(matches!(cluster.stop(leader), NodeEnd::Stopped));
-    assert!(began.elapsed() < PATIENCE / 2, "it took {:?}", began.elapsed());
+    assert!(matches!(cluster.stop_hanging(leader), NodeEnd::Stopped));
     // The others go on, and the one that was behind gets everything from them.
     cluster.elect(cluster.ids()[2]);
     wait_for("the lines", || (cluster.nodes[&away].lines().len() == LINES).then_some(()));

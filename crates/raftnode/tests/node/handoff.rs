@@ -150,7 +150,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
     };
     let answer = pending.wait().expect("applied");
     assert_eq!((answer.output.as_str(), answer.index), ("answered", applied));
-    assert!(lone.node.until_applied(applied, Duration::from_secs(5)).wait().is_ok());
+    assert!(lone.node.until_applied(applied, PATIENCE).wait().is_ok());
     // A read waits for `done` as well.
     let (two, read) = (lone.node.propose("two"), lone.node.read_index());
     wait_for("the read to be answered", || {
@@ -434,7 +434,7 @@ fn a_first_restore_that_hangs_is_reported() {
 /// restore.
 #[test]
 fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
-    let config = config().snapshot_count(1).request_timeout(Duration::from_secs(1));
+    let config = config().snapshot_count(1).request_timeout(PATIENCE);
     let mut cluster = TestCluster::new(3, config.clone());
     let leader = cluster.leader();
     for id in cluster.ids() {
@@ -459,7 +459,7 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
         })
         .expect("it starts");
     assert!(node.until_leader(PATIENCE).wait().is_ok());
-    let early = node.read_index().wait();
+    let early = node.read_index_by(std::time::Instant::now() + Duration::from_secs(1)).wait();
     assert_eq!(early, Err(ReadError::TimedOut), "the loop has not even begun");
     let waits = node.read_index();
     let mut seen = Seen::default();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
@@ -83,9 +83,10 @@ fn a_rescue_says_what_it_discards() {
     let kept = cluster.handle(id).propose("kept").wait().expect("applied").index;
     cluster.settle(1);
     cluster.network.isolate(id);
-    let soon = Instant::now() + Duration::from_millis(100);
-    let lost = ["a", "b", "c"].map(|line| cluster.handle(id).propose_by(line, soon));
-    lost.into_iter().for_each(|lost| drop(lost.wait()));
+    let _lost = ["a", "b", "c"].map(|line| cluster.handle(id).propose(line));
+    wait_for("a tail on the disk", || {
+        (cluster.handle(id).status().durable >= kept + 3).then_some(())
+    });
     for id in cluster.ids() {
         cluster.stop(id);
     }

@@ -38,3 +38,4 @@ mod stall;
 mod start;
 mod stop;
 mod terms;
+mod virtual_time;

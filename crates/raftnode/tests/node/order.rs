@@ -155,16 +155,17 @@ fn a_disk_that_never_answers_keeps_nobody_waiting() {
         let id = cluster.leader();
         let trace = record(&mut cluster, id);
         cluster.leader();
+        cluster.handle(id).propose("before").wait().expect("applied");
         trace.shut(true);
-        let deadline = Instant::now() + Duration::from_millis(100);
-        let stuck = cluster.handle(id).propose_by("stuck", deadline);
-        let error = stuck.wait().expect_err("no disk, no answer");
-        assert!(!error.is_definite(), "{mode:?}: {error}");
+        // A proposal whose deadline passes before the node appends it is refused, and is made again.
+        let deadline = wait_for("an unknown outcome", || {
+            let deadline = Instant::now() + Duration::from_millis(100);
+            let stuck = cluster.handle(id).propose_by("stuck", deadline);
+            (!stuck.wait().expect_err("no disk, no answer").is_definite()).then_some(deadline)
+        });
         let _ = cluster.handle(id).read_index_by(deadline).wait(); // inline it times out, else it may succeed
-        let began = Instant::now();
-        let end = cluster.stop(id);
+        let end = cluster.stop_hanging(id);
         assert!(matches!(end, NodeEnd::Stopped));
-        assert!(began.elapsed() < Duration::from_secs(5), "{mode:?}: {:?}", began.elapsed());
         trace.shut(false);
     }
 }

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::{
     Busy, LogError, LogReader, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, NodeHandle,
-    Observer, PeerState, ProposeError, Role, SnapshotError, SnapshotId, SnapshotSink,
+    Observer, PeerState, Pending, ProposeError, Role, SnapshotError, SnapshotId, SnapshotSink,
     SnapshotSource, SnapshotStore, Stalled, Vitals, WriteMode,
 };
 use parking_lot::{Condvar, Mutex};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{Journal, Machine, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{HOUR, Journal, PATIENCE, TestCluster, config, wait_for};
+use crate::virtual_time::{VirtualCluster, answer};
 
 /// A disk whose syncs, or reads, can be held up or made to fail.
 #[derive(Clone, Default)]
@@ -47,23 +48,16 @@ impl Disk {
     }
 }
 
-/// Records each stall with its time, and the longest delay of a heartbeat. With `panics`, the next change of role
-/// panics.
+/// Records each stall. With `panics`, the next change of role panics.
 #[derive(Default)]
 struct Watcher {
-    stalls: Mutex<Vec<(Stalled, Instant)>>,
-    late: Mutex<Duration>,
+    stalls: Mutex<Vec<Stalled>>,
     panics: Mutex<bool>,
 }
 
 impl Observer for Watcher {
     fn stalled(&self, what: Stalled) {
-        self.stalls.lock().push((what, Instant::now()));
-    }
-
-    fn heartbeat_late(&self, _: u64, late: Duration) {
-        let mut latest = self.late.lock();
-        *latest = late.max(*latest);
+        self.stalls.lock().push(what);
     }
 
     fn role_changed(&self, _: &Vitals) {
@@ -106,6 +100,22 @@ fn start(
 /// election timeouts, writes go on elsewhere.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_within_two_election_timeouts() {
+    let cluster = VirtualCluster::new(&config());
+    let [first, others @ ..] = &cluster.members;
+    first.disk_hangs.set(true);
+    let _stuck = first.node.propose("committed by the others");
+    cluster.advance(2 * config().election_timeout());
+    let second = others.iter().find(|member| member.leads()).expect("another leader");
+    let stats = first.node.stats();
+    assert_eq!((stats.disk_stalls, stats.heartbeats_late), (1, 0));
+    let write = second.node.propose("goes on");
+    cluster.run();
+    answer(write).expect("two of three");
+}
+
+/// A node thread that waited for the writer thread could not report the stall while the disk still hangs.
+#[test]
+fn a_leader_whose_disk_hangs_reports_it_and_recovers() {
     let mut cluster = TestCluster::new(3, config());
     let first = cluster.leader();
     let (disk, watcher) = watch(&mut cluster, first);
@@ -117,25 +127,14 @@ fn a_leader_whose_disk_hangs_hands_over_within_two_election_timeouts() {
         })
     });
     cluster.handle(first).propose("before").wait().expect("applied");
-    *watcher.late.lock() = Duration::ZERO;
-    let machine = Machine::watch();
     disk.hang(true);
-    let began = Instant::now();
     let stuck = cluster.handle(first).propose("committed by the others");
     let second = wait_for("another leader", || {
         let leads = |id: &u64| cluster.handle(*id).vitals().role == Role::Leader;
         cluster.ids().into_iter().filter(|id| *id != first).find(leads)
     });
-    let took = began.elapsed();
-    let (what, when) = *watcher.stalls.lock().first().expect("nobody was told of the disk");
+    let what = *watcher.stalls.lock().first().expect("nobody was told of the disk");
     assert_eq!(what, Stalled::Disk);
-    // A busy machine delays every thread, and a transfer has several steps in a row.
-    let (late, machine) = (*watcher.late.lock(), machine.latest());
-    let bound = 2 * cluster.config.election_timeout() + 10 * machine;
-    assert!(took < bound, "it took {took:?}, bound is {bound:?}: the machine was {machine:?} late");
-    assert!(when - began < bound, "reported after {:?}, bound is {bound:?}", when - began);
-    let bound = cluster.config.election_timeout() / 10 + 4 * machine;
-    assert!(late < bound, "a heartbeat left {late:?} late, and the machine was {machine:?} late");
     cluster.handle(second).propose("goes on").wait().expect("two of three");
     assert!(cluster.handle(first).status().disk_stalled);
     disk.hang(false);
@@ -159,16 +158,15 @@ fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
         disk.hang(true);
         let stuck = cluster.handle(id).propose("stuck");
         wait_for("the stall to be told", || {
-            watcher.stalls.lock().iter().any(|(what, _)| *what == Stalled::Disk).then_some(())
+            watcher.stalls.lock().contains(&Stalled::Disk).then_some(())
         });
-        let began = Instant::now();
-        let refused = cluster.handle(id).propose("refused").wait();
+        let refused = cluster.handle(id).propose_by("refused", Instant::now() + HOUR);
+        let refused = refused.wait_timeout(PATIENCE).expect("the refusal waits for no deadline");
         assert_eq!(
             refused.expect_err("the disk hangs"),
             ProposeError::Busy(Busy::DiskStalled),
             "{mode:?}"
         );
-        assert!(began.elapsed() < Duration::from_secs(1), "{mode:?}: at once");
         assert!(cluster.handle(id).status().disk_stalled, "{mode:?}");
         disk.hang(false);
         stuck.wait().expect("the disk has answered");
@@ -194,7 +192,7 @@ fn a_disk_that_hangs_together_with_the_state_machine_is_reported() {
     disk.hang(true);
     let stuck = cluster.handle(id).propose("stuck");
     wait_for("the stall to be told", || {
-        watcher.stalls.lock().iter().any(|(what, _)| *what == Stalled::Disk).then_some(())
+        watcher.stalls.lock().contains(&Stalled::Disk).then_some(())
     });
     disk.hang(false);
     drop(closed);
@@ -213,24 +211,26 @@ fn a_log_that_does_not_close_keeps_nobody_waiting() {
         cluster.leader();
         wait_for("calm", || (cluster.handle(id).status().durable >= 3).then_some(()));
         disk.hang(true);
-        let began = Instant::now();
-        assert!(matches!(cluster.stop(id), NodeEnd::Stopped));
-        assert!(began.elapsed() < Duration::from_secs(3), "{mode:?}: {:?}", began.elapsed());
+        assert!(matches!(cluster.stop_hanging(id), NodeEnd::Stopped));
         disk.hang(false);
     }
 }
 
 #[test]
 fn an_apply_loop_that_stands_still_is_reported() {
-    let mut cluster = TestCluster::new(1, config().election_ticks(10));
+    let mut cluster = TestCluster::new(1, config().request_timeout(PATIENCE));
     let id = cluster.leader();
     let (_, watcher) = watch(&mut cluster, id);
     cluster.leader();
-    let slow = cluster.handle(id).propose("hang"); // for three seconds
+    let journal = cluster.nodes[&id].journal.clone();
+    let gate = journal.gate.lock();
+    let slow = cluster.handle(id).propose("wait");
     wait_for("the stall to be told", || {
-        watcher.stalls.lock().iter().any(|(what, _)| *what == Stalled::Apply).then_some(())
+        watcher.stalls.lock().contains(&Stalled::Apply).then_some(())
     });
     assert_eq!(cluster.handle(id).vitals().role, Role::Leader, "it keeps its role");
+    std::thread::sleep(cluster.config.election_timeout() * 3 / 2); // time for a second report
+    drop(gate);
     slow.wait().expect("applied in the end");
     assert_eq!(cluster.handle(id).stats().apply_stalls, 1);
 }
@@ -272,42 +272,40 @@ fn a_panic_on_the_node_thread_ends_the_node_with_its_message() {
     }
 }
 
-/// O12: after a partition, the deadlines of all proposals of a deposed leader pass at once.
+/// O12: after a partition, the deadlines of all proposals of a deposed leader pass at once. No pass of the event
+/// loop ends more than a part of them, so ticks get their turn.
 #[test]
 fn many_deadlines_at_once_do_not_stop_the_node_thread() {
-    const COUNT: usize = 30_000;
-    let cluster = TestCluster::new(3, config());
-    let leader = cluster.leader();
-    let handle = cluster.handle(leader);
-    handle.propose("one").wait().expect("applied");
-    handle.pause();
-    let deadline = Instant::now() + Duration::from_secs(6);
-    let ask = |deadline| {
-        let began = Instant::now();
-        let pending: Vec<_> = (0..COUNT).map(|_| handle.propose_by("x", deadline)).collect();
-        (pending, began.elapsed())
-    };
-    let (pending, asked) = ask(deadline);
-    assert!(Instant::now() < deadline, "the machine is too slow for this test");
-    std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
-    wait_for("answers", || pending.iter().all(|pending| pending.is_ready()).then_some(()));
-    let late = deadline.elapsed();
-    // Refusing the proposals costs about as much as making them, and a busy machine is slow at both. It may have
-    // become busy only since, so they are timed once more.
-    let asked = asked.max(ask(Instant::now() + Duration::from_secs(6)).1);
-    let bound = Duration::from_secs(2) + 3 * asked;
-    assert!(late < bound, "the last was answered {late:?} late, to ask for all took {asked:?}");
-    assert!(pending.into_iter().all(|pending| pending.wait().is_err()));
+    let cluster = VirtualCluster::new(&config());
+    let leader = &cluster.members[0];
+    leader.is_cut_off.set(true);
+    let deadline = cluster.now() + Duration::from_secs(6);
+    let mut waiting: Vec<_> = (0..10_000).map(|_| leader.node.propose_by("x", deadline)).collect();
+    cluster.advance(Duration::from_secs(5));
+    assert!(!leader.leads() && !waiting.iter().any(Pending::is_ready));
+    cluster.jump_to(deadline);
+    let mut ended_in_pass = Vec::new();
+    while !waiting.is_empty() && ended_in_pass.len() < 10 {
+        assert!(leader.step(), "the node sleeps while proposals are overdue");
+        let ended: Vec<_> = waiting.extract_if(.., |one| one.is_ready()).map(answer).collect();
+        assert!(ended.iter().all(Result::is_err));
+        ended_in_pass.push(ended.len());
+    }
+    assert!(
+        waiting.is_empty() && ended_in_pass.iter().all(|count| *count <= 4096),
+        "{ended_in_pass:?}"
+    );
 }
 
 #[test]
 fn a_restore_that_hangs_is_reported() {
     let cluster = TestCluster::new(3, config().snapshot_count(1).snapshot_catchup_entries(0));
     let (leader, follower) = (cluster.leader(), cluster.follower());
+    let _gate = cluster.nodes[&follower].journal.gate.lock();
     cluster.handle(follower).pause();
     let handle = cluster.handle(leader);
     for n in 0..40 {
-        let line = if n == 0 { "hang when restored".to_string() } else { n.to_string() };
+        let line = if n == 0 { "wait when restored".to_string() } else { n.to_string() };
         handle.propose(line).wait().expect("applied");
     }
     wait_for("a snapshot", || {
@@ -323,17 +321,25 @@ fn a_restore_that_hangs_is_reported() {
 fn a_restore_that_hangs_while_the_node_starts_is_reported() {
     let mut cluster = TestCluster::new(1, config().snapshot_count(1));
     let id = cluster.leader();
-    let line = "hang when restored"; // for three seconds, and an election timeout is one
+    let line = "wait when restored";
     let applied = cluster.handle(id).propose(line).wait().expect("applied");
     wait_for("a snapshot", || {
         (cluster.handle(id).status().snapshot_index >= applied.index).then_some(())
     });
-    let (_, watcher) = watch(&mut cluster, id);
-    let restored = Instant::now();
-    let stalls = watcher.stalls.lock().clone();
-    let report = stalls.iter().find(|(what, _)| *what == Stalled::Apply);
-    let (_, when) = report.expect("nobody was told of the restore");
-    assert!(*when + Duration::from_secs(1) < restored, "told when it was nearly over");
+    cluster.stop(id);
+    let (node, watcher) = (&cluster.nodes[&id], Arc::<Watcher>::default());
+    let handle = std::thread::scope(|scope| {
+        let gate = node.journal.gate.lock();
+        let starting = scope.spawn(|| {
+            start(&cluster, id, node.store.clone(), &node.snapshots, &Disk::default(), &watcher)
+        });
+        wait_for("the report of the restore", || {
+            watcher.stalls.lock().contains(&Stalled::Apply).then_some(())
+        });
+        drop(gate);
+        starting.join().expect("it starts")
+    });
+    cluster.nodes.get_mut(&id).expect("a member").handle = Some(handle);
     assert_eq!(cluster.handle(id).stats().apply_stalls, 1);
     assert_eq!(cluster.settle(1), [line], "restored in the end");
 }
@@ -344,13 +350,15 @@ fn a_fast_command_is_not_answered_after_the_slow_one_behind_it() {
     let cluster = TestCluster::new(1, config());
     let handle = cluster.handle(cluster.leader());
     handle.propose("one").wait().expect("applied");
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let gate = cluster.nodes[&handle.id()].journal.gate.lock();
+    let deadline = Instant::now() + PATIENCE;
     let fast: Vec<_> = (0..50).map(|n| handle.propose_by(n.to_string(), deadline)).collect();
-    let slow = handle.propose("hang");
+    let slow = handle.propose_by("wait", deadline);
     for fast in fast {
         fast.wait().expect("it was applied before its deadline");
     }
     assert!(!slow.is_ready(), "the test shows nothing");
+    drop(gate);
     slow.wait().expect("applied");
 }
 

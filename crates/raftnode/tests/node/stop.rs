@@ -96,16 +96,21 @@ fn a_stop_interrupts_the_writing_of_a_snapshot() {
     taken.wait().expect_err("half a snapshot");
 }
 
+/// A node that gives its state machine the whole timeout is late with any timeout. So one timely stop proves the rule,
+/// and a slow machine only needs a longer timeout for it.
 #[test]
 fn a_state_machine_that_hangs_does_not_keep_the_directory_locked() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let timeout = Duration::from_secs(10);
-    let (node, _never_pulled) = start(dir.path(), config().stop_timeout(timeout));
-    let began = Instant::now();
-    node.shutdown();
-    assert!(
-        began.elapsed() < timeout && node.end().is_some(),
-        "locked for longer than `shutdown` waits"
-    );
-    WalOptions::new(dir.path()).open().expect("not locked");
+    let mut timeout = Duration::from_millis(500);
+    loop {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (node, _never_pulled) = start(dir.path(), config().stop_timeout(timeout));
+        let began = Instant::now();
+        node.shutdown();
+        if began.elapsed() < timeout && node.end().is_some() {
+            WalOptions::new(dir.path()).open().expect("not locked");
+            return;
+        }
+        assert!(timeout < PATIENCE, "locked for longer than `shutdown` waits");
+        timeout *= 4;
+    }
 }

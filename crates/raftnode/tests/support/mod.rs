@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
@@ -29,11 +28,14 @@ pub(crate) mod trace;
 pub(crate) const PATIENCE: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 5 } else { 20 });
 
+/// A timeout that no test waits for.
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
 /// Everything that was applied, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) lines: Arc<Mutex<Vec<String>>>,
-    /// Applying the line "wait" blocks while this lock is held.
+    /// Applying the line "wait", or restoring "wait when restored", blocks while this lock is held.
     pub(crate) gate: Arc<Mutex<()>>,
     /// The lines that this member applied without an output.
     pub(crate) unheard: Arc<Mutex<Vec<String>>>,
@@ -88,8 +90,8 @@ impl StateMachine for Journal {
     fn restore(&mut self, _: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
         let mut text = String::new();
         content.read_to_string(&mut text)?;
-        if text.lines().any(|line| line == "hang when restored") {
-            std::thread::sleep(Duration::from_secs(3));
+        if text.lines().any(|line| line == "wait when restored") {
+            drop(self.gate.lock());
         }
         *self.lines.lock() = text.lines().map(str::to_string).collect();
         Ok(())
@@ -289,6 +291,13 @@ impl TestCluster {
         node.handle.take().expect("it runs").shutdown()
     }
 
+    /// Stops a member of which a part hangs, and fails if the stop hangs too.
+    #[track_caller]
+    pub(crate) fn stop_hanging(&mut self, id: u64) -> NodeEnd {
+        let handle = self.nodes.get_mut(&id).expect("a member").handle.take().expect("it runs");
+        returns("the stop", move || handle.shutdown())
+    }
+
     /// Stops a follower while the others propose so many lines and compact their logs beyond what it has, for which the
     /// configuration has to ask for a snapshot every 20 entries. Returns the follower and the leader.
     pub(crate) fn leave_behind(&mut self, lines: usize) -> (u64, u64) {
@@ -364,41 +373,6 @@ impl Campaigns {
     }
 }
 
-/// A thread that only sleeps, to measure how long a busy machine delays threads.
-pub(crate) struct Machine {
-    latest: Arc<Mutex<Duration>>,
-    stop: Arc<AtomicBool>,
-}
-
-impl Machine {
-    pub(crate) fn watch() -> Self {
-        const STEP: Duration = Duration::from_millis(5);
-        let this = Self { latest: Arc::default(), stop: Arc::default() };
-        let (latest, stop) = (Arc::clone(&this.latest), Arc::clone(&this.stop));
-        std::thread::spawn(move || {
-            while !stop.load(Ordering::Relaxed) {
-                let asleep = Instant::now();
-                std::thread::sleep(STEP);
-                let late = asleep.elapsed() - STEP;
-                let mut latest = latest.lock();
-                *latest = late.max(*latest);
-            }
-        });
-        this
-    }
-
-    /// By how much it woke too late, at worst.
-    pub(crate) fn latest(&self) -> Duration {
-        *self.latest.lock()
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-    }
-}
-
 pub(crate) fn founders(count: u64) -> Cluster {
     oarlock_sim::harness::founders(99, 1..=count).expect("the ids differ")
 }
@@ -418,4 +392,15 @@ pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Makes a call that must not hang, on a thread that is left behind if it does.
+#[track_caller]
+pub(crate) fn returns<T: Send + 'static>(
+    what: &str,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let calling = std::thread::spawn(call);
+    wait_for(what, || calling.is_finished().then_some(()));
+    calling.join().expect("the call does not panic")
 }

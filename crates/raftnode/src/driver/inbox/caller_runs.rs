@@ -170,7 +170,8 @@ mod tests {
     }
 
     fn assert_wakes(thread: &JoinHandle<()>, why: &str) {
-        let end = Instant::now() + Duration::from_secs(5);
+        let seconds = if option_env!("OARLOCK_PLANTED").is_some() { 5 } else { 20 };
+        let end = Instant::now() + Duration::from_secs(seconds);
         while !thread.is_finished() {
             assert!(Instant::now() < end, "the node thread sleeps on: {why}");
             thread::sleep(Duration::from_millis(1));
