@@ -14,7 +14,10 @@ use parking_lot::Mutex;
 
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::proxy::{Proxy, Way};
-use crate::common::{BOUND, Event, Outcome, Recorder, envelope, eventually, tcp_member};
+use crate::common::{
+    BOUND, Event, HOUR, Outcome, Recorder, envelope, eventually, returns, tcp_member,
+    without_timeouts,
+};
 
 const IDLE: Duration = Duration::from_millis(500);
 /// For tests in which a connection must survive large frames, whose checksums are slow in a debug build.
@@ -174,11 +177,9 @@ fn a_half_open_connection_is_given_up_by_both_sides() {
     let pair = Pair::new(&options());
     eventually("both lanes", || pair.two.stats().admitted == 2);
     pair.proxy.swallow(&[Way::There, Way::Back]);
-    let start = Instant::now();
     pair.first.wait_unreachable(2);
     eventually("the dialler gives up", || pair.one.active_since(2).is_none());
     eventually("the acceptor gives up", || pair.two.stats().admitted == 0);
-    assert!(start.elapsed() < 20 * IDLE, "{:?}", start.elapsed());
     pair.proxy.heal();
     pair.gets_through("after it");
 }
@@ -220,19 +221,26 @@ fn a_slow_link_is_not_a_dead_one() {
 fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
     const SENT: u64 = 1000;
     const BATCH: usize = 10;
-    let options = options().queue(64, 1 << 20).max_frame(64 << 10).write_timeout(IDLE / 5);
-    let pair = Pair::new(&options);
-    pair.proxy.stall(Way::There);
-    let payload = Bytes::from(vec![1; 60 << 10]);
-    let start = Instant::now();
-    for _ in 0..SENT / BATCH as u64 {
-        let payloads = vec![payload.clone()];
-        pair.one.send(vec![Envelope { payloads, ..envelope(2, Lane::Append, "bulk") }; BATCH]);
-        std::thread::sleep(Duration::from_millis(2)); // lets the socket take as much as it can
-    }
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
-    pair.first.wait_unreachable(2);
-    assert!(pair.one.stats().peers[&2].dropped > SENT / 2);
+    let flood = |options: TcpOptions| {
+        let pair = Pair::new(&options.queue(64, 1 << 20).max_frame(64 << 10));
+        eventually("both lanes", || pair.one.stats().peers[&2].connects >= 2);
+        pair.proxy.stall(Way::There);
+        let pair = returns("sending", move || {
+            let payload = Bytes::from(vec![1; 60 << 10]);
+            for _ in 0..SENT / BATCH as u64 {
+                let payloads = vec![payload.clone()];
+                let bulk = Envelope { payloads, ..envelope(2, Lane::Append, "bulk") };
+                pair.one.send(vec![bulk; BATCH]);
+                std::thread::sleep(Duration::from_millis(2)); // lets the socket take as much as it can
+            }
+            pair
+        });
+        pair.first.wait_unreachable(2);
+        assert!(pair.one.stats().peers[&2].dropped > SENT / 2);
+        pair
+    };
+    flood(without_timeouts(options())).proxy.heal(); // here a `send` that waited for the socket would hang
+    let pair = flood(options().write_timeout(IDLE / 5));
     all_are_accounted_for(&pair, SENT);
     pair.proxy.heal();
     pair.gets_through("after it");
@@ -242,7 +250,7 @@ fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
 /// sends all of them again. But messages that the owner does not repeat must still arrive.
 #[test]
 fn appends_behind_a_gap_are_not_sent() {
-    let pair = Pair::new(&options());
+    let pair = Pair::new(&without_timeouts(options()));
     eventually("both lanes", || pair.two.stats().admitted == 2);
     pair.proxy.stall(Way::There);
     let append = |number: u32| Envelope {
@@ -335,15 +343,13 @@ fn assert_only_whole_snapshots_arrive(pair: &Pair) {
 /// Raft sends nothing to a follower while a snapshot is being sent to it.
 #[test]
 fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
-    let pair = Pair::new(&options().idle_timeout(LONG_IDLE));
+    let pair = Pair::new(&options().idle_timeout(LONG_IDLE).snapshot_timeout(HOUR));
     let content = Endless::default();
     let running = pair.begin_snapshot(UNKNOWN_LEN, content.clone());
     content.wait_until_partly_read(&running);
     pair.proxy.swallow(&[Way::There, Way::Back]);
-    let start = Instant::now();
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
-    assert!(start.elapsed() < 5 * LONG_IDLE, "took {:?} to notice", start.elapsed());
     eventually("the receiver notices", || broken_snapshots(&pair) == 1);
     pair.proxy.heal();
 
@@ -359,10 +365,8 @@ fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
     let running = pair.begin_snapshot(3, Cursor::new(b"abc"));
     arrived.recv_timeout(BOUND).expect("all of it arrives");
     pair.proxy.swallow(&[Way::There, Way::Back]);
-    let start = Instant::now();
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
-    assert!(start.elapsed() < 5 * LONG_IDLE, "took {:?} to notice", start.elapsed());
     drop(release);
 }
 

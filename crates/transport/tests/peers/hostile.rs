@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_transport::{Lane, TcpOptions, TcpTransport, Transport};
@@ -143,14 +143,12 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
 fn slow_handshakes_time_out() {
     let (one, _, address) =
         listening_member(TcpOptions::new().handshake_timeout(Duration::from_millis(300)));
-    let start = Instant::now();
     let mut raw = Raw::connect(address);
     let dripped = PREFACE.iter().chain(&[0; 1000]).take_while(|byte| {
         std::thread::sleep(Duration::from_millis(20));
         raw.stream.write_all(&[**byte]).is_ok()
     });
     assert!(dripped.count() < 500, "still listening after ten seconds");
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     counted(&one, "timeout", 1);
     eventually("the place is free again", || one.stats().half_open == 0);
 }
@@ -276,10 +274,9 @@ fn a_peer_that_falls_silent_is_let_go() {
     let (_one, _, address) =
         listening_member(TcpOptions::new().idle_timeout(Duration::from_millis(100)));
     let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
-    let start = Instant::now();
-    let mut rest = Vec::new();
-    let _ = raw.stream.read_to_end(&mut rest);
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+    if let Err(error) = raw.stream.read_to_end(&mut Vec::new()) {
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the connection stays open");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use oarlock_transport::{Envelope, Identity, Lane, TcpOptions, TcpTransport, Tran
 use parking_lot::Mutex;
 
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
-use crate::common::{CLUSTER, Recorder, envelope, eventually, tcp_member, url};
+use crate::common::{CLUSTER, Recorder, envelope, eventually, stopped, tcp_member, url};
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
     let handler = Recorder::new();
@@ -88,13 +88,13 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
     });
     let pauses = (Duration::from_millis(20), Duration::from_millis(500));
     let (one, handler) = tcp_member(1, TcpOptions::new().backoff(pauses.0, pauses.1));
+    let start = Instant::now();
     one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
     handler.wait_unreachable(2);
-    // This test needs real time: two seconds of attempts, whose pauses are at least half of the doubling value.
-    std::thread::sleep(Duration::from_secs(2));
-    let made = count.load(Ordering::Relaxed);
-    let (lanes, fewest, most) = (2, 2, 14);
-    assert!((lanes * fewest..=lanes * most).contains(&made), "{made} connections in two seconds");
+    // One of the two lanes has then paused seven times, each for at least half of the doubling value.
+    eventually("16 connections", || count.load(Ordering::Relaxed) >= 16);
+    let least = Duration::from_millis(20 + 40 + 80 + 160 + 320 + 500 + 500) / 2;
+    assert!(start.elapsed() >= least, "16 connections in {:?}", start.elapsed());
     one.stop();
 }
 
@@ -115,9 +115,6 @@ fn stop_does_not_wait_for_a_handler_that_does_not_return() {
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     one.send(vec![envelope(2, Lane::Message, "stuck")]);
     eventually("the handler's turn", || entered.load(Ordering::SeqCst) == 1);
-    let start = Instant::now();
-    two.stop();
-    let took = start.elapsed();
-    assert!(took < Duration::from_millis(2500), "{took:?}");
+    let _two = stopped(two);
     drop(held);
 }

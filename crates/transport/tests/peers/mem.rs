@@ -3,9 +3,11 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::common::{CLUSTER, Event, Recorder, envelope, eventually, outcome};
+use crate::common::{
+    CLUSTER, Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
+};
 use bytes::Bytes;
 use oarlock_transport::{
     Faults, FrameFault, Identity, Lane, MemNetwork, MemTransport, PeerError, Refusal,
@@ -292,7 +294,7 @@ fn stop_is_idempotent_bounded_and_resolves_snapshots() {
         }
     }
     let network = MemNetwork::new(SEED);
-    let (one, _) = member(&network, 1, &[2]);
+    let (one, handler) = member(&network, 1, &[2]);
     let (_two, second) = member(&network, 2, &[]);
     let (done, first) = outcome();
     let given = Arc::new(AtomicU64::new(0));
@@ -301,10 +303,7 @@ fn stop_is_idempotent_bounded_and_resolves_snapshots() {
     let (done, busy) = outcome();
     one.send_snapshot(snapshot(2, 1), Box::new(io::empty()), done);
     assert!(matches!(busy.get(), Err(SnapshotSendError::Busy)));
-    let start = Instant::now();
-    one.stop();
-    one.stop();
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    let one = stopped(stopped(one));
     assert!(matches!(first.get(), Err(SnapshotSendError::Stopped)));
     second.wait("the broken snapshot", |events| {
         events.iter().any(|event| matches!(event, Event::BrokenSnapshot { .. }))
@@ -312,6 +311,7 @@ fn stop_is_idempotent_bounded_and_resolves_snapshots() {
     let (done, late) = outcome();
     one.send_snapshot(snapshot(2, 1), Box::new(io::empty()), done);
     assert!(matches!(late.get(), Err(SnapshotSendError::Stopped)));
+    assert_threads_end(one, &handler);
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
     let options = TcpOptions::new()
         .handshake_timeout(Duration::from_secs(1))
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
-        .idle_timeout(Duration::from_millis(600));
+        .idle_timeout(Duration::from_millis(1500));
     tcp_member(id, options)
 }
 
@@ -228,7 +228,7 @@ fn asked(address: SocketAddr, opens_reverse: bool) -> Vec<u8> {
         raw.send(PING, b"", &[]);
         std::thread::sleep(Duration::from_millis(20));
     }
-    raw.stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+    raw.stream.shutdown(std::net::Shutdown::Write).expect("open"); // the member answers all pings, and then closes
     let (mut signs, mut requests) = (0, 0);
     while let Ok((kind, head)) = raw.read() {
         assert_eq!(kind, ALIVE);

@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_transport::{
@@ -12,7 +12,10 @@ use oarlock_transport::{
 
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::port::ReservedPort;
-use crate::common::{Event, Recorder, envelope, eventually, outcome, tcp_member, url};
+use crate::common::{
+    Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped, tcp_member, url,
+    with_growing_timeout, without_timeouts,
+};
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
     let (one, _) = tcp_member(1, TcpOptions::new());
@@ -149,23 +152,31 @@ fn a_receiver_that_is_gone_is_reported() {
 
 #[test]
 fn a_receiver_that_says_nothing_is_given_up() {
-    let (one, _) = tcp_member(1, TcpOptions::new().snapshot_timeout(Duration::from_millis(200)));
-    let (two, second) = tcp_member(2, TcpOptions::new());
-    one.add_peer(2, &[url(&two)]).expect("a good peer");
-    let (release, held) = std::sync::mpsc::channel::<()>();
-    let held = parking_lot::Mutex::new(held);
-    *second.after_snapshot.lock() = Box::new(move || {
-        let _ = held.lock().recv();
-        Ok(())
+    // The same timeout limits the pauses in the content.
+    with_growing_timeout(Duration::from_millis(200), |timeout| {
+        let (one, _) = tcp_member(1, TcpOptions::new().snapshot_timeout(timeout));
+        let (two, second) = tcp_member(2, TcpOptions::new());
+        one.add_peer(2, &[url(&two)]).expect("a good peer");
+        let (release, held) = std::sync::mpsc::channel::<()>();
+        let held = parking_lot::Mutex::new(held);
+        *second.after_snapshot.lock() = Box::new(move || {
+            let _ = held.lock().recv();
+            Ok(())
+        });
+        let result = send(&one, 3, Cursor::new(b"abc"));
+        drop(release);
+        match result {
+            Err(SnapshotSendError::NoAnswer) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
-    let result = send(&one, 3, Cursor::new(b"abc"));
-    assert!(matches!(result, Err(SnapshotSendError::NoAnswer)), "{result:?}");
-    drop(release);
 }
 
 #[test]
 fn removing_the_peer_or_stopping_ends_a_snapshot() {
-    let (one, two, _second) = pair();
+    let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    let (two, _second) = tcp_member(2, without_timeouts(TcpOptions::new()));
+    one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
@@ -182,12 +193,11 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
     one.pause();
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Paused)));
     one.resume();
-    let start = Instant::now();
-    one.stop();
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    let one = stopped(one);
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Stopped)), "{result:?}");
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Stopped)));
+    assert_threads_end(one, &first);
 }
 
 #[test]

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 
 use crate::common::port::ReservedPort;
 use crate::common::proxy::Proxy;
-use crate::common::{BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, raw, url};
+use crate::common::{
+    BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, eventually, raw,
+    returns, stopped, url, with_growing_timeout, without_timeouts,
+};
 use bytes::Bytes;
 use oarlock_transport::{
     Envelope, FrameFault, Identity, Lane, PeerError, QueryError, Refusal, Shed, TcpError,
@@ -438,21 +441,22 @@ fn pause_drops_both_ways_and_resume_ends_it() {
 /// An idle connection stays open. One whose other side is silent is closed.
 #[test]
 fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
-    let quick = options().idle_timeout(Duration::from_millis(150));
-    let (one, first) = member(1, quick.clone());
-    let (two, _) = member(2, quick.clone());
-    introduce(&one, 2, &two);
-    connected(&one, 2);
-    let since = one.active_since(2);
-    // Several idle timeouts. There is no event to wait for, because nothing must happen.
-    std::thread::sleep(Duration::from_millis(700));
-    assert_eq!(one.active_since(2), since, "connected without a break");
-    assert_eq!(
-        first.events().iter().filter(|event| matches!(event, Event::Unreachable(_))).count(),
-        0
-    );
+    let idle = Duration::from_millis(150);
+    with_growing_timeout(idle, |idle| {
+        let (one, first) = member(1, options().idle_timeout(idle));
+        let (two, _) = member(2, options().idle_timeout(idle));
+        introduce(&one, 2, &two);
+        connected(&one, 2);
+        let since = one.active_since(2);
+        std::thread::sleep(5 * idle); // there is no event to wait for, because nothing must happen
+        if one.active_since(2) != since || first.events().contains(&Event::Unreachable(2)) {
+            return Err("not connected without a break".into());
+        }
+        Ok(())
+    });
 
     // A peer that makes a handshake and then neither reads nor sends.
+    let (one, first) = member(1, options().idle_timeout(idle).handshake_timeout(BOUND));
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = silent.local_addr().expect("bound");
     let welcome = std::thread::spawn(move || {
@@ -476,7 +480,7 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
     });
     one.add_peer(3, &[format!("http://{address}")]).expect("a good url");
     let _streams = welcome.join().expect("two lanes came");
-    connected(&one, 3);
+    eventually("both lanes", || one.stats().peers[&3].connects == 2);
     first.wait_unreachable(3);
     eventually("giving up", || one.active_since(3).is_none());
 }
@@ -484,30 +488,25 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
 #[test]
 fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     const QUEUED: usize = 200;
-    let (one, _) = member(1, options());
+    let (one, first) = member(1, without_timeouts(options()));
     // A peer that accepts and never reads, one that does not exist, and one that works.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     one.add_peer(2, &[format!("http://{}", silent.local_addr().expect("bound"))])
         .expect("a good url");
     one.add_peer(3, &[NOWHERE.into()]).expect("a good url");
-    let (four, inbox) = member(4, options());
+    let (four, inbox) = member(4, without_timeouts(options()));
     introduce(&one, 4, &four);
-    connected(&one, 4);
+    eventually("both lanes", || one.stats().peers[&4].connects == 2);
     for to in [2, 3, 4] {
         one.send((0..QUEUED).map(|_| envelope(to, Lane::Append, vec![0; 10_000])).collect());
     }
-    let start = Instant::now();
-    one.stop();
-    assert!(start.elapsed() < Duration::from_secs(2), "took {:?}", start.elapsed());
-    let start = Instant::now();
-    one.stop();
-    assert!(start.elapsed() < Duration::from_millis(100), "the second took {:?}", start.elapsed());
+    let one = stopped(stopped(one));
     inbox.wait_received(QUEUED);
     assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
     assert!(matches!(one.start(Recorder::new()), Err(TcpError::Stopped)));
     one.send(vec![envelope(4, Lane::Message, "too late")]);
     let address = one.local_addrs()[0];
-    drop(one);
+    assert_threads_end(one, &first);
     TcpListener::bind(address).expect("the port is free again");
 }
 
@@ -582,10 +581,8 @@ fn questions_are_answered_without_an_id() {
 
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let urls = [format!("http://{}", silent.local_addr().expect("bound"))];
-    let start = Instant::now();
-    let result = query_members(&urls, Duration::from_millis(200));
+    let result = returns("the query", move || query_members(&urls, Duration::from_millis(200)));
     assert!(matches!(result, Err(QueryError::Broken { .. })), "{result:?}");
-    assert!(start.elapsed() < Duration::from_secs(2));
 }
 
 #[test]

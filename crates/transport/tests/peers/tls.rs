@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Read;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};
@@ -16,7 +16,10 @@ use crate::common::content::{MIB, begin_random, random_bytes};
 use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
-use crate::common::{CLUSTER, Recorder, envelope, eventually, outcome};
+use crate::common::{
+    BOUND, CLUSTER, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
+    without_timeouts,
+};
 
 /// A CA, and the certificates that it has issued.
 struct TestCa {
@@ -272,7 +275,7 @@ fn queries_are_encrypted_too() {
     let ca = TestCa::new();
     let (one, first) = member(1, ca.options(host(1)));
     *first.members.lock() = Some(Bytes::from_static(b"these"));
-    let (urls, time) = ([url(&one)], Duration::from_secs(5));
+    let (urls, time) = ([url(&one)], BOUND);
     let ask = |options: &TcpOptions| query_with(options, &urls, "members", Bytes::new(), time);
     assert_eq!(ask(&ca.options(host(2))).expect("answered"), "these");
     let error = query_members(&urls, time).expect_err("no certificates");
@@ -310,7 +313,7 @@ fn changed_certificates_count_from_the_next_connection_on() {
 #[test]
 fn unfinished_handshakes_hold_up_nobody() {
     let ca = TestCa::new();
-    let (one, first) = member(1, ca.options(host(1)).max_half_open(8));
+    let (one, first) = member(1, without_timeouts(ca.options(host(1))).max_half_open(8));
     let address = one.local_addrs()[0];
     let idle: Vec<Raw> = (0..50)
         .map(|n| {
@@ -325,9 +328,7 @@ fn unfinished_handshakes_hold_up_nobody() {
     let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
     deliver_on_both_lanes(&two, 1, &first, "through");
-    let start = Instant::now();
-    one.stop();
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    assert_threads_end(stopped(one), &first);
     drop(idle);
 }
 

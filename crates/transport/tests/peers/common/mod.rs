@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use oarlock_transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, SnapshotSendError,
-    TcpOptions, TcpTransport,
+    TcpOptions, TcpTransport, Transport,
 };
 use parking_lot::{Condvar, Mutex};
 
@@ -23,6 +23,14 @@ pub(crate) const NOWHERE: &str = "http://127.0.0.1:1";
 /// How long a test waits for an expected event. Shorter for planted bugs, which prevent it.
 pub(crate) const BOUND: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 8 } else { 20 });
+
+/// A timeout that no test waits for.
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
+/// Options with which no timeout ends a connection during a test.
+pub(crate) fn without_timeouts(options: TcpOptions) -> TcpOptions {
+    options.handshake_timeout(HOUR).idle_timeout(HOUR).write_timeout(HOUR).snapshot_timeout(HOUR)
+}
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
@@ -254,5 +262,45 @@ pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     while !condition() {
         assert!(Instant::now() < end, "{what} did not happen");
         std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// Makes a call that must not hang, on a thread that is left behind if it does.
+#[track_caller]
+pub(crate) fn returns<T: Send + 'static>(
+    what: &str,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let calling = std::thread::spawn(call);
+    eventually(&format!("the end of {what}"), || calling.is_finished());
+    calling.join().expect("the call does not panic")
+}
+
+/// Stops a transport, and fails if that hangs.
+#[track_caller]
+pub(crate) fn stopped<T: Transport>(transport: T) -> T {
+    returns("the stop", move || {
+        transport.stop();
+        transport
+    })
+}
+
+/// Checks that a stop has left no thread behind. Each thread keeps the transport's handler alive.
+#[track_caller]
+pub(crate) fn assert_threads_end(stopped: impl Transport, handler: &Arc<Recorder>) {
+    drop(stopped);
+    eventually("the end of all threads", || Arc::strong_count(handler) == 1);
+}
+
+/// For a timeout that must not expire: repeats `attempt` with four times the timeout, until that is generous. Use it
+/// only where a broken rule fails with every timeout, so that one success proves the rule.
+#[track_caller]
+pub(crate) fn with_growing_timeout(
+    mut timeout: Duration,
+    mut attempt: impl FnMut(Duration) -> Result<(), String>,
+) {
+    while let Err(failure) = attempt(timeout) {
+        assert!(4 * timeout < BOUND, "with a timeout of {timeout:?}: {failure}");
+        timeout *= 4;
     }
 }
