@@ -14,12 +14,15 @@ use std::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
 
 /// The limits. An answer that is larger than a limit waits until it is the only one, and may then exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -310,7 +313,7 @@ mod tests {
         assert!(waits(other.reserve(2 * KIB)).await);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_does_not_read_is_closed_when_others_wait() {
         let budget = ResponseBudget::new(LIMITS);
         let [silent, reader, third] = [(); 3].map(|()| budget.connection());

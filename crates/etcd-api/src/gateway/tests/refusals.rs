@@ -1,6 +1,6 @@
 //! Requests that cannot be served, and the limits.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tonic::Code;
@@ -163,14 +163,15 @@ async fn slow_requests_are_given_up() {
     })
     .await;
     for (path, first) in [("kv/put", r#"{"key":"#), ("watch", r#" {"create_request""#)] {
-        let begun = Instant::now();
         let mut stream = TcpStream::connect(served.address).await.expect("listens");
         let head = format!(
             "POST /v3/{path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 90\r\n\r\n{first}"
         );
         stream.write_all(head.as_bytes()).await.expect("takes it");
-        let answer = read(&mut stream).await.parsed();
+        let answer = tokio::time::timeout(super::client::BOUND, read(&mut stream))
+            .await
+            .expect("the server gives up")
+            .parsed();
         assert_eq!(answer.status, 504, "{path}: {}", answer.body);
-        assert!(begun.elapsed() < Duration::from_secs(9), "{path}");
     }
 }

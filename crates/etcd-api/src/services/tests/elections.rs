@@ -74,7 +74,9 @@ async fn one_leads_until_it_resigns_or_its_lease_ends() {
     assert_status(late, Code::Unknown, "election: not leader");
     served.resign(&first).await; // nothing to do
 
-    served.campaign(3, "three").await.expect("elected when the second's lease has ended");
+    let (third, ()) =
+        tokio::join!(served.campaign(3, "three"), served.age_leases(Duration::from_secs(2)));
+    third.expect("elected when the second's lease has ended");
     assert_eq!(value(&mut observed).await, "three");
     let ended = served.proclaim(&second.expect("it led"), "late").await;
     assert_status(ended, Code::Unknown, "election: not leader");

@@ -1,11 +1,12 @@
 //! A member without a log or other members, for the API's tests.
 
 use std::{
+    cell::Cell,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -54,9 +55,15 @@ pub(super) struct Inner {
     pub(super) is_current: AtomicBool,
 }
 
+thread_local! {
+    /// The time by which leases age. It stands still until a test advances it, so no lease ends on a slow machine.
+    pub(super) static LEASE_CLOCK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
 impl Fake {
     pub(super) fn new() -> Self {
-        Self::with(Arc::default())
+        let leases = LeaseDeadlines::with_clock(|| LEASE_CLOCK.get());
+        Self::with(Arc::new(KvMachine::with_leases(leases)))
     }
 
     /// A member with the state machine `machine`.

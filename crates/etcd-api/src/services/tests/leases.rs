@@ -12,7 +12,7 @@ use oarlock_kv::{
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream};
 
-use super::*;
+use super::{fake::LEASE_CLOCK, *};
 
 /// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
 pub(super) const BOUND: Duration =
@@ -45,6 +45,22 @@ impl Served {
     async fn attach(&self, key: &str, lease: i64) {
         let put = PutRequest { lease, ..put(key, "v") };
         self.kv().put(put).await.expect("the lease is there");
+    }
+
+    /// Lets the leases age, once the leader has begun to time them.
+    pub(super) async fn age_leases(&self, time: Duration) {
+        let begun = async {
+            while !self.fake.leases().has_begun(self.fake.vitals().term) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(BOUND, begun).await.expect("the leader times its leases");
+        LEASE_CLOCK.set(LEASE_CLOCK.get() + time);
+    }
+
+    async fn wait_for_revocation(&self) {
+        let has_begun = |_: &Store| self.fake.0.revoking.load(Ordering::Relaxed) > 0;
+        self.wait_until("a revocation begins", has_begun).await;
     }
 
     fn revision(&self) -> i64 {
@@ -101,6 +117,7 @@ async fn leases_are_granted_and_revoked_with_their_keys() {
     for key in ["b", "a"] {
         served.attach(key, granted.id).await;
     }
+    served.age_leases(Duration::from_millis(1)).await;
     let left = served.left(granted.id).await;
     assert_eq!((left.ttl, left.granted_ttl), (59, 60));
     assert_eq!(left.keys, ["a", "b"]);
@@ -124,10 +141,11 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
         served.grant(id, 2).await.expect("a new lease");
         served.attach(key, id).await;
     }
-    let (mut renewals, begun) = (Renewals::open(&served).await, Instant::now());
+    let mut renewals = Renewals::open(&served).await;
     assert_eq!(renewals.renew(99).await, 0, "an answer, not an error");
-    while begun.elapsed() < Duration::from_secs(4) {
+    for _ in 0..4 {
         assert_eq!(renewals.renew(1).await, 2);
+        served.age_leases(Duration::from_secs(1)).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     served.wait_until("two leases end", |store| store.lease_count() == 1).await;
@@ -160,7 +178,8 @@ async fn a_renewal_waits_for_the_revocation_under_way() {
     served.grant(1, 1).await.expect("a new lease");
     served.attach("k", 1).await;
     let held = served.fake.0.revocations.lock().await;
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    served.age_leases(Duration::from_millis(1500)).await;
+    served.wait_for_revocation().await;
     let mut renewals = Renewals::open(&served).await;
     let early = timeout(Duration::from_millis(500), renewals.renew(1)).await;
     assert!(early.is_err(), "T4: answered before the outcome was known: {early:?}");
@@ -188,12 +207,8 @@ async fn a_lease_with_an_id_of_before_has_its_full_length() {
     served.grant(1, 1).await.expect("a new lease");
     served.left(1).await; // so that its end is held
     let held = served.fake.0.revocations.lock().await;
-    let begun = async {
-        while served.fake.0.revoking.load(Ordering::Relaxed) == 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(BOUND, begun).await.expect("the lease's time is over");
+    served.age_leases(Duration::from_secs(1)).await;
+    served.wait_for_revocation().await;
     served.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.expect("it is still there");
     let release = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -210,12 +225,14 @@ async fn a_lease_with_an_id_of_before_has_its_full_length() {
 async fn a_new_term_gives_leases_their_full_length() {
     let served = at_level_1().await;
     served.grant(1, 5).await.expect("a new lease");
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(served.left(1).await.ttl < 3);
+    served.age_leases(Duration::from_secs(3)).await;
+    assert_eq!(served.left(1).await.ttl, 2);
     served.fake.lead(TERM + 1);
-    assert!(served.left(1).await.ttl >= 3, "T2: five seconds, less a moment");
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(served.left(1).await.ttl, 5, "T2");
+    served.age_leases(Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_millis(500)).await; // time for a wrong revocation
     assert_eq!(served.fake.kv().with(Store::lease_count), 1, "T2: it had its full length");
+    served.age_leases(Duration::from_secs(2)).await;
     served.wait_until("the lease ends", |store| store.lease_count() == 0).await;
 }
 
@@ -226,7 +243,8 @@ async fn a_deposed_leader_ends_no_lease() {
     served.grant(1, 2).await.expect("a new lease");
     served.left(1).await; // so that its end is held in term 3
     let held = served.fake.0.revocations.lock().await;
-    tokio::time::sleep(Duration::from_millis(2500)).await;
+    served.age_leases(Duration::from_millis(2500)).await;
+    served.wait_for_revocation().await;
     served.fake.lead(TERM + 1);
     assert_eq!(Renewals::open(&served).await.renew(1).await, 2);
     drop(held); // the revocation of term 3 is appended in term 4
@@ -307,6 +325,7 @@ async fn other_members_ask_the_leader() {
     served.fake.follow(TERM + 2);
     let mut renewals = Renewals::open(&served).await;
     assert_eq!((renewals.renew(1).await, renewals.renew(2).await), (60, 0));
+    LEASE_CLOCK.set(Duration::from_millis(1));
     assert_eq!(served.left(1).await.ttl, 59);
     assert_eq!(served.left(2).await.ttl, -1);
     *served.fake.0.other.lock() = None;
@@ -317,7 +336,7 @@ async fn other_members_ask_the_leader() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         served.fake.lead(TERM + 3); // within the time that a request may wait for a leader
     });
-    assert_eq!(unserved.expect("there is a leader again").into_inner().ttl, 59);
+    assert_eq!(unserved.expect("there is a leader again").into_inner().ttl, 60);
 }
 
 #[tokio::test]
@@ -366,6 +385,7 @@ async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
     renewals.requests.send(LeaseKeepAliveRequest { id: 1 }).await.expect("the stream is open");
     served.wait_until("a round begins", |_| rounds() > before).await;
     renewals.requests.send(LeaseKeepAliveRequest { id: 2 }).await.expect("the stream is open");
+    served.age_leases(Duration::from_millis(1500)).await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     served.fake.0.vitals.lock().applied = 1;
     drop(slow);

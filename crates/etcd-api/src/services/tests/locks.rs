@@ -121,6 +121,7 @@ async fn a_waiter_whose_lease_ends_gets_no_lock() {
     }
     let held = served.lock("l", 1).await.expect("free");
     let second = served.queue(2).await;
+    served.age_leases(Duration::from_secs(1)).await;
     served.has_waiters(1).await;
     served.locks().unlock(UnlockRequest { key: held.key }).await.expect("served");
     let second = timeout(BOUND, second).await.expect("an answer").expect("no panic");
