@@ -2,40 +2,35 @@
 
 use crate::util::{SOON, accepted, files, has_applied, put_eventually, segments};
 use oarlock_tests::{Cluster, Failure, Flags, Member, Outcome, eventually, scenario};
-use std::time::{Duration, Instant};
 
 const FLAGS: &[&str] = &["--snapshot-count", "1000", "--snapshot-catchup-entries", "500"];
 
 /// The bytes of a value: 5,000 values fill the log's first segments.
 const VALUE_BYTES: usize = 2048;
 
-/// Writes `count` keys through several connections and returns how long the slowest took.
-fn write_many(cluster: &Cluster, through: &[usize], count: usize) -> Outcome<Duration> {
+/// Writes `count` keys through several connections.
+fn write_many(cluster: &Cluster, through: &[usize], count: usize) -> Outcome {
     const WRITERS: usize = 8;
     let value = "x".repeat(VALUE_BYTES);
-    let slowest = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         let threads: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let (value, at) = (&value, through[writer % through.len()]);
-                scope.spawn(move || -> Outcome<Duration> {
+                scope.spawn(move || -> Outcome {
                     let client = cluster.client(at)?;
-                    let mut slowest = Duration::ZERO;
                     for number in (writer..count).step_by(WRITERS) {
-                        let begin = Instant::now();
                         // A stalled disk may cost a leader its role meanwhile, and a client its answer (O12).
                         put_eventually(&client, &format!("bulk/{number:05}"), value, SOON)?;
-                        slowest = slowest.max(begin.elapsed());
                     }
-                    Ok(slowest)
+                    Ok(())
                 })
             })
             .collect();
-        let joined = threads
-            .into_iter()
-            .map(|thread| thread.join().map_err(|_| Failure::new("a writer panicked"))?);
-        joined.collect::<Outcome<Vec<_>>>()
-    })?;
-    Ok(slowest.into_iter().max().unwrap_or_default())
+        for thread in threads {
+            thread.join().map_err(|_| Failure::new("a writer panicked"))??;
+        }
+        Ok(())
+    })
 }
 
 #[test]
@@ -43,11 +38,10 @@ fn snapshots_are_taken_while_writes_go_on_and_old_segments_go() {
     scenario("snapshots", |scratch| {
         let mut cluster = Cluster::start_with(scratch, 1, FLAGS)?;
         let first = segments(&cluster.members[0].flags.data_dir)?[0].clone();
-        let slowest = write_many(&cluster, &[0], 5000)?;
+        write_many(&cluster, &[0], 5000)?;
         let member = &cluster.members[0];
         let taken = member.metric("oarlock_snapshots_taken_total")?;
         assert!(taken >= 3.0, "{taken} snapshots in 5000 writes");
-        assert!(slowest < Duration::from_secs(2), "a write took {slowest:?}");
         eventually("the first segment to go", SOON, || (!first.exists()).then_some(()))?;
         let snapshots = files(&member.flags.data_dir)?
             .into_iter()

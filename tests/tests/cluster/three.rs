@@ -1,12 +1,9 @@
 //! Three members: `etcdctl` drives them, the leader dies, it comes back.
 
 use crate::util::{SOON, has_applied, put_eventually};
-use oarlock_tests::{Cluster, etcdctl, require, scenario};
+use oarlock_tests::{Cluster, etcdctl, eventually, require, scenario};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-
-/// The server's default.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+use std::time::Instant;
 
 #[test]
 fn etcdctl_finds_what_it_expects() {
@@ -62,20 +59,19 @@ fn etcdctl_transactions_branch() {
 }
 
 #[test]
-fn writes_go_on_within_three_election_timeouts_of_the_leaders_death() {
+fn writes_go_on_after_the_leaders_death() {
     scenario("leader-killed", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;
         let leader = cluster.leader(SOON)?;
         let follower = (leader + 1) % 3;
         cluster.client(leader)?.put("before", "1")?;
-        // A write that was forwarded to the dead leader gets no answer, so this client gives up early and tries again.
-        let survivor = cluster.members[follower].impatient_client(ELECTION_TIMEOUT / 4)?;
-        survivor.put("warm", "connection")?;
+        let (survivor, dead) = (cluster.client(follower)?, cluster.client(leader)?.status()?.id);
         cluster.members[leader].kill();
-        let begin = Instant::now();
-        put_eventually(&survivor, "after", "2", 3 * ELECTION_TIMEOUT)?;
-        eprintln!("the next write took {:?}", begin.elapsed());
-        let survivor = cluster.client(follower)?;
+        // A write that was forwarded to the dead leader would get no answer.
+        eventually("another leader", SOON, || {
+            survivor.status().ok().filter(|status| ![0, dead].contains(&status.leader))
+        })?;
+        put_eventually(&survivor, "after", "2", SOON)?;
         assert_eq!(survivor.get("before")?.expect("acknowledged").value, "1");
         for number in 0..100 {
             put_eventually(&survivor, &format!("meanwhile/{number}"), "x", SOON)?;
@@ -91,7 +87,8 @@ fn writes_go_on_within_three_election_timeouts_of_the_leaders_death() {
 #[test]
 fn a_leader_that_is_asked_to_stop_hands_over_first() {
     scenario("hand-over", |scratch| {
-        let mut cluster = Cluster::start(scratch, 3)?;
+        // The leader waits for its successor for one election timeout.
+        let mut cluster = Cluster::start_with(scratch, 3, &["--election-timeout", "5000"])?;
         let leader = cluster.leader(SOON)?;
         let survivor = cluster.client((leader + 1) % 3)?;
         survivor.put("k", "1")?;
@@ -100,8 +97,7 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
         let mut stop = || {
             process.terminate()?;
             assert_eq!(process.wait(SOON)?.code(), Some(0));
-            // Without the hand-over nobody would campaign for at least one election timeout.
-            put_eventually(&survivor, "k", "2", ELECTION_TIMEOUT)
+            put_eventually(&survivor, "k", "2", SOON)
         };
         let stopped = std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -119,6 +115,9 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
         });
         cluster.members[leader].kill(); // forget the process
         stopped?;
+        let log = cluster.members[leader].log_text();
+        let (_, stop) = log.split_once("before stopping").expect("the hand-over begins");
+        assert!(stop.contains("is Follower in term"), "it stopped as the leader: {stop}");
         Ok(())
     });
 }

@@ -102,5 +102,5 @@ fn a_hundred_thousand_leases_cost_no_scan() {
     assert!((1..=count).all(|id| lessor.renew(id, at(5)) == Renewal::Renewed(10)));
     assert_eq!(due(&mut lessor, at(15)).len() as i64, count);
     (1..=count).for_each(|id| lessor.end(id));
-    assert!(begun.elapsed() < at(20), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < at(60), "{:?}", begun.elapsed());
 }

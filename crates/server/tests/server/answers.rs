@@ -97,20 +97,22 @@ fn check_unread<T>(name: &str, ask: impl AsyncFn(u16) -> Outcome<T>) {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let _unread = runtime.block_on(ask(port))?;
 
-        // Answers that find memory are built within a moment. The others must wait.
+        // Answers that find memory are built. The others must wait.
+        let bound = Duration::from_secs(30);
+        eventually("an answer is built", bound, || {
+            resident(process).ok().filter(|now| *now > before + KEYS)
+        })?;
         let (begun, mut most) = (Instant::now(), before);
         while begun.elapsed() < Duration::from_secs(3) {
             most = most.max(resident(process)?);
             std::thread::sleep(Duration::from_millis(20));
         }
         println!("{before} MiB before, {most} MiB with unread answers");
-        assert!(most > before + KEYS, "no answer was built");
         assert!(most < before + 300, "{before} MiB before, then {most} MiB");
 
         // A client that reads is still served, and gets status and small answers at once.
         assert!(client.status()?.leader != 0);
         // A large one waits until silent connections that came first are closed, 3 s each time.
-        let bound = Duration::from_secs(30);
         let one = eventually("a large answer", bound, || client.get("k1").ok()?)?;
         assert_eq!(one.value.len(), 1 << 20);
         for _ in 0..3 {

@@ -399,12 +399,22 @@ fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {
         prints(&args)?;
         let whole = began.elapsed();
         let (mut nothing, mut unfinished, mut complete) = (0, 0, 0);
-        for round in 0..24 {
+        for round in 0..48 {
+            if round >= 24 && unfinished > 0 {
+                break;
+            }
             fs::remove_dir_all(&dir)?;
             let mut restore = Command::new(server_binary()?);
             restore.env_clear().arg("snapshot").args(&args);
             let mut restore = restore.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-            thread::sleep(whole.mul_f64(f64::from(round) / 20.0));
+            if round < 24 {
+                thread::sleep(whole.mul_f64(f64::from(round) / 20.0));
+            } else {
+                // The machine's speed has changed, so that all timed kills have missed.
+                while !dir.join("restore.unfinished").exists() && restore.try_wait()?.is_none() {
+                    thread::yield_now();
+                }
+            }
             restore.kill()?;
             restore.wait()?;
             if fs::read_dir(&dir).map_or(0, Iterator::count) == 0 {

@@ -1,6 +1,6 @@
 //! Lease checkpoints.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use oarlock_tests::{Cluster, Failure, Member, Outcome, eventually, scenario};
 use serde_json::{Value, json};
@@ -30,14 +30,19 @@ fn leases_keep_their_remaining_time_and_their_renewals_when_all_members_are_kill
         for id in [1, 2] {
             client.must("LeaseGrant", json!({"ID": id, "TTL": 600}))?;
         }
-        let aged = || left(&cluster.members[0], 1).ok().filter(|left| *left <= 600 - age);
-        let before = eventually("the leases have aged", BOUND * 3, aged)?;
+        let aged = || {
+            let asked = Instant::now();
+            let left = left(&cluster.members[0], 1).ok()?;
+            (left <= 600 - age).then_some((left, asked))
+        };
+        let (before, asked) = eventually("the leases have aged", BOUND * 3, aged)?;
         assert_eq!(seconds(&client.must("LeaseKeepAlive", json!({"ID": 2}))?)?, 600);
         cluster.members.iter_mut().for_each(Member::kill);
         cluster.start_all()?;
         let (aged, renewed) = (left(&cluster.members[0], 1)?, left(&cluster.members[0], 2)?);
-        assert!((before - 5..=before + 30).contains(&aged), "T8: {before} s, then {aged} s");
-        assert!(renewed >= 590, "T8: a renewed lease has {renewed} s");
+        let passed = asked.elapsed().as_secs().cast_signed() + 1;
+        assert!((before - passed..=before + 30).contains(&aged), "T8: {before} s, then {aged} s");
+        assert!(renewed >= 600 - passed, "T8: a renewed lease has {renewed} s");
         Ok(())
     });
 }

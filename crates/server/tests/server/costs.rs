@@ -25,8 +25,20 @@ const CAP: u64 = 1 << 30;
 const LARGE_KEYS: usize = 24;
 /// The member's memory may grow by the budget of unread answers, by one answer, and by what was written.
 const MAX_GROWTH_MIB: u64 = 128 + 2 * 24 + 150;
-/// It allows for a loaded machine. Before the reads went in pieces, one request took minutes.
+/// The longest wait of a put, without the time in which the member got no processor. A read that is not made in pieces
+/// takes minutes.
 const MAX_DELAY: Duration = Duration::from_secs(5);
+
+/// The processor time of a process: `utime` and `stime` in `proc(5)`, which count hundredths of a second.
+fn processor_time(process: u32) -> Outcome<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
+    let (_, fields) = stat.rsplit_once(')').expect("the name is in parentheses");
+    let mut time = Duration::ZERO;
+    for field in fields.split_whitespace().skip(11).take(2) {
+        time += Duration::from_millis(10 * field.parse::<u64>()?);
+    }
+    Ok(time)
+}
 
 fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
@@ -128,10 +140,10 @@ fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
             let bystander = scope.spawn(|| {
                 let (mut delay, mut peak) = (Duration::ZERO, 0);
                 while !is_over.load(Ordering::Relaxed) {
-                    let begun = Instant::now();
+                    let (begun, used) = (Instant::now(), processor_time(process)?);
                     client.put("bystander", "")?;
-                    (delay, peak) =
-                        (delay.max(begun.elapsed()), peak.max(mib(process, "RssAnon:")?));
+                    let waited = begun.elapsed().min(processor_time(process)? - used);
+                    (delay, peak) = (delay.max(waited), peak.max(mib(process, "RssAnon:")?));
                     thread::sleep(Duration::from_millis(10));
                 }
                 Outcome::Ok((delay, peak))

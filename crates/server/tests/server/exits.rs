@@ -188,7 +188,7 @@ fn who_cannot_join_yet_says_whom_it_asks() {
         let mut member = Member::new(scratch, flags)?;
         member.spawn()?;
         let expected = format!("no other member answers at http://{nobody}; trying again");
-        eventually("it says whom it asks", Duration::from_secs(8), || {
+        eventually("it says whom it asks", BOUND, || {
             member.log_text().contains(&expected).then_some(())
         })?;
         assert_eq!(
@@ -197,7 +197,9 @@ fn who_cannot_join_yet_says_whom_it_asks() {
             "{}",
             member.log_text()
         );
-        assert!(member.log_text().contains("an etcd cannot be joined"), "{}", member.log_text());
+        let log = member.log_text();
+        let mut later = log.lines().skip_while(|line| !line.contains(&expected)).skip(1);
+        assert!(later.any(|line| line.contains("an etcd cannot be joined")), "{log}");
         Ok(())
     });
 }

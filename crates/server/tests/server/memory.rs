@@ -11,6 +11,8 @@ use oarlock_tests::{Flags, Member, Outcome, scenario};
 const KEYS: u64 = 4_000;
 /// The number of clients that write and read all the time.
 const CLIENTS: u64 = 16;
+/// Each client makes this many calls, even if a slow machine needs longer for them.
+const MIN_ATTEMPTS: u64 = 100;
 /// The limit for the memory after load, as a multiple of that after a restart with the same state. The promised limit
 /// is three.
 const MAX_RATIO: f64 = 2.5;
@@ -46,8 +48,9 @@ fn what_is_free_does_not_stay_with_the_process() {
                 let client = member.client()?;
                 Ok(thread::spawn(move || {
                     let mut rng = fastrand::Rng::with_seed(number);
-                    let mut calls = 0_u64;
-                    while Instant::now() < end {
+                    let (mut calls, mut attempts) = (0_u64, 0);
+                    while Instant::now() < end || attempts < MIN_ATTEMPTS {
+                        attempts += 1;
                         let key = format!("k{:05}", rng.u64(..KEYS));
                         let done = match rng.u32(..20) {
                             0 => client

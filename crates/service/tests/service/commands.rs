@@ -108,7 +108,14 @@ fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() 
     leader.propose(0).wait().expect("it opens a session");
     follower.handle().pause();
     let hasty = |node: &Node<Tally>| node.with_timeout(Duration::from_millis(300));
-    let unknown = fails(hasty(leader).propose(1).wait(), "outcome unknown: no answer came in time");
+    // On a slow machine the deadline can pass before the command is proposed, so the log must show it.
+    let (before, mut timeout) = (leader.handle().status().last_index, Duration::from_millis(150));
+    let proposed = until("the command to be proposed", || {
+        timeout *= 2;
+        let result = leader.with_timeout(timeout).propose(1).wait();
+        (leader.handle().status().last_index > before).then_some(result)
+    });
+    let unknown = fails(proposed, "outcome unknown: no answer came in time");
     let refused = fails(hasty(follower).propose(2).wait(), "has had no effect");
     assert!(!unknown.is_definite() && refused.is_definite());
     follower.handle().resume();

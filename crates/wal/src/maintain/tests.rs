@@ -1,4 +1,4 @@
-//! W6: a release whose files are removed later.
+//! What wakes the maintainer, and a release whose files are removed later (W6).
 
 use std::fs;
 use std::path::Path;
@@ -41,6 +41,23 @@ fn waiting(log: &Wal) -> usize {
 
 fn reopened_first_index(dir: &Path) -> u64 {
     options().open(dir).expect("no hole").first_index()
+}
+
+/// A segment is prepared without waiting for the next regular check.
+#[test]
+fn a_roll_wakes_the_maintainer() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = options().create(dir.path(), b"").expect("created");
+    let maintainer = Maintainer::spawn(&log).expect("a thread");
+    let (wakeup, mut seen) = (Arc::clone(&maintainer.wakeup), 0);
+    wakeup.wait(&mut seen, Duration::ZERO);
+    // This thread waits beside the maintainer, and has no regular check.
+    let (sender, woken) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(wakeup.wait(&mut seen, Duration::from_secs(3600))));
+    assert!(woken.recv_timeout(IDLE_CHECK_PERIOD).is_err(), "woken without a roll");
+    append(&log, 1, 6);
+    assert_eq!(log.stats().rolls, 1);
+    assert_eq!(woken.recv_timeout(Duration::from_secs(20)), Ok(true));
 }
 
 #[test]

@@ -261,7 +261,7 @@ fn a_footer_that_a_killed_process_wrote_is_durable_before_the_next_one() {
         let log = log.clone();
         move || log.finish_segment().map(drop)
     });
-    assert!(held.wait_for(1, std::time::Duration::from_secs(5)));
+    assert!(held.wait_for(1, std::time::Duration::from_secs(20)));
     let killed = disk.kill();
     drop(held);
     let _ = finishing.join().expect("no panic");

@@ -248,13 +248,11 @@ fn closing_waits_for_a_preparation() {
     assert_eq!(reopen(&disk).expect("opens").stats().segments, 3);
 }
 
-/// The maintainer prepares segments after a roll, without waiting for its next regular check.
 #[test]
-fn a_roll_wakes_the_maintainer() {
+fn the_maintainer_prepares_segments_after_each_roll() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let _maintainer = Maintainer::spawn(&log).expect("starts");
-    let begun = Instant::now();
     let mut index = 1;
     while log.stats().rolls < 40 {
         wait_until("two segments ahead", || log.stats().segments >= log.stats().rolls + 3);
@@ -262,8 +260,6 @@ fn a_roll_wakes_the_maintainer() {
         index += 10;
     }
     assert_eq!(log.stats().foreground_rolls, 0);
-    let took = begun.elapsed(); // a check every 50 ms would take 2 s
-    assert!(took < Duration::from_secs(1), "40 rolls took {took:?}");
 }
 
 #[test]
@@ -338,7 +334,7 @@ fn a_second_close_waits_for_the_first() {
         }
         let held = disk.hold_syncs();
         let first = thread::spawn(move || log.close().is_ok());
-        assert!(held.wait_for(1, Duration::from_secs(5)), "the first one syncs");
+        assert!(held.wait_for(1, TIMEOUT), "the first one syncs");
         let second = thread::spawn({
             let disk = disk.clone();
             move || (other.close().is_ok(), reopen(&disk).map(drop))

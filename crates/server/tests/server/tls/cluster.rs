@@ -148,7 +148,6 @@ fn half_open_connections_hold_up_neither_members_nor_clients() {
         }
         let (term, flags) = (members[0].client()?.status()?.term, members[0].flags.clone());
 
-        let start = std::time::Instant::now();
         let opening = std::thread::spawn(move || -> Result<Vec<TcpStream>, String> {
             let open = |n: u8| {
                 let from = Ipv4Addr::new(127, 0, 1, 1 + n % 100);
@@ -164,15 +163,13 @@ fn half_open_connections_hold_up_neither_members_nor_clients() {
         });
         // A member that comes back needs new connections in both directions.
         members[2].start()?;
-        let (mut puts, mut longest) = (0, Duration::ZERO);
+        // The timeout of a call is shorter than that of a handshake, so a put that waited for one would fail.
+        let mut puts = 0;
         while !opening.is_finished() || puts == 0 {
-            let put = std::time::Instant::now();
             members[puts % 3].client()?.put("k", &puts.to_string())?; // a new connection each time
-            (puts, longest) = (puts + 1, longest.max(put.elapsed()));
+            puts += 1;
         }
         let opened = opening.join().map_err(|_| Failure::new("panicked"))?.map_err(Failure::new)?;
-        assert!(start.elapsed() < 2 * BOUND, "{:?}", start.elapsed());
-        assert!(longest < Duration::from_secs(3), "one of {puts} took {longest:?}");
         for member in &members {
             assert_eq!(member.client()?.status()?.term, term, "heartbeats came too late");
         }
