@@ -1,6 +1,8 @@
 //! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
 //! that keeps a promise. CI runs them every night.
 
+mod delays;
+
 use crate::steps::{FULL, Steps};
 use crate::{RELEASES, crash, planted, projects, sh, states, test, upgrade};
 use std::path::Path;
@@ -14,6 +16,7 @@ const PARTS: &[Part] = &[
     ("planted", every_bug_is_caught),
     ("features", other_features),
     ("long", long_forms),
+    ("delays", delayed_threads),
     ("schedules", long_schedules),
     ("hosts", many_groups),
     ("states", crash_states),
@@ -48,6 +51,15 @@ const KEYS: &str = "100000";
 const ROUNDS: [(&str, &str); 2] = [("1", "60"), ("3", "30")];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
+    if let [part, options @ ..] = args
+        && part == "delays"
+        && options.first().is_some_and(|option| option.starts_with('-'))
+    {
+        let (root, options) = (sh::root(), delays::Options::parse(options)?);
+        let mut steps = Steps::new(&root);
+        delays::run(&root, &mut steps, &options);
+        return steps.conclude();
+    }
     if let Some(arg) = args.iter().find(|arg| !PARTS.iter().any(|(name, _)| name == arg)) {
         let names: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
         return Err(format!(
@@ -93,6 +105,10 @@ fn long_forms(root: &Path, steps: &mut Steps) {
     let mut cargo = sh::cargo(root);
     cargo.args(["test", "--no-fail-fast", "--workspace", "--tests"]);
     steps.run("long forms", cargo.env("OARLOCK_LONG", "1").env(FULL, "1"));
+}
+
+fn delayed_threads(root: &Path, steps: &mut Steps) {
+    delays::run(root, steps, &delays::Options::default());
 }
 
 fn long_schedules(root: &Path, steps: &mut Steps) {

@@ -125,10 +125,14 @@ fn build_first_tier(root: &Path, steps: &mut Steps) -> Vec<Program> {
     programs
 }
 
+/// Builds the tests, examples and binaries of the workspace.
+pub(crate) fn build_workspace(root: &Path, steps: &mut Steps) -> Vec<Program> {
+    steps.build("workspace", lean_cargo(root, "test", &workspace()).arg("--no-run"))
+}
+
 /// Builds both tiers, and runs the examples in the documentation of the example projects and of `documented`.
 fn build_all(root: &Path, documented: &[String], steps: &mut Steps) -> Vec<Program> {
-    let mut programs =
-        steps.build("workspace", lean_cargo(root, "test", &workspace()).arg("--no-run"));
+    let mut programs = build_workspace(root, steps);
     steps.run("documentation: workspace", lean_cargo(root, "test", documented).args(DOCTESTS));
     programs.extend(build_with_prost(root, steps));
     programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));

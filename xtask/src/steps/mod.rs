@@ -10,6 +10,7 @@ use crate::sh;
 use pool::{Test, Verdict};
 use progress::Progress;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -120,6 +121,32 @@ impl Steps {
     ) {
         let tests = self.remaining(seeded::TESTS, programs, has_run);
         self.run_tests(tests, programs);
+    }
+
+    /// Runs the tests whose reported names contain one of `filters`, with a few seeds and with these environment
+    /// `variables`. Runs none, and fails, if a filter matches no test.
+    pub(crate) fn run_matching(
+        &mut self,
+        programs: &[Program],
+        filters: &[&str],
+        variables: &[(&str, OsString)],
+    ) -> Result<(), String> {
+        let mut tests = self.list(programs);
+        for filter in filters {
+            if !tests.iter().flatten().any(|test| test.to_string().contains(filter)) {
+                return Err(format!(
+                    "no test matches `{filter}`: give a part of a name of the form `PACKAGE, BINARY: MODULE::TEST`"
+                ));
+            }
+        }
+        for tests in &mut tests {
+            tests.retain(|test| filters.iter().any(|filter| test.to_string().contains(filter)));
+            for test in tests {
+                test.variables = variables;
+            }
+        }
+        self.run_tests(tests, programs);
+        Ok(())
     }
 
     fn remaining<'a>(
@@ -363,6 +390,22 @@ esac"#;
             ran.sort_unstable();
             assert_eq!(ran.join("|"), expected);
         }
+    }
+
+    #[test]
+    fn only_matching_tests_run_and_a_filter_without_a_match_is_refused() {
+        let script = r#"#!/bin/sh
+case "$*" in
+*--list*) printf 'chosen: test\nother: test\n' ;;
+*) echo "$3 $ADDED" >> ran; echo 'test result: ok. 1 passed; 0 failed' ;;
+esac"#;
+        let (package, program) = test_binary("filters", script);
+        let (programs, variables) = ([program], [("ADDED", OsString::from("7"))]);
+        let mut steps = Steps::at(package.root().join("skips"));
+        steps.run_matching(&programs, &["other", "gone"], &variables).expect_err("one is gone");
+        steps.run_matching(&programs, &["log: cho", "sen"], &variables).expect("both match");
+        let ran = fs::read_to_string(package.root().join("ran")).expect("a test ran");
+        assert_eq!(ran, "chosen 7\n");
     }
 
     #[test]

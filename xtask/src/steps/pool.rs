@@ -3,6 +3,7 @@
 use super::{Tally, seeded};
 use crate::programs::{Kind, Program};
 use crate::sh;
+use std::ffi::OsString;
 use std::num::NonZero;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,6 +26,8 @@ pub(super) struct Test<'a> {
     name: Option<String>,
     /// Whether it is asked for all its seeds.
     pub(super) is_full: bool,
+    /// Additions to its environment.
+    pub(super) variables: &'a [(&'a str, OsString)],
 }
 
 pub(super) enum Verdict {
@@ -55,11 +58,16 @@ pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
 pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
     match program.kind {
         Kind::Binary => Ok(Vec::new()),
-        Kind::Example => Ok(vec![Test { program, name: None, is_full: false }]),
+        Kind::Example => Ok(vec![Test { program, name: None, is_full: false, variables: &[] }]),
         Kind::Tests => {
             let listing = sh::capture(program.command(&[]).args(["--list", "--format=terse"]))?;
             let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
-            let test = |name: &str| Test { program, name: Some(name.to_owned()), is_full: false };
+            let test = |name: &str| Test {
+                program,
+                name: Some(name.to_owned()),
+                is_full: false,
+                variables: &[],
+            };
             Ok(names.map(test).collect())
         }
     }
@@ -72,6 +80,7 @@ impl Test<'_> {
         let begin = Instant::now();
         let mut command = self.program.command(built);
         command.env("OARLOCK_SKIPS", skips).env_remove(seeded::FULL);
+        command.envs(self.variables.iter().cloned());
         if self.is_full {
             command.env(seeded::FULL, "1");
         }
