@@ -126,16 +126,6 @@ fn the_help_of_the_search_names_every_kind_of_fault() {
     }
 }
 
-/// Every case that ever failed: `docs/simulator.md` says when to add one.
-#[test]
-fn what_failed_once_passes() {
-    for line in include_str!("../sim-failures.txt").lines().filter(|line| !line.starts_with('#')) {
-        let (case, found) = line.split_once(": ").expect("a case, and what it found");
-        let case: Case = case.parse().unwrap_or_else(|error| panic!("{line}: {error}"));
-        simulation(case).run().unwrap_or_else(|failure| panic!("{failure}\nfound before: {found}"));
-    }
-}
-
 /// The only member of a cluster cannot get a lost write back from a peer.
 #[test]
 fn an_only_member_loses_no_answered_write() {

@@ -388,12 +388,6 @@ fn no_checkpoint_shortens_a_lease_whichever_members_fail() {
     assert!(is_enough(), "ends compared, leases renewed: {:?}", seen());
 }
 
-/// Simulated runs that failed once, each with what it found.
-const FAILED_ONCE: &[(&str, &str)] = &[(
-    "--seed 7 --members 3 --faults slow-disk,jump --without 2,4 --time 30",
-    "a leader that lagged ended a lease whose id had been granted again",
-)];
-
 /// `CASE` repeats a failure, `OARLOCK_SEEDS` says how many seeds to run.
 #[test]
 #[expect(clippy::print_stdout, reason = "it shows a failure that is repeated")]
@@ -405,10 +399,6 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
         trace.iter().for_each(|line| println!("{line}"));
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
-    }
-    for (case, what) in FAILED_ONCE {
-        let simulation = simulation(case.parse().expect("a case"), 1, Rc::clone(&counts));
-        simulation.run().unwrap_or_else(|failure| panic!("{what}, again: {failure}"));
     }
     let Counts { taken, renewed, expired, overruled, written, jumped, .. } = &*counts;
     let seen = || [taken, renewed, expired, overruled, written, jumped].map(Cell::get);

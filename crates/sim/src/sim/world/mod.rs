@@ -38,6 +38,8 @@ mod nemesis;
 mod network;
 mod operator;
 mod queue;
+#[cfg(test)]
+mod regressions;
 mod requests;
 mod rescue;
 mod run;

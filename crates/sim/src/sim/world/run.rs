@@ -51,6 +51,12 @@ fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
     world.found()?;
     while world.step(end)? {}
     world.env.trace.now = end;
+    heal_and_check(world)
+}
+
+/// Ends the faults, waits until every member has written, and checks the clients' history.
+pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
+    let end = world.env.trace.now;
     world.heal();
     let limit = end + HEALS_WITHIN.as_millis() as u64;
     let mut looked = world.wrote.len();
