@@ -9,7 +9,7 @@ use oarlock_membership::{Cluster, Member};
 use super::history::{Directory, History, Origin};
 use super::process::{Node, is_replaying, known_members};
 use super::start::{Call, RESTART_DELAY};
-use super::world::{MACHINES, World, url};
+use super::world::{MACHINES, Refusal, World, url};
 
 /// The rounds within which a history that has its disks back must write again: 60 election timeouts.
 const RECOVERY_ROUNDS: u64 = 600;
@@ -81,7 +81,13 @@ impl World {
                 self.stop(at);
             }
             Err(reason) => {
-                self.machines[at].refusal = Some(reason.remedy());
+                let decides = |answer: &(u64, Cluster)| {
+                    running_member(node).check(&[answer.clone()].into()).as_ref() == Err(&reason)
+                };
+                let peer =
+                    self.answers(at, node.id, &known_members(node)).into_iter().find(decides);
+                let source = peer.and_then(|(peer, _)| self.label(self.homes[&peer]));
+                self.machines[at].refusal = Some(Refusal::unwelcome(&reason, source));
                 self.end(at, &reason);
             }
             Ok(()) => assert!(

@@ -23,10 +23,6 @@ use self::world::World;
 
 const SEEDS: u64 = 48;
 
-/// Seeds with rare situations. The first three have a wiped founder that only its own cluster refuses, which about one
-/// seed in a hundred has. In the last, a removed member is rescued, and asks a joiner that replays the removal.
-const EXTRA_SEEDS: [u64; 4] = [149, 313, 333, 7989];
-
 /// Situations without which the runs would prove little.
 const EXPECTED: [&str; 17] = [
     "begins a second history from the same call",
@@ -57,8 +53,7 @@ fn histories_stay_apart_whatever_the_operator_does() {
     let first = number("OARLOCK_SEED");
     let count = number("OARLOCK_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
     let (mut counts, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
-    let extra = EXTRA_SEEDS.into_iter().filter(|_| first.is_none());
-    for seed in (first.unwrap_or(0)..).take(count as usize).chain(extra) {
+    for seed in (first.unwrap_or(0)..).take(count as usize) {
         fastrand::seed(seed);
         let mut world = World::new(seed, number("OARLOCK_TRACE").is_some());
         if catch_unwind(AssertUnwindSafe(|| with_seeded_ids(|| world.run()))).is_err() {

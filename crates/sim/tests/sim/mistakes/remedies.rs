@@ -9,12 +9,12 @@ use oarlock_sim::harness::{MemDisk, Proposal};
 use super::history::Directory;
 use super::process::Node;
 use super::start::Call;
-use super::world::{MACHINES, World, url};
+use super::world::{MACHINES, Refusal, World, url};
 
 /// The rounds in which a start is refused, if it is: ten election timeouts.
 const REFUSAL_ROUNDS: u64 = 100;
 /// The rounds within which each step of a remedy must work.
-const STEP_ROUNDS: u64 = 600;
+pub(super) const STEP_ROUNDS: u64 = 600;
 
 impl World {
     pub(super) fn follow_remedies(&mut self) {
@@ -94,19 +94,21 @@ impl World {
                 "machine {at} is refused without a reason"
             );
         }
-        let refusal = self.machines[at].refusal.take().filter(|remedy| {
+        let refusal = self.machines[at].refusal.take().filter(|Refusal { remedy, .. }| {
             let awaits_founders = matches!(self.machines[at].call, Call::Found(plan)
                 if self.label(at).is_none() && !self.histories[history].is_founded_by(&self.plans[plan].founders));
             assert!(*remedy != Remedy::Wait || awaits_founders, "machine {at} is told to wait, and for nothing");
             *remedy != Remedy::Wait
         });
         // Without a refusal, the machine has no program, or belongs to a cluster that the operator gives up.
-        let Some(remedy) = refusal.or_else(|| self.start_as_joiner(history, at)) else { return };
+        let remedy = refusal.map(|refusal| refusal.remedy);
+        let Some(remedy) = remedy.or_else(|| self.start_as_joiner(history, at)) else { return };
         self.trace(at, format_args!("is told to {remedy:?}"));
         let listed = self.listed(history, at);
         let own =
             listed.map(|id| Directory { history, id }).filter(|it| self.directories.contains(it));
-        let is_unknown = own.is_some_and(|it| self.is_hidden_from_refusal(it, at));
+        let is_unknown =
+            own.zip(refusal).is_some_and(|(own, refusal)| self.is_hidden_from(refusal, own));
         match remedy {
             Remedy::PutBack if own.is_some_and(|it| !self.verdicts.contains_key(&it)) => {
                 self.mount(at, own);
@@ -140,17 +142,14 @@ impl World {
         assert_eq!(again, None, "machine {at} has followed {remedy:?}, and is refused again (M21)");
     }
 
-    /// Whether the peer that has refused the machine could not know that this `listed` member has run: it came after
-    /// the removed one, it has published nothing, or another history is involved.
-    fn is_hidden_from_refusal(&self, listed: Directory, at: usize) -> bool {
+    /// Whether the source of a refusal could not know that this `listed` member has run. These are the three limits of
+    /// M21.
+    fn is_hidden_from(&self, refusal: Refusal, listed: Directory) -> bool {
         let own = &self.histories[listed.history];
-        let is_foreign = |other: usize| {
-            self.label(other).is_some_and(|it| it != listed.history)
-                && (other == at || self.node(other).is_some())
-        };
-        own.invited.contains(&listed.id)
-            || !own.cluster.members.keys().any(|holder| own.knows(*holder, listed.id))
-            || (0..MACHINES).any(is_foreign)
+        let follows_removal = refusal.is_removal && own.invited.contains(&listed.id);
+        let has_published = own.cluster.members.keys().any(|holder| own.knows(*holder, listed.id));
+        let is_foreign = refusal.source.is_some_and(|source| source != listed.history);
+        follows_removal || !has_published || is_foreign
     }
 
     /// Starts the machine with an empty directory as `existing`, and returns the remedy if that is refused.
@@ -228,7 +227,12 @@ impl World {
         .map(drop)
     }
 
-    fn change(&mut self, history: usize, change: &Change, is_done: impl Fn(&Self) -> bool) {
+    pub(super) fn change(
+        &mut self,
+        history: usize,
+        change: &Change,
+        is_done: impl Fn(&Self) -> bool,
+    ) {
         let is_done = |world: &mut Self| {
             if let Some(leader) =
                 world.leader(history).filter(|_| world.round.is_multiple_of(10) && !is_done(world))
@@ -240,7 +244,7 @@ impl World {
         assert!(self.wait(STEP_ROUNDS, is_done), "{change:?} does not succeed (M21)");
     }
 
-    fn wait(&mut self, rounds: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
+    pub(super) fn wait(&mut self, rounds: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
         (0..rounds).any(|_| {
             is_done(self) || {
                 self.run_round();

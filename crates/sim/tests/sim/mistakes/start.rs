@@ -12,7 +12,7 @@ use oarlock_wire::levels::HISTORY;
 
 use super::history::{Directory, History, Origin};
 use super::process::Process;
-use super::world::{World, url};
+use super::world::{Refusal, World, url};
 
 /// The rounds for which a sole founder listens, unless it skips that.
 const FOUNDING_DELAY: u64 = 10;
@@ -59,10 +59,14 @@ impl World {
         match (machine.directory, machine.call) {
             _ if self.node(at).is_some() || self.round < machine.starts_at => {}
             (Some(directory), _) if self.duplicates.contains(&directory) => {
-                self.machines[at].refusal = Some(Remedy::SaveAndReplace);
+                self.machines[at].refusal =
+                    Some(Refusal::new(Remedy::SaveAndReplace, self.label(at)));
             }
             (Some(directory), _) => match self.verdicts.get(&directory) {
-                Some(verdict) => self.machines[at].refusal = Some(verdict.remedy()),
+                Some(verdict) => {
+                    self.machines[at].refusal =
+                        Some(Refusal::new(verdict.remedy(), self.label(at)));
+                }
                 None => self.restart(at, directory),
             },
             (None, Call::Found(plan)) => self.found(at, &self.plans[plan].clone()),
@@ -129,7 +133,13 @@ impl World {
                     self.plans.len() == 1 && self.histories.len() <= 1 && history == 0;
                 assert!(!is_first_call, "machine {at} is refused at the first founding: {reason}");
                 self.note(at, "is refused as a founder");
-                self.machines[at].refusal = Some(reason.remedy());
+                let decides = |answer: &Answer| {
+                    survey.admission.clone().decide(std::slice::from_ref(answer)).as_ref()
+                        == Err(&reason)
+                };
+                let peer = others.iter().zip(&answers).find(|(_, answer)| decides(answer));
+                let source = peer.and_then(|(peer, _)| self.label(*peer));
+                self.machines[at].refusal = Some(Refusal::unwelcome(&reason, source));
                 self.machines[at].starts_at = self.round + RESTART_DELAY;
             }
         }
@@ -179,7 +189,8 @@ impl World {
         let situation =
             if history.origin == Origin::Rescued { "joins after a rescue" } else { "joins" };
         self.machines[at].starts_at = self.round + RESTART_DELAY;
-        self.machines[at].refusal = booted.as_ref().err().and_then(BootError::remedy);
+        self.machines[at].refusal =
+            booted.as_ref().err().and_then(|error| Refusal::of_boot(error, self.label(contact)));
         self.launch_new(at, self.label(contact)?, disk, &booted.ok()?);
         self.note(at, situation);
         Some(())
@@ -192,7 +203,7 @@ impl World {
             (cluster.members[&id].host.clone(), cluster.witness.was_removed(id));
         let recovered = match cluster.boot(id, &mut disk.store, &disk.snapshots, &Boot::Restart) {
             Err(Error::Boot(error @ BootError::Removed { .. })) if is_removed => {
-                return self.machines[at].refusal = error.remedy();
+                return self.machines[at].refusal = Refusal::of_boot(&error, Some(history));
             }
             booted => booted.unwrap_or_else(|error| panic!("machine {at} does not start: {error}")),
         };

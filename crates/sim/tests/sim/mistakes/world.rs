@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
-use oarlock_core::bootstrap::{Remedy, Verdict};
+use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome, Verdict};
 use oarlock_core::util::random::Random;
 use oarlock_core::{Config, NodeError};
 use oarlock_sim::harness::{Error, Transmission};
@@ -24,8 +24,8 @@ pub(super) struct Machine {
     pub(super) directory: Option<Directory>,
     pub(super) call: Call,
     pub(super) survey: Option<Survey>,
-    /// The remedy of its last refusal.
-    pub(super) refusal: Option<Remedy>,
+    /// Its last refusal.
+    pub(super) refusal: Option<Refusal>,
     /// The first round in which the program is started again.
     pub(super) starts_at: u64,
     /// Whether the program announces only library level 4.
@@ -34,6 +34,38 @@ pub(super) struct Machine {
     pub(super) side: bool,
     /// Packets that have not arrived yet, each with its sender's machine.
     pub(super) inbox: VecDeque<(usize, Transmission)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Refusal {
+    pub(super) remedy: Remedy,
+    /// The history of the directory on which the refusal rests: a peer's, or the machine's own. `None` if no single
+    /// directory decides.
+    pub(super) source: Option<usize>,
+    /// Whether it says that the member was removed.
+    pub(super) is_removal: bool,
+}
+
+impl Refusal {
+    pub(super) const fn new(remedy: Remedy, source: Option<usize>) -> Self {
+        Self { remedy, source, is_removal: false }
+    }
+
+    pub(super) const fn unwelcome(reason: &Unwelcome, source: Option<usize>) -> Self {
+        Self {
+            remedy: reason.remedy(),
+            source,
+            is_removal: matches!(reason, Unwelcome::Removed { .. }),
+        }
+    }
+
+    pub(super) fn of_boot(error: &BootError, source: Option<usize>) -> Option<Self> {
+        Some(Self {
+            remedy: error.remedy()?,
+            source,
+            is_removal: matches!(error, BootError::Removed { .. }),
+        })
+    }
 }
 
 pub(super) struct World {
