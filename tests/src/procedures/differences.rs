@@ -89,19 +89,47 @@ pub(super) fn explain(etcd: &End, ours: &End) -> Option<&'static Difference> {
     if !ours.lost.is_empty() {
         return None;
     }
-    // After a rescue that only etcd has made, the later actions meet different clusters.
+    let missing: Vec<_> =
+        etcd.serving.iter().copied().filter(|at| !ours.serving.contains(at)).collect();
+    // After a rescue that only etcd has made, the members that it has dropped there still count here. They may be down,
+    // cost another member its majority, or leave a new one without a cluster to join. Every other member must serve.
     let mut all = ours.starts.iter().flatten().flat_map(Start::differences);
     if let Some(unforced) =
         all.find(|it| matches!(it.fact, Fact::ForcedBesideOthers | Fact::ForcedBefore))
     {
-        return Some(unforced);
+        let has_reason = |&at: &usize| {
+            refusal(ours, at).is_some() || lacks_majority(ours, at) || cannot_join(etcd, ours, at)
+        };
+        let lists_dropped = ours.lists.values().flatten().any(|at| !etcd.serving.contains(at));
+        if missing.iter().all(has_reason) && (lists_dropped || !missing.is_empty()) {
+            return Some(unforced);
+        }
     }
     // Each missing member needs a refusal of its own, unless the refusals have cost the majority.
-    let missing: Vec<_> = etcd.serving.iter().filter(|at| !ours.serving.contains(at)).collect();
-    let refusals: Vec<_> =
-        missing.iter().filter_map(|&&at| ours.starts[at].last()?.differences().next()).collect();
+    let refusals: Vec<_> = missing.iter().filter_map(|&at| refusal(ours, at)).collect();
     let explains_all = refusals.len() == missing.len() || 2 * refusals.len() >= etcd.serving.len();
     refusals.first().copied().filter(|_| explains_all)
+}
+
+/// The refusal that keeps a machine's last start from serving. A repeated force is none: the member restarts as usual.
+fn refusal(ours: &End, at: usize) -> Option<&'static Difference> {
+    ours.starts[at].last()?.differences().find(|difference| difference.fact != Fact::ForcedBefore)
+}
+
+fn lists(ours: &End, asked: usize, at: usize) -> bool {
+    ours.lists.get(&asked).is_some_and(|list| list.contains(&at))
+}
+
+/// Whether the machine runs, and at most half of the members that it lists run with it.
+fn lacks_majority(ours: &End, at: usize) -> bool {
+    let takes_part = |peer: &&usize| lists(ours, **peer, at) && refusal(ours, **peer).is_none();
+    ours.lists.get(&at).is_some_and(|list| 2 * list.iter().filter(takes_part).count() <= list.len())
+}
+
+/// Whether the machine is new, and the cluster that its `--initial-cluster` describes serves only with etcd.
+fn cannot_join(etcd: &End, ours: &End, at: usize) -> bool {
+    let admits = |peer: &usize| ours.lists.get(peer) == Some(&etcd.serving);
+    ours.fresh.contains(&at) && etcd.serving.len() > 1 && !ours.serving.iter().any(admits)
 }
 
 #[cfg(test)]
@@ -130,6 +158,41 @@ mod tests {
     #[test]
     fn one_refusal_among_three_members_excuses_no_other_member() {
         assert_eq!(explained(&[Fact::Wiped], REFUSAL, &[]), None);
+    }
+
+    /// An end at which the first machine was refused a force, and has started again as usual. All that are `running`
+    /// list the three founders.
+    fn after_refused_force(running: &[usize], serving: &[usize]) -> End {
+        let log = "--skip-rescue-check".to_owned();
+        let forced = Start { facts: [Fact::ForcedBesideOthers].into(), log, exit_code: Some(78) };
+        let usual = Start { facts: BTreeSet::new(), log: String::new(), exit_code: None };
+        let starts = vec![vec![forced, usual.clone()], vec![usual.clone()], vec![usual]];
+        let lists = running.iter().map(|&at| (at, vec![0, 1, 2])).collect();
+        End { serving: serving.to_vec(), lists, starts, ..End::default() }
+    }
+
+    fn is_excused(in_etcd: &[usize], ours: &End) -> bool {
+        explain(&End { serving: in_etcd.to_vec(), is_whole: true, ..End::default() }, ours)
+            .is_some()
+    }
+
+    #[test]
+    fn a_refused_force_excuses_the_members_that_it_has_not_dropped() {
+        assert!(is_excused(&[0], &after_refused_force(&[0, 1], &[0, 1])), "one of them is down");
+        assert!(is_excused(&[0], &after_refused_force(&[0], &[])), "they cost the majority");
+    }
+
+    #[test]
+    fn a_refused_force_excuses_no_member_that_could_serve() {
+        assert!(!is_excused(&[0], &after_refused_force(&[0, 1], &[])), "a majority runs");
+        assert!(!is_excused(&[0], &after_refused_force(&[1, 2], &[1, 2])), "it has crashed");
+    }
+
+    #[test]
+    fn a_refused_force_excuses_a_new_member_only_without_a_cluster_to_join() {
+        let ours = End { fresh: vec![1], ..after_refused_force(&[0, 2], &[0, 2]) };
+        assert!(is_excused(&[0, 1], &ours), "the cluster has one more member than it was told");
+        assert!(!is_excused(&[0, 1, 2], &ours));
     }
 
     #[test]

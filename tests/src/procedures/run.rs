@@ -38,6 +38,10 @@ pub(super) struct End {
     pub(super) is_whole: bool,
     /// The acknowledged keys that a member of this whole cluster lacks.
     pub(super) lost: BTreeSet<String>,
+    /// For each machine that answers, even without a leader: the machines that it lists as members.
+    pub(super) lists: BTreeMap<usize, Vec<usize>>,
+    /// The machines from whose present directory no member has answered yet.
+    pub(super) fresh: Vec<usize>,
     /// The starts of each machine.
     pub(super) starts: Vec<Vec<Start>>,
 }
@@ -51,6 +55,9 @@ impl End {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "serving: [{}], lost: {:?}", names(&self.serving), self.lost)?;
+        for (at, list) in &self.lists {
+            write!(f, ", {} lists [{}]", name(*at), names(list))?;
+        }
         for (at, starts) in self.starts.iter().enumerate() {
             if let Some(Start { facts, log, exit_code }) = starts.last() {
                 let last = log.lines().last().unwrap_or_default();
@@ -451,7 +458,17 @@ impl<'a> Run<'a> {
         let is_lost = |key: &String| is_whole && views.values().any(|it| !it.keys.contains(key));
         let lost = self.puts.iter().filter(|(key, put)| put.must_last && is_lost(key));
         let lost = lost.map(|(key, _)| key.clone()).collect();
+        let mut lists = BTreeMap::new();
+        for (at, members) in self.ask(&running, |_, client| client.members_serializable().ok())? {
+            let is_listed = |other: &usize| {
+                let urls = [self.member(*other).flags.peer_url()];
+                members.iter().any(|member| member.peer_urls == urls)
+            };
+            lists.insert(at, (0..MACHINES).filter(is_listed).collect());
+        }
+        let fresh =
+            (0..MACHINES).filter(|&at| self.machines[at].directory.cluster.is_none()).collect();
         let starts = self.machines.iter_mut().map(|machine| machine.starts().to_vec()).collect();
-        Ok(End { serving, is_whole, lost, starts })
+        Ok(End { serving, is_whole, lost, lists, fresh, starts })
     }
 }
