@@ -241,7 +241,10 @@ fn an_acknowledgement_counts_for_a_commit_although_its_disk_is_lost_since() {
 fn a_rescue_may_keep_entries_that_the_majority_has_replaced() {
     play("--members 3", |world| {
         let deposed = world.warm_up();
-        let is_cut = |event: &SimEvent| matches!(event, SimEvent::PacketArrives(packet, _) if packet.from == deposed || packet.to == deposed);
+        let is_cut = |event: &SimEvent| match event {
+            SimEvent::PacketArrives(packet, _) => packet.from == deposed || packet.to == deposed,
+            _ => false,
+        };
         world.write(world.pid_of(deposed).expect("it runs"));
         world.hold_until(is_cut, |world| {
             let index = world.last_durable(deposed).min(world.cluster.witness.committed());
