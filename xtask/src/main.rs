@@ -36,7 +36,7 @@ use std::process::ExitCode;
 
 /// The commits of the releases, oldest first. Their data, their peers and programs written against them work with every
 /// later version.
-const RELEASES: [&str; 4] = ["33947b4", "cebf256", "6f79430", "4c74778"];
+const RELEASES: [&str; 5] = ["33947b4", "cebf256", "6f79430", "4c74778", "4d61b38"];
 
 const USAGE: &str = "\
 usage: cargo xtask <task>
@@ -47,7 +47,9 @@ usage: cargo xtask <task>
   test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
-                     etcd backups procedures patroni kubernetes prometheus
+                     etcd backups procedures patroni kubernetes prometheus delays
+  prove delays [--rounds N] [--seed S] [-- FILTER ...]
+                     the tests with threads, or those that a filter names, while their threads are delayed at random
   crash [options]    kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
   upgrade [--from COMMIT] [--seed N]

@@ -12,8 +12,8 @@ const TOOL: &str = "cargo-semver-checks";
 /// The libraries of that release, with the features they had then. Each crate is also compared without optional
 /// features, since an item that moves behind a feature breaks its users.
 ///
-/// The tool takes a re-export from another crate for a removal, so `oarlock-raftnode`, `oarlock-server` and their inner
-/// crates are left to `tests/api`, which names every item of the release.
+/// The tool takes a re-export from another crate for a removal, so `oarlock-raftnode`, `oarlock-host`,
+/// `oarlock-server` and their inner crates are left to `tests/api`, which names every item of the release.
 const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-wal", &[]),
     ("oarlock-wal", &["testing"]),
@@ -24,8 +24,9 @@ const COMPARISONS: &[(&str, &[&str])] = &[
     ("oarlock-transport", &["tls"]),
     ("oarlock-transport", &["testing", "tls", "certificates"]),
     ("oarlock-grouplog", &["protobuf-codec"]),
-    ("oarlock-host", &[]),
-    ("oarlock-host", &["tls", "metrics"]),
+    ("oarlock-raft-storage", &["protobuf-codec"]),
+    ("oarlock-openraft", &["v0_10"]),
+    ("oarlock-openraft", &["v0_9"]),
     ("oarlock-service", &[]),
     ("oarlock-service", &["testing", "tls", "metrics"]),
 ];

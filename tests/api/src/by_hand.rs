@@ -7,6 +7,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use crate::{any, is};
 
 hold! {
+    fn f(command: oarlock_raftnode::apply::Command) { is::<oarlock_raftnode::Command>(command); }
+    fn f(step: oarlock_raftnode::apply::Step) { is::<oarlock_raftnode::Step>(step); }
     fn f() { is::<u64>(random_id()); }
     fn f<T>(simulation: impl FnOnce() -> T) { is::<T>(with_seeded_ids(simulation)); }
     const F: LogScope = LogScope::new(1_u64, 2_u64);

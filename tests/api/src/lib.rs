@@ -40,6 +40,7 @@ mod by_hand;
 #[cfg(feature = "grouplog")]
 #[rustfmt::skip]
 mod grouplog;
+mod hidden;
 #[cfg(feature = "host")]
 #[rustfmt::skip]
 mod host;
@@ -49,6 +50,12 @@ mod kv;
 #[cfg(feature = "membership")]
 #[rustfmt::skip]
 mod membership;
+#[cfg(any(feature = "openraft-v0_10", feature = "openraft-v0_9"))]
+#[rustfmt::skip]
+mod openraft;
+#[cfg(feature = "raft-storage")]
+#[rustfmt::skip]
+mod raft_storage;
 #[cfg(feature = "raftnode")]
 #[rustfmt::skip]
 mod raftnode;

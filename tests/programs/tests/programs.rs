@@ -79,6 +79,7 @@ fn host_shards_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_host-shards"), (43601..=43617).step_by(2));
     check(binary, ports.clone(), "host-6f79430");
     check(binary, ports.clone(), "host-4c74778");
+    check(binary, ports.clone(), "host-4d61b38");
     if is_long() {
         run(binary, ports);
         run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
@@ -111,12 +112,19 @@ fn server_embedded_runs() {
     run(env!("CARGO_BIN_EXE_server-embedded"), [43031, 43033]);
 }
 
+/// A log and a snapshot of each adapter, after an overwrite and a compaction.
+#[test]
+fn storage_adapters_read_the_data_of_their_release() {
+    check(env!("CARGO_BIN_EXE_storage-adapters"), [], "storage-4d61b38");
+}
+
 /// Three members and two backups, with commands and snapshots of two versions of the service.
 #[test]
 fn service_inventory_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_service-inventory"), (43201..=43227).step_by(2));
     check(binary, ports.clone(), "service-6f79430");
     check(binary, ports.clone(), "service-4c74778");
+    check(binary, ports.clone(), "service-4d61b38");
     if is_long() {
         run(binary, ports);
     }

@@ -11,8 +11,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Public items that are defined in hidden modules, which rustdoc's JSON leaves out. The generated checks hold their
-/// paths, and `tests/api/src/by_hand.rs` their signatures.
-const BY_HAND: [&str; 3] = ["LogScope", "random_id", "with_seeded_ids"];
+/// paths, and the modules `by_hand` and `hidden` of `tests/api` their signatures.
+const BY_HAND: &[&str] = &[
+    "Command",
+    "LogScope",
+    "ReplayError",
+    "Replayed",
+    "Step",
+    "host_of",
+    "random_id",
+    "replay",
+    "with_seeded_ids",
+];
 
 /// Where an item is defined, private modules included. Unlike an [`Id`], it is the same in the JSON of every crate.
 pub(super) type Definition = (Vec<String>, ItemKind);
@@ -52,7 +62,7 @@ impl Docs {
         let summaries = crates.values().flat_map(|krate| &krate.paths);
         let local = summaries.filter(|(_, summary)| summary.crate_id == 0);
         let ids = local.map(|(id, summary)| (definition(summary), *id)).collect();
-        let name = format!("oarlock_{name}");
+        let name = format!("oarlock_{}", name.replace('-', "_"));
         let mut docs =
             Self { name, crates, paths: HashMap::new(), faults: RefCell::default(), ids };
         let mut paths = HashMap::new();
@@ -121,6 +131,7 @@ impl Docs {
                         self.walk(krate, module, &path, paths);
                     } else if target.is_none()
                         && self.crates.contains_key(&defined.0[0])
+                        && !is_unstable(&path)
                         && !BY_HAND.contains(&name.as_str())
                     {
                         self.fault((&path, "is not in the JSON of its crate"));
@@ -129,6 +140,7 @@ impl Docs {
                 }
                 // The import of a function also lists a private module of the same name.
                 (_, _, Some((_, item))) if item.visibility != Visibility::Public => {}
+                _ if is_unstable(prefix) => {}
                 _ => drop(self.fault((prefix, &item.inner))),
             }
         }

@@ -38,6 +38,7 @@ const CRATES: &[(&str, &[Features])] = &[
         ],
     ),
     ("grouplog", &[&[PROTOBUF], &[PROST]]),
+    ("raft-storage", &[&[PROTOBUF], &[PROST]]),
     ("host", &[&[], &["tls"], &["metrics"]]),
     ("service", &[&[], &["tls"], &["testing"], &["metrics"], &["tls", "testing", "metrics"]]),
     ("server", &[&[], &["failpoints"]]),
@@ -46,8 +47,14 @@ const CRATES: &[(&str, &[Features])] = &[
 const ALL_OF_TRANSPORT: Features = &["testing", "tls", "certificates"];
 
 /// The crates and modules that promise no stable API. Their items are held only where another path leads to them.
-const UNSTABLE: &[&str] =
-    &["oarlock_core::driver", "oarlock_etcd_api", "oarlock_etcd_config", "oarlock_grpc"];
+const UNSTABLE: &[&str] = &[
+    "oarlock_admission",
+    "oarlock_core::driver",
+    "oarlock_etcd_api",
+    "oarlock_etcd_config",
+    "oarlock_grpc",
+    "oarlock_host_core",
+];
 
 /// Whether `code` names anything [`UNSTABLE`].
 fn is_unstable(code: &str) -> bool {
@@ -89,7 +96,8 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
                 .ok_or_else(|| format!("no gate selects {present:?}, for {}", check.code))?;
             gated.entry(gate).or_default().push(check);
         }
-        files.push((root.join(format!("tests/api/src/{name}.rs")), module(commit, &gated)));
+        let file = format!("tests/api/src/{}.rs", name.replace('-', "_"));
+        files.push((root.join(file), module(commit, &gated)));
     }
     if !faults.is_empty() {
         return Err(format!("cannot spell:\n{}", Vec::from_iter(faults).join("\n")));

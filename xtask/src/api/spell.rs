@@ -1,6 +1,7 @@
 //! Writes rustdoc's types, bounds and generics as Rust, with public paths only.
 
 use super::docs::{Docs, definition};
+use super::is_unstable;
 use rustdoc_types::{
     AssocItemConstraintKind, Crate, GenericArg, GenericArgs, GenericBound, GenericParamDef,
     GenericParamDefKind, Generics, Path, PreciseCapturingArg, Term, TraitBoundModifier, Type,
@@ -238,9 +239,11 @@ impl<'a> Speller<'a> {
         if !self.docs.crates.contains_key(&summary.path[0]) {
             return foreign(&summary.path);
         }
+        let defined = summary.path.join("::");
         match self.docs.paths.get(&definition(summary)) {
             Some(paths) => paths[0].clone(),
-            None => self.docs.fault((summary.path.join("::"), "has no public path")),
+            None if is_unstable(&defined) => defined, // a check that names it is dropped
+            None => self.docs.fault((defined, "has no public path")),
         }
     }
 

@@ -33,7 +33,7 @@ const ALONE: &[&str] = &[
     "raftnode-protobuf-codec,raftnode-tls",
     "raftnode-protobuf-codec,raftnode-metrics",
     "raftnode-protobuf-codec,raftnode-failpoints",
-    "grouplog-protobuf-codec",
+    "grouplog-protobuf-codec,raft-storage-protobuf-codec",
     "host,service",
     "host-tls",
     "host-metrics,service-metrics",
@@ -56,6 +56,7 @@ const PROST_LANE: Lane<'_> = Lane {
         "--all-targets",
         "--no-default-features",
         "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing,grouplog-prost-codec",
+        "--features=raft-storage-prost-codec",
     ],
 };
 

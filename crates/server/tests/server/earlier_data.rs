@@ -54,7 +54,7 @@ fn data_of_the_first_version_holds_what_it_held() {
     });
 }
 
-/// The revision at which the data of cebf256 and 4c74778 was compacted.
+/// The revision at which the data of cebf256 and of the later releases was compacted.
 const COMPACTED: i64 = 400;
 
 /// An entry as the JSON API gives it and Python's `json.dumps` writes it: with sorted names, and without defaults.
@@ -138,6 +138,11 @@ fn data_of_the_second_release_keeps_its_history_and_leases() {
 #[test]
 fn data_of_the_fourth_release_keeps_its_history_and_leases() {
     keeps_history_and_leases("4c74778");
+}
+
+#[test]
+fn data_of_the_fifth_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("4d61b38");
 }
 
 /// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
