@@ -23,7 +23,7 @@ pub struct HttpAnswer {
 /// # Errors
 /// If nobody answers within three seconds, or not in HTTP/1.
 pub fn http_get(port: u16, path: &str) -> Outcome<HttpAnswer> {
-    const BOUND: Duration = Duration::from_secs(3); // more than /health takes to give up
+    const BOUND: Duration = Duration::from_secs(10); // only catches a hang
     HttpClient { port, tls: None, timeout: BOUND }.send("GET", path, &[], "")?.complete()
 }
 

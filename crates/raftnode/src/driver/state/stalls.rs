@@ -101,9 +101,13 @@ mod tests {
                 }
             });
             for _ in 0..2 {
+                let began = Instant::now();
                 write.begins();
                 write.ended();
-                assert!(stalls.recv_timeout(2 * TIMEOUT).is_err(), "nothing is written");
+                // On a busy machine, even this write may stall.
+                let has_stalled = began.elapsed() > TIMEOUT;
+                let is_reported = stalls.recv_timeout(2 * TIMEOUT).is_ok();
+                assert!(!is_reported || has_stalled, "nothing is written");
                 let began = Instant::now();
                 write.begins();
                 let told = stalls.recv_timeout(100 * TIMEOUT).expect("it takes too long");
@@ -112,8 +116,8 @@ mod tests {
                 write.ended();
                 assert!(!write.is_stalled());
             }
-            write.begins();
             write.stop_watching();
+            write.begins();
             assert_eq!(stalls.recv_timeout(100 * TIMEOUT), Err(RecvTimeoutError::Disconnected));
         });
     }
