@@ -38,7 +38,7 @@ pub(crate) struct Shared<S> {
     /// Whether the cluster had yet to reach this program's version when the member started. Otherwise it is too late
     /// to refuse a field that the version drops.
     pub(crate) is_upgrade: AtomicBool,
-    /// The version that the cluster had reached when the member started, or 0 for a new member. The snapshot and the
+    /// The version that the cluster had reached when the member started, or joined it. The snapshot and the
     /// entries that the member loads may be older.
     pub(crate) version_at_start: AtomicU32,
     pub(crate) waits: Waits,
@@ -132,7 +132,8 @@ impl<S: Service> Machine<S> {
             self.has_warned_of_skip = true;
             log::warn!(
                 "the state goes from version {in_force} straight to {}: if a version in between had a migration that \
-                 this program lacks, that migration is skipped; set `Service::REMOVED_MIGRATION` to prevent that",
+                 this program lacks, that migration is skipped. If so, set `Service::REMOVED_MIGRATION` to its \
+                 version; otherwise nothing needs to be done",
                 S::VERSION
             );
         }

@@ -176,7 +176,8 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     /// The program refuses a directory or a backup whose state has not run that migration, and names the version to go
     /// through. A new cluster begins as if it had run. Without this constant, the program cannot tell that a state
     /// lacks the migration, so it logs a warning when it loads one that has run a migration which it does not know,
-    /// or whose version in force is more than one behind. `simulate_upgrade` fails for such a program.
+    /// or whose version in force is more than one behind. `simulate_upgrade` fails if the old program has or names a
+    /// migration that the new one neither has nor names.
     ///
     /// If a cluster was bootstrapped after the migration was removed, and without this constant, do not set it yet: the
     /// program would refuse that cluster's data. First release a version `N` with the empty migration `(N, |_| {})`. In

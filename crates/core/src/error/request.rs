@@ -348,7 +348,8 @@ pub enum TransferError {
     /// The target did not take over in time, or a later request has replaced it. The old leader continues, or another
     /// member was elected.
     #[error(
-        "leadership was not taken over in time: check which member leads, and that the target keeps up"
+        "leadership was not taken over in time, or a later request chose another target: check which member leads, \
+         and that the target keeps up"
     )]
     TimedOut,
     /// No other voter is connected.

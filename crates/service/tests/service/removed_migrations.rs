@@ -15,11 +15,8 @@ impl<const V: u32, const REMOVED: u32> Service for Account<V, REMOVED> {
     type Command = u64;
     type Output = ();
     const VERSION: u32 = V;
-    const MIGRATIONS: &'static [(u32, fn(&mut Self))] = if V == 41 {
-        &[(41, |account| account.0 *= 100)]
-    } else {
-        &[]
-    };
+    const MIGRATIONS: &'static [(u32, fn(&mut Self))] =
+        if V == 41 { &[(41, |account| account.0 *= 100)] } else { &[] };
     const REMOVED_MIGRATION: u32 = REMOVED;
     fn apply(&mut self, amount: u64) {
         self.0 += amount;
@@ -41,9 +38,7 @@ impl log::Log for Warnings {
     fn log(&self, record: &log::Record<'_>) {
         let line = record.args().to_string();
         if line.contains("straight to 4") {
-            self.0
-                .lock()
-                .extend(line.split(':').next().map(str::to_owned));
+            self.0.lock().extend(line.split(':').next().map(str::to_owned));
         }
     }
 
@@ -70,10 +65,7 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
         let (held, warnings) = deposit::<41>(sites.at(0).max_version(40).found(&sites.urls));
         assert_eq!(warnings, NONE, "a new cluster skips nothing");
         if has_snapshot {
-            held.handle()
-                .snapshot_now(BOUND)
-                .wait()
-                .expect("a snapshot");
+            held.handle().snapshot_now(BOUND).wait().expect("a snapshot");
         }
         held.backup(&backup).wait().expect("it is written");
         drop(held);
@@ -81,34 +73,20 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
         assert_eq!(warnings, NONE, "the next version skips nothing");
 
         let warnings = deposit::<42>(sites.at(0).found(&sites.urls)).1;
-        assert_eq!(
-            warnings, SKIPPED,
-            "V12: an upgrade, with a snapshot: {has_snapshot}"
-        );
+        assert_eq!(warnings, SKIPPED, "V12: an upgrade, with a snapshot: {has_snapshot}");
         let (held, warnings) =
             deposit::<42>(other.at(0).max_version(40).restore(&backup, &other.urls));
         assert_eq!(warnings, SKIPPED, "V12: a restore");
-        held.handle()
-            .snapshot_now(BOUND)
-            .wait()
-            .expect("a snapshot");
+        held.handle().snapshot_now(BOUND).wait().expect("a snapshot");
         drop(held);
 
         let (released, warnings) = deposit::<42>(other.at(0).found(&other.urls));
         assert_eq!(warnings, SKIPPED, "V12: the program's own snapshot");
-        until("the rise", || {
-            (released.handle().levels().machine == 42).then_some(())
-        });
-        released
-            .propose(7)
-            .wait()
-            .expect("the commit of the rise is written with it");
+        until("the rise", || (released.handle().levels().machine == 42).then_some(()));
+        released.propose(7).wait().expect("the commit of the rise is written with it");
         drop(released);
         let warnings = deposit::<42>(other.at(0).found(&other.urls)).1;
-        assert_eq!(
-            warnings, NONE,
-            "the snapshot is old, but the upgrade is over"
-        );
+        assert_eq!(warnings, NONE, "the snapshot is old, but the upgrade is over");
     }
 }
 
@@ -129,9 +107,6 @@ fn a_simulated_upgrade_fails_if_a_migration_is_dropped_without_being_named() {
     let forgotten = upgrade::<Account<42, 41>, Account<43>>();
     for outcome in [dropped, forgotten] {
         let report = outcome.expect_err("V12: the migration is not named");
-        assert!(
-            report.contains("set `Service::REMOVED_MIGRATION` to 41"),
-            "{report}"
-        );
+        assert!(report.contains("set `Service::REMOVED_MIGRATION` to 41"), "{report}");
     }
 }

@@ -271,12 +271,16 @@ fn a_newer_connection_displaces_the_older_one() {
 
 #[test]
 fn a_peer_that_falls_silent_is_let_go() {
+    let default = Duration::from_secs(5);
     let (_one, _, address) =
-        listening_member(TcpOptions::new().idle_timeout(Duration::from_millis(100)));
+        listening_member(TcpOptions::new().idle_timeout(default + Duration::from_secs(1)));
+    let began = std::time::Instant::now();
     let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
+    raw.stream.set_read_timeout(Some(6 * default)).expect("a socket");
     if let Err(error) = raw.stream.read_to_end(&mut Vec::new()) {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the connection stays open");
     }
+    assert!(began.elapsed() > default + Duration::from_millis(500), "the option is ignored");
 }
 
 #[test]

@@ -163,7 +163,8 @@ fn half_open_connections_hold_up_neither_members_nor_clients() {
         });
         // A member that comes back needs new connections in both directions.
         members[2].start()?;
-        // The timeout of a call is shorter than that of a handshake, so a put that waited for one would fail.
+        // The timeout of a call is shorter than that of a client's handshake, so a put that waited for one would fail.
+        // The transport's `unfinished_handshakes_hold_up_nobody` covers the peer port.
         let mut puts = 0;
         while !opening.is_finished() || puts == 0 {
             members[puts % 3].client()?.put("k", &puts.to_string())?; // a new connection each time
