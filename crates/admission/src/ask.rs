@@ -33,19 +33,22 @@ pub fn ask_all<T: Sync>(
     members: &[T],
     ask: impl Fn(&T) -> Result<Bytes, QueryError> + Sync,
 ) -> Vec<Option<Cluster>> {
+    in_parallel(members, |member| members_in(ask(member)))
+}
+
+/// Asks each member on a thread of its own, or on this one if none can be started.
+pub(crate) fn in_parallel<M: Sync, A: Send>(members: &[M], ask: impl Fn(&M) -> A + Sync) -> Vec<A> {
     let ask = &ask;
     thread::scope(|scope| {
         let named = || thread::Builder::new().name("oarlock-ask".into());
-        let begin = members
-            .iter()
-            .map(|member| named().spawn_scoped(scope, move || members_in(ask(member))));
-        let asking: Vec<_> = begin.collect();
-        // If no thread can be started, that counts as no answer.
-        asking.into_iter().map(|asking| asking.ok()?.join().ok()?).collect()
+        let asking: Vec<_> =
+            members.iter().map(|member| named().spawn_scoped(scope, move || ask(member))).collect();
+        let answers = asking.into_iter().map(|asking| asking.ok()?.join().ok());
+        answers.zip(members).map(|(answer, member)| answer.unwrap_or_else(|| ask(member))).collect()
     })
 }
 
-fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
+pub(crate) fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
     let answer = answer
         .map_err(|error| log::debug!(target: LOG_TARGET, "a member does not answer: {error}"))
         .ok()?;

@@ -12,6 +12,12 @@ pub use ask::{ask_all, ask_members, ask_members_with};
 mod fitness;
 pub use fitness::Fitness;
 
+pub mod markers;
+
+pub mod network;
+
+pub mod tcp;
+
 mod survey;
 pub use survey::{Survey, SurveyError};
 

@@ -1,31 +1,22 @@
 //! [`Survey`]: gets the answers that an [`Admission`] judges, over TCP (M9, M13).
 
-use std::collections::BTreeMap;
-use std::io::Read;
-use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome};
-use oarlock_core::driver::after;
-use oarlock_transport::{
-    FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpError, TcpOptions, TcpTransport,
-    Transport, query_with,
-};
-use parking_lot::Mutex;
+use oarlock_membership::Cluster;
+use oarlock_transport::{Identity, QUERY_MEMBERS, TcpError, TcpOptions, TcpTransport};
 
-use crate::ask::{ask_all, ask_members_with};
+use crate::ask::members_in;
+use crate::network::{Diallers, Listener, Network, PeerPort, Query, answer_timeout, fixed_answers};
+use crate::tcp::{TcpNetwork, TcpPort, block_on};
 
 const LOG_TARGET: &str = "oarlock_raftnode::survey";
 
 /// The query for the cluster that a founder waits to bootstrap. It is not that for the members, since a joiner would
-/// join that cluster, and a member with data would take itself for the stranger.
+/// join that cluster, and a member with data would conclude that its data belongs to another cluster.
 pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
-/// How many peers a member without a node keeps track of.
-pub(crate) const MAX_PEERS: usize = 256;
-/// How long one peer may take to answer. It may be starting too, and then it accepts connections without answering.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -72,7 +63,7 @@ impl Survey {
 
     /// A survey that asks with these options, such as certificates for `https` URLs.
     pub const fn new(options: TcpOptions) -> Self {
-        Self { options, timeout: Duration::from_secs(10), founding_delay: Self::FOUNDING_DELAY }
+        Self { options, timeout: DEFAULT_TIMEOUT, founding_delay: Self::FOUNDING_DELAY }
     }
 
     /// How long an initial member waits for the other initial members to leave another cluster. Defaults to 10 s.
@@ -99,39 +90,72 @@ impl Survey {
         admission: &mut Admission,
         bind: impl Fn(Identity) -> Result<TcpTransport, TcpError>,
     ) -> Result<(), SurveyError> {
-        let is_sole_founder = admission.planned().is_some() && admission.peers().is_empty();
-        let is_dialled =
-            is_sole_founder && !self.founding_delay.is_zero() && self.is_dialled(&bind)?;
-        let (deadline, mut announcer, mut logged) = (after(self.timeout), None, None);
+        let surveyor = Surveyor {
+            network: &TcpNetwork::new(self.options.clone()),
+            port: &TcpPort(bind),
+            answer_timeout: answer_timeout(Duration::ZERO),
+            timeout: self.timeout,
+            founding_delay: self.founding_delay,
+        };
+        block_on(surveyor.run(admission, None))
+    }
+}
+
+/// A [`Survey`] on any network.
+pub(crate) struct Surveyor<'a> {
+    pub(crate) network: &'a dyn Network,
+    pub(crate) port: &'a dyn PeerPort,
+    pub(crate) answer_timeout: Duration,
+    pub(crate) timeout: Duration,
+    pub(crate) founding_delay: Duration,
+}
+
+impl Surveyor<'_> {
+    /// Asks until `admission` has decided. The `listener` holds the port until the member has a plan to announce.
+    pub(crate) async fn run(
+        &self,
+        admission: &mut Admission,
+        mut listener: Option<Box<dyn Listener>>,
+    ) -> Result<(), SurveyError> {
+        let mut is_dialled = false;
+        if let Some((id, _)) = admission.planned()
+            && admission.peers().is_empty()
+            && !self.founding_delay.is_zero()
+        {
+            let diallers = self.listen().await?;
+            check_expected(id, &diallers)?;
+            is_dialled = !diallers.is_empty();
+        }
+        let deadline = self.network.after(self.timeout);
+        let mut last_reason = None;
         loop {
-            let mut answers = self.ask(admission.peers(), announcer.is_some());
+            let is_waiting = last_reason.is_some();
+            let mut answers = self.answers(admission.peers(), is_waiting).await;
             answers.extend(is_dialled.then_some(Answer::Remembers));
             let Decision::Wait { reason: Some(reason), .. } = admission.decide(&answers)? else {
                 return Ok(());
             };
-            if Instant::now() >= deadline {
+            if self.network.now() >= deadline {
                 return Err(reason.into());
             }
             // Without this, the first two founders would wait for each other.
-            if let (None, Some((id, cluster))) = (&announcer, admission.planned()) {
-                let transport = announcer.insert(bind(Identity::new(id, cluster.id()))?);
-                transport
-                    .start(Arc::new(Waiting::new(vec![(QUERY_PLAN, cluster.encode().into())])))?;
+            if !is_waiting && let Some((id, cluster)) = admission.planned() {
+                drop(listener.take());
+                let plan = fixed_answers(vec![(QUERY_PLAN, cluster.encode().into())]);
+                listener = Some(self.port.listen(Identity::new(id, cluster.id()), plan)?);
             }
-            if logged.as_ref() != Some(&reason) {
+            if last_reason.as_ref() != Some(&reason) {
                 log::warn!(target: LOG_TARGET, "{reason}; waiting for up to {} s", self.timeout.as_secs());
-                logged = Some(reason);
+                last_reason = Some(reason);
             }
-            thread::sleep(RETRY_PAUSE);
+            self.network.sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn ask(&self, peers: &[Vec<String>], is_waiting: bool) -> Vec<Answer> {
-        let ask_plan = |urls: &Vec<String>| {
-            query_with(&self.options, urls, QUERY_PLAN, Bytes::new(), ANSWER_TIMEOUT)
-        };
-        let mut plans = ask_all(if is_waiting { peers } else { &[] }, ask_plan).into_iter();
-        let members = ask_members_with(&self.options, peers, ANSWER_TIMEOUT).into_iter();
+    async fn answers(&self, peers: &[Vec<String>], is_waiting: bool) -> Vec<Answer> {
+        let mut plans =
+            self.ask(if is_waiting { peers } else { &[] }, QUERY_PLAN).await.into_iter();
+        let members = self.ask(peers, QUERY_MEMBERS).await.into_iter();
         let answer = |known: Option<_>| {
             let planned = plans.next().flatten().map_or(Answer::Silent, Answer::Planned);
             known.map_or(planned, Answer::Member)
@@ -139,88 +163,39 @@ impl Survey {
         members.map(answer).collect()
     }
 
-    /// Whether a member of any cluster dials this address in time.
-    fn is_dialled(
+    /// Sends all peers a query whose answer is a list of members.
+    pub(crate) async fn ask(
         &self,
-        bind: impl Fn(Identity) -> Result<TcpTransport, TcpError>,
-    ) -> Result<bool, TcpError> {
-        let (transport, delay) = (bind(Identity::new(1, 0))?, self.founding_delay);
+        peers: &[Vec<String>],
+        kind: &'static str,
+    ) -> Vec<Option<Cluster>> {
+        let timeout = self.answer_timeout;
+        let query =
+            |urls: &Vec<String>| Query { urls: urls.clone(), kind, payload: Bytes::new(), timeout };
+        let answers = self.network.ask(peers.iter().map(query).collect()).await;
+        answers.into_iter().map(members_in).collect()
+    }
+
+    /// Listens until a member of any cluster dials this address, or the founding delay has passed.
+    async fn listen(&self) -> Result<Diallers, TcpError> {
+        let listener = self.port.listen(Identity::new(1, 0), fixed_answers(Vec::new()))?;
+        let delay = self.founding_delay;
         log::info!(
             target: LOG_TARGET,
             "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
         );
-        let (deadline, waiting) = (after(delay), Arc::new(Waiting::new(Vec::new())));
-        transport.start(waiting.clone())?;
-        while !waiting.is_dialled(&transport) {
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            thread::sleep(POLL_INTERVAL);
+        let deadline = self.network.after(delay);
+        while listener.diallers().is_empty() && self.network.now() < deadline {
+            self.network.sleep(POLL_INTERVAL).await;
         }
-        Ok(true)
+        Ok(listener.diallers())
     }
 }
 
-/// A member without a node. It refuses all peers, and has a fixed answer for some kinds of queries.
-pub(crate) struct Waiting {
-    answers: Vec<(&'static str, Bytes)>,
-    /// The URLs of the members of its own cluster that have dialled, by their ids.
-    diallers: Mutex<BTreeMap<u64, Vec<String>>>,
-}
-
-impl Waiting {
-    pub(crate) const fn new(answers: Vec<(&'static str, Bytes)>) -> Self {
-        Self { answers, diallers: Mutex::new(BTreeMap::new()) }
-    }
-
-    #[cfg(feature = "wal")] // for a rescue
-    pub(crate) fn diallers(&self) -> BTreeMap<u64, Vec<String>> {
-        self.diallers.lock().clone()
-    }
-
-    /// Whether a member of any cluster has dialled this address. The transport itself refuses those that expect another
-    /// cluster or member, and counts that. Queries name neither.
-    pub(crate) fn is_dialled(&self, transport: &TcpTransport) -> bool {
-        let refused = transport.stats().refused;
-        let mismatches = [
-            Refusal::WrongCluster { ours: 0, theirs: 0 },
-            Refusal::WrongMember { expected: 0, actual: 0 },
-        ];
-        !self.diallers.lock().is_empty()
-            || mismatches.iter().any(|refusal| refused.contains_key(refusal.label()))
-    }
-}
-
-impl Handler for Waiting {
-    fn hello(&self, _: u64) -> Bytes {
-        Bytes::new()
-    }
-
-    fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        let mut diallers = self.diallers.lock();
-        if diallers.len() < MAX_PEERS {
-            diallers.insert(peer.id, peer.urls.clone());
-        }
-        Err(Refusal::Busy)
-    }
-
-    fn receive(&self, _: u64, _: Lane, _: Bytes, _: Vec<Bytes>) -> Result<(), FrameFault> {
-        Ok(())
-    }
-
-    fn receive_snapshot(&self, _: u64, _: Bytes, _: u64, _: &mut dyn Read) -> Result<(), Refusal> {
-        Err(Refusal::Busy)
-    }
-
-    fn unreachable(&self, _: u64) {}
-
-    fn refused(&self, _: u64, _: &Refusal) {}
-
-    fn members(&self) -> Option<Bytes> {
-        None
-    }
-
-    fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
-        self.answers.iter().find(|(known, _)| *known == kind).map(|(_, answer)| answer.clone())
+/// Refuses the founder `id` if a cluster expects another member at its address.
+pub(crate) const fn check_expected(id: u64, diallers: &Diallers) -> Result<(), Unwelcome> {
+    match diallers.misdirected {
+        Some((theirs, expected)) if expected != id => Err(Unwelcome::dialled(theirs, expected)),
+        _ => Ok(()),
     }
 }

@@ -7,6 +7,8 @@ use std::{
     process::ExitCode,
 };
 
+use oarlock_admission::setup::DataFault;
+
 use serde::Serialize;
 
 /// The cause of a failure, which decides the exit code of `oarlock`.
@@ -52,8 +54,8 @@ pub(crate) struct Failure {
     help: Option<String>,
     file: Option<PathBuf>,
     offset: Option<u64>,
-    /// Whether the member's own data is damaged or outdated, so that `--self-repair` applies.
-    pub(crate) is_repairable: bool,
+    /// What is wrong with the member's own data, if `--self-repair` may apply.
+    pub(crate) fault: Option<DataFault>,
 }
 
 impl Failure {
@@ -66,7 +68,7 @@ impl Failure {
             help: None,
             file: None,
             offset: None,
-            is_repairable: false,
+            fault: None,
         }
     }
 
@@ -121,7 +123,7 @@ impl Failure {
 
     /// Says whether `--self-repair` applies.
     pub(crate) fn repairable(mut self, is_repairable: bool) -> Self {
-        self.is_repairable = is_repairable;
+        self.fault = is_repairable.then_some(DataFault::Damaged);
         self
     }
 

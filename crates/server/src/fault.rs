@@ -2,9 +2,10 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use oarlock_admission::setup::SetupError;
+use oarlock_admission::setup::{DataFault, SetupError};
 use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, etcd_data};
 use oarlock_grpc::TooFewFiles;
+use oarlock_membership::JoinError;
 use oarlock_raftnode::{
     LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
     bootstrap::{BootError, Remedy, ReplayError, Unwelcome, Verdict},
@@ -58,6 +59,12 @@ impl From<TooFewFiles> for Failure {
 impl From<SetupError> for Failure {
     fn from(error: SetupError) -> Self {
         let (kind, remedy) = match (&error, error.remedy()) {
+            (SetupError::Open { source, dir }, _) => return store(source, dir),
+            (SetupError::Unwelcome(reason), _) => return unwelcome(reason),
+            (SetupError::OtherMembers(error), _) => return join_failure(error),
+            (SetupError::Marker { path, source }, _) => {
+                return io_failure(&error, source).at(path, None);
+            }
             (SetupError::Boot { source, .. }, _) => return boot(source),
             (SetupError::Start(error), _) => return start(error),
             (SetupError::Replay { source, .. }, _) => return replay(source),
@@ -68,7 +75,7 @@ impl From<SetupError> for Failure {
                 let help = "with --self-repair, all members need that flag, and this one in their --initial-cluster";
                 return Self::new(Kind::NotMember, error).help(help).remedy(Remedy::PutBack);
             }
-            (SetupError::NothingToRescue { .. }, _) => {
+            (SetupError::Founders(_) | SetupError::NotAFounder { .. }, _) => {
                 return Self::from_error(Kind::Usage, &error);
             }
             (_, None) => return Self::from_error(Kind::Io, &error),
@@ -76,6 +83,20 @@ impl From<SetupError> for Failure {
             (_, Some(remedy)) => (Kind::NotMember, remedy),
         };
         Self::from_error(kind, &error).remedy(remedy)
+    }
+}
+
+fn join_failure(error: &JoinError) -> Failure {
+    let add =
+        "add the member first (etcdctl member add) and use the --initial-cluster that it prints";
+    match error {
+        JoinError::Initial(_) | JoinError::NotListed { .. } => {
+            Failure::from_error(Kind::Usage, error).help(add)
+        }
+        JoinError::AlreadyStarted { .. } => {
+            Failure::from_error(Kind::NotMember, error).remedy(Remedy::PutBack)
+        }
+        other => Failure::from_error(Kind::NotMember, other).help(add),
     }
 }
 
@@ -269,10 +290,14 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
 
 /// This member was removed from its cluster. The words are etcd's, for which scripts wait.
 pub(crate) fn removed() -> Failure {
-    Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster")
-        .help("its data directory is of no further use and can be deleted; if another member has run at its URL since, \
-             remove that one (etcdctl member remove)")
-        .remedy(Remedy::Join)
+    let help = "move its data directory aside, and delete it only once the cluster is known to have its data. If the \
+                cluster has no majority without the members that have run at such URLs since, start those from their \
+                own directories, or run `oarlock rescue` on a survivor. Otherwise, if another member has run at its \
+                URL since, remove that one (etcdctl member remove)";
+    let mut failure =
+        Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster");
+    failure.fault = Some(DataFault::Removed);
+    failure.help(help).remedy(Remedy::Join)
 }
 
 /// The failure for an objection of the other members. The help names the likely mistake, and then the remedy.
@@ -284,6 +309,11 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it holds writes that this member has served \
              alone, save them with `oarlock snapshot export`"
+        }
+        Unwelcome::Dialled { .. } => {
+            let help = "for a new cluster, remove that member from the old one (etcdctl member remove), or skip this \
+                        check with --founding-delay=0s; the rest of this advice is for staying in the old one";
+            return failure.help(help).remedy(error.remedy());
         }
         Unwelcome::ListedElsewhere { .. } => {
             "to found a cluster, give all founders the same --initial-cluster and --initial-cluster-token"

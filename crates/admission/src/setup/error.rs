@@ -7,9 +7,11 @@ use oarlock_core::StartError;
 use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStoreError;
-use oarlock_membership::{InitialError, Levels, UrlFault};
+use oarlock_membership::{InitialError, JoinError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
 use oarlock_wal::{Error as WalError, snapshot::Error as FileError};
+
+use crate::{SurveyError, markers};
 
 /// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).
 const RETRY: &str = "before another rescue, start this member as usual, or delete the file `rescued` in its directory";
@@ -214,7 +216,7 @@ pub enum SetupError {
         /// The file that records the last rescue. Every other kind of start deletes it.
         marker: PathBuf,
     },
-    /// A file that records a rescue or a repair cannot be read, created or deleted.
+    /// A file that records a rescue or a repair cannot be used, or the directory cannot be written.
     #[error("cannot use {}: {source}; correct that, and retry the call", path.display())]
     Marker {
         /// The file.
@@ -264,9 +266,29 @@ pub enum SetupError {
         /// What forbids the repair.
         reason: String,
     },
+    /// The cluster's members are not those of the server's `--initial-cluster`. `NodeSetup` never returns this.
+    #[doc(hidden)]
+    #[error(transparent)]
+    OtherMembers(JoinError),
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
+
+#[doc(hidden)]
+impl From<markers::FileError> for SetupError {
+    fn from(error: markers::FileError) -> Self {
+        Self::Marker { path: error.path, source: error.source }
+    }
+}
+
+impl From<SurveyError> for SetupError {
+    fn from(error: SurveyError) -> Self {
+        match error {
+            SurveyError::Unwelcome(reason) => Self::Unwelcome(reason),
+            SurveyError::Listen(error) => Self::Listen(error),
+        }
+    }
+}
 
 impl SetupError {
     /// What the operator does about a refusal by the peers, or of the data. `None` if the fault is in the call or in
@@ -279,7 +301,8 @@ impl SetupError {
             Self::Unwelcome(reason) => reason.remedy(),
             Self::InUse { .. } => Remedy::Replace,
             Self::Superseded { .. } | Self::NotRepaired { .. } => Remedy::SaveAndReplace,
-            Self::NotInvited { .. } => Remedy::Join,
+            Self::OtherMembers(JoinError::AlreadyStarted { .. }) => Remedy::PutBack,
+            Self::NotInvited { .. } | Self::OtherMembers(_) => Remedy::Join,
             Self::Level { .. } | Self::Start(StartError::Level { .. }) => Remedy::Upgrade,
             Self::Unreachable(_) | Self::NotAdmitted { .. } | Self::NoCluster { .. } => {
                 Remedy::Wait

@@ -1,41 +1,44 @@
 //! A running member's answers to those that start.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::{Role, Status};
 use oarlock_logstore::LogReader;
 use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_url};
-use oarlock_transport::{QueryError, Refusal};
 use oarlock_wire::levels::LEARNER_LIMITS;
-use parking_lot::Mutex;
 
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
-use super::peers::{QUERY_APPLICATION, json};
+use super::peers::{Asker, QUERY_APPLICATION, as_cluster, as_json, json};
 use super::repair::{Committed, QUERY_HOLDS};
 use super::rescue::{LogEnd, QUERY_LOG_END};
-use super::{Asker, LOG_TARGET};
+use super::{Application, Intent, LOG_TARGET};
+use crate::network::{BoxFuture, Network};
 use crate::survey::QUERY_PLAN;
-
-/// How long a member waits for a read, and then for the addition. The joiner repeats its request.
-const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node through which a [`JoinHandler`] admits members. An error is a reason for the joiner to ask again.
 #[expect(clippy::missing_errors_doc, reason = "the trait's documentation covers all methods")]
-pub trait Sponsor: Send + Sync {
+pub trait Sponsor {
     /// The node's status.
     fn status(&self) -> Result<Status, String>;
+    /// The ids of the members to which it is connected.
+    fn connected(&self) -> Result<Vec<u64>, String>;
     /// The applied members.
     fn cluster(&self) -> Result<Arc<Cluster>, String>;
     /// The limit of learners that the node puts into its changes, if it has one of its own.
     fn max_learners(&self) -> Result<Option<u64>, String>;
     /// Waits until the node has applied all that was committed before the call.
-    fn read_index(&self, timeout: Duration) -> Result<(), String>;
+    fn read_index(&self, timeout: Duration) -> BoxFuture<'_, Result<(), String>>;
     /// Changes the members, and returns them.
-    fn change(&self, request: ChangeRequest, timeout: Duration) -> Result<Arc<Cluster>, String>;
+    fn change(
+        &self,
+        request: ChangeRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Cluster>, String>>;
 }
 
 /// Says why no member may be added or replaced by its own request at present.
@@ -66,14 +69,14 @@ impl fmt::Debug for JoinRules {
 
 /// Answers joiners and survivors, on the transport's threads.
 pub struct JoinHandler {
-    node: OnceLock<Box<dyn Sponsor>>,
     /// Which joiners it admits.
     pub rules: JoinRules,
-    asker: Asker,
+    application: Option<Application>,
+    answer_timeout: Duration,
     cluster_id: u64,
     id: u64,
     log: Arc<dyn LogReader>,
-    replacing: Mutex<()>,
+    is_replacing: AtomicBool,
 }
 
 impl fmt::Debug for JoinHandler {
@@ -87,91 +90,124 @@ impl JoinHandler {
     #[must_use]
     pub fn new(
         rules: JoinRules,
-        asker: Asker,
+        intent: &Intent,
         recovered: &Recovered,
         log: Arc<dyn LogReader>,
     ) -> Self {
-        let (cluster_id, id) = (recovered.cluster.id(), recovered.id);
-        Self { node: OnceLock::new(), rules, asker, cluster_id, id, log, replacing: Mutex::new(()) }
+        Self {
+            rules,
+            application: intent.application.clone(),
+            answer_timeout: intent.answer_timeout,
+            cluster_id: recovered.cluster.id(),
+            id: recovered.id,
+            log,
+            is_replacing: AtomicBool::new(false),
+        }
     }
 
-    /// Admits members through `node` from now on. The node owns the handler, so `node` must not keep it running.
-    pub fn serve(&self, node: Box<dyn Sponsor>) {
-        self.node.get_or_init(|| node);
-    }
-
-    /// The answer to a query; `None` if it is of another kind, or has no answer here.
-    #[must_use]
-    pub fn answer(&self, kind: &str, payload: &[u8]) -> Option<Bytes> {
+    /// The answer of `node` to a query; `None` if it is of another kind, or has no answer here.
+    pub async fn answer(
+        &self,
+        node: &dyn Sponsor,
+        network: &dyn Network,
+        kind: &str,
+        payload: &[u8],
+    ) -> Option<Bytes> {
+        let asker = Asker { network, timeout: self.answer_timeout };
+        let call = Call { handler: self, node, asker };
         match kind {
             QUERY_JOIN => {
                 let request = serde_json::from_slice(payload).ok()?;
-                Some(json(&self.admit(&request).unwrap_or_else(JoinAnswer::Later)))
+                Some(json(&call.admit(&request).await.unwrap_or_else(JoinAnswer::Later)))
             }
             QUERY_ACKNOWLEDGED => {
-                Some(json(&self.remembers(serde_json::from_slice(payload).ok()?)))
+                Some(json(&call.remembers(serde_json::from_slice(payload).ok()?).await))
             }
             QUERY_HOLDS => {
                 let entry: Committed = serde_json::from_slice(payload).ok()?;
-                self.node().ok()?.read_index(STEP_TIMEOUT).ok()?;
+                node.read_index(call.step_timeout()).await.ok()?;
                 Some(json(&entry.is_in(&*self.log)?))
             }
-            QUERY_APPLICATION => self.asker.application.as_ref().map(json),
+            QUERY_APPLICATION => self.application.as_ref().map(json),
             QUERY_LOG_END => Some(json(&LogEnd::of(self.cluster_id, self.id, &*self.log)?)),
             _ => None,
         }
     }
+}
 
-    fn node(&self) -> Result<&dyn Sponsor, String> {
-        self.node.get().map(Box::as_ref).ok_or_else(|| "it does not run".into())
+/// The right to replace a member, which one call has at a time.
+struct ReplacementPermit<'a>(&'a AtomicBool);
+
+impl<'a> ReplacementPermit<'a> {
+    fn take(is_taken: &'a AtomicBool) -> Option<Self> {
+        if is_taken.swap(true, Ordering::Acquire) { None } else { Some(Self(is_taken)) }
+    }
+}
+
+impl Drop for ReplacementPermit<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+/// The work for one query.
+struct Call<'a> {
+    handler: &'a JoinHandler,
+    node: &'a dyn Sponsor,
+    asker: Asker<'a>,
+}
+
+impl Call<'_> {
+    /// How long a read or a change may take. A replacement has three of them, and the joiner waits for four.
+    fn step_timeout(&self) -> Duration {
+        self.asker.timeout / 2
     }
 
     /// Whether the member `id` has acknowledged anything; `None` unless this member leads, and a majority confirms
     /// that.
-    fn remembers(&self, id: u64) -> Option<bool> {
-        let node = self.node().ok()?;
-        let lead = || node.status().ok().filter(|status| status.role == Role::Leader);
+    async fn remembers(&self, id: u64) -> Option<bool> {
+        let lead = || self.node.status().ok().filter(|status| status.role == Role::Leader);
         lead()?;
-        node.read_index(STEP_TIMEOUT).ok()?;
+        self.node.read_index(self.step_timeout()).await.ok()?;
         Some(lead()?.peers.iter().any(|peer| peer.id == id && peer.matched > 0))
     }
 
     /// Whether the member at `url` has run; `None` if there is none. A learner acknowledges its snapshot long before it
     /// publishes its name, and the leader would refuse an empty directory under its id.
-    fn has_run(&self, url: &str, leader: u64) -> Result<Option<bool>, String> {
-        let cluster = self.node()?.cluster()?;
+    async fn has_run(&self, url: &str, leader: u64) -> Result<Option<bool>, String> {
+        let cluster = self.node.cluster()?;
         let Some(member) = cluster.member_by_peer_url(url) else { return Ok(None) };
         if member.is_started() || !member.is_learner {
             return Ok(Some(member.is_started()));
         }
-        let ask = |url: &String| match self.asker.query(url, QUERY_ACKNOWLEDGED, json(&member.id)) {
-            Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Some(false), // an earlier release
-            answer => serde_json::from_slice(&answer.ok()?).ok(),
-        };
-        let is_remembered = match leader == self.id {
-            true => self.remembers(member.id),
-            false => {
-                cluster.member(leader).and_then(|leader| leader.peer_urls.iter().find_map(ask))
-            }
+        let is_remembered = if leader == self.handler.id {
+            self.remembers(member.id).await
+        } else {
+            let urls = cluster.member(leader).map_or(&[][..], |leader| &leader.peer_urls);
+            let replies = self.asker.ask_each(urls, QUERY_ACKNOWLEDGED, json(&member.id)).await;
+            replies.into_iter().find_map(|reply| match reply {
+                Ok(None) => Some(false), // an earlier release
+                reply => as_json(reply).ok()?,
+            })
         };
         Ok(Some(is_remembered.ok_or("no leader confirms that this member has never run")?))
     }
 
-    fn admit(&self, request: &JoinRequest) -> Result<JoinAnswer, String> {
-        let node = self.node()?;
+    async fn admit(&self, request: &JoinRequest) -> Result<JoinAnswer, String> {
+        let node = self.node;
         // A refusal must not rest on an outdated list. A listed member needs no leader: that may take its vote.
         // But in the middle of a replay, the list may have a member that has run or been removed since.
         let status = node.status()?;
-        let (mut cluster, mut has_run) =
-            (node.cluster()?, self.has_run(&request.url, status.leader)?);
+        let mut cluster = node.cluster()?;
+        let mut has_run = self.has_run(&request.url, status.leader).await?;
         if status.applied < status.commit || has_run != Some(false) {
-            node.read_index(STEP_TIMEOUT)?;
+            node.read_index(self.step_timeout()).await?;
             cluster = node.cluster()?; // first: a replacement names these members, and fails if they have changed since
-            has_run = self.has_run(&request.url, status.leader)?;
+            has_run = self.has_run(&request.url, status.leader).await?;
         }
         let needed = node.status()?.levels.in_log;
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
-        let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.rules;
+        let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
         let is_listed = urls.iter().all(|url| listed.iter().any(|it| same_url(it, url)));
         let may_replace = *replaces && request.replace && (is_listed || *is_open && *has_tls);
         match has_run {
@@ -182,48 +218,51 @@ impl JoinHandler {
             }
             Some(false) => Ok(JoinAnswer::Listed),
             Some(true) => {
-                let _one = self.replacing.try_lock().ok_or("another member is being replaced")?;
-                self.replace(&urls, &cluster)
+                let _permit = ReplacementPermit::take(&self.handler.is_replacing)
+                    .ok_or("another member is being replaced")?;
+                self.replace(&urls, &cluster).await
             }
-            None => self.add(&urls, &cluster),
+            None => self.add(&urls, &cluster).await,
         }
     }
 
-    fn change(&self, request: ChangeRequest) -> Result<Arc<Cluster>, String> {
-        match self.rules.veto.as_ref().and_then(|veto| veto()) {
+    async fn change(&self, request: ChangeRequest) -> Result<Arc<Cluster>, String> {
+        match self.handler.rules.veto.as_ref().and_then(|veto| veto()) {
             Some(reason) => Err(reason),
-            None => self.node()?.change(request, STEP_TIMEOUT),
+            None => self.node.change(request, self.step_timeout()).await,
         }
     }
 
-    fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
-        self.change(ChangeRequest::add_future_voter(new_member(urls, cluster)))
-            .map(|_| JoinAnswer::Listed)
+    async fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
+        self.change(ChangeRequest::add_future_voter(self.new_member(urls, cluster))).await?;
+        Ok(JoinAnswer::Listed)
+    }
+
+    fn new_member(&self, urls: &[String], cluster: &Cluster) -> Member {
+        cluster.new_member(urls, self.asker.network.unix_time().as_secs())
     }
 
     /// Replaces the member that has run at the first of `urls` (M16). A majority has just confirmed `cluster`.
-    fn replace(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
-        let (url, links) = (&urls[0], self.node()?.status()?.links);
-        let runs = |member: &Member| {
-            let mut connected = links.iter().filter(|link| link.connected_ms.is_some());
-            member.id == self.id || connected.any(|link| link.id == member.id)
-        };
+    async fn replace(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
+        let (url, connected) = (&urls[0], self.node.connected()?);
+        let runs = |member: &Member| member.id == self.handler.id || connected.contains(&member.id);
         // Only a process without a member answers this query. With TLS, its certificate has to fit the URL.
-        let is_waiting = matches!(self.asker.cluster(url, QUERY_PLAN), Ok(Some(_)));
-        let limit = self.node()?.max_learners()?.unwrap_or(cluster.max_learners());
+        let plan = as_cluster(self.asker.ask(url, QUERY_PLAN, Bytes::new()).await);
+        let is_waiting = matches!(plan, Ok(Some(_)));
+        let limit = self.node.max_learners()?.unwrap_or(cluster.max_learners());
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
         let removal = Change::Remove(old);
         let changed = match is_voter {
-            true => self.change(ChangeRequest::new(removal).expecting(cluster))?, // M5
+            true => self.change(ChangeRequest::new(removal).expecting(cluster)).await?, // M5
             false => {
                 // In one change, because after the removal alone, a repeated request would add a voter.
-                let both = vec![removal, Change::AddLearner(new_member(urls, &rest))];
-                self.change(ChangeRequest::joint(both).expecting(cluster))?
+                let both = vec![removal, Change::AddLearner(self.new_member(urls, &rest))];
+                self.change(ChangeRequest::joint(both).expecting(cluster)).await?
             }
         };
         log::warn!(target: LOG_TARGET, "member {old:x} has lost its data, and is replaced by a new member at {url}");
-        if is_voter { self.add(urls, &changed) } else { Ok(JoinAnswer::Listed) }
+        if is_voter { self.add(urls, &changed).await } else { Ok(JoinAnswer::Listed) }
     }
 }
 
@@ -282,9 +321,4 @@ fn check_room(cluster: &Cluster, limit: u64) -> Result<(), String> {
         return Err(format!("its `max_learners` needs library level {LEARNER_LIMITS}"));
     }
     Ok(())
-}
-
-fn new_member(urls: &[String], cluster: &Cluster) -> Member {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    cluster.new_member(urls, now.as_secs())
 }

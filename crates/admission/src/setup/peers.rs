@@ -1,111 +1,143 @@
-//! The questions of a member that does not run yet, and the name by which it tells its application from others (M17).
+//! Sends the queries of a starting member, and checks that its peers run the same application (M17).
 
-use std::thread;
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_membership::Cluster;
-use oarlock_transport::{QueryError, Refusal, TcpOptions, query_with};
+use oarlock_core::StartError;
+use oarlock_membership::{Cluster, Levels};
+use oarlock_transport::{QueryError, Refusal};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use super::SetupError;
+use super::{Application, Intent, SetupError};
+use crate::network::{Network, PeerPort, Query};
 
 pub(super) const QUERY_APPLICATION: &str = "oarlock.application";
 
-/// How long a peer may take for an answer that needs no majority.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The application of a program.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Application {
-    /// Its name.
-    pub name: String,
-    /// The highest machine level of the program, whatever its configuration allows.
-    pub level: u32,
+/// The result of a query. It is `Ok(None)` if the peer runs and has no answer, as an earlier release has none for a
+/// later query.
+pub(super) type Reply<T = Bytes> = Result<Option<T>, QueryError>;
+
+/// A member that does not run yet. Its methods are the questions of a start.
+pub(super) struct StartingMember<'a> {
+    pub(super) intent: Intent,
+    pub(super) asker: Asker<'a>,
+    pub(super) port: &'a dyn PeerPort,
+    /// Whether it has asked to replace the member that has run at its URL.
+    pub(super) is_replacement: Cell<bool>,
 }
 
-/// Sends a member's queries.
-#[derive(Clone, Debug)]
-pub struct Asker {
-    /// The certificates and timeouts of its connections.
-    pub options: TcpOptions,
-    /// Its application, if that has a name.
-    pub application: Option<Application>,
+/// Sends queries, each with the same timeout.
+#[derive(Clone, Copy)]
+pub(super) struct Asker<'a> {
+    pub(super) network: &'a dyn Network,
+    pub(super) timeout: Duration,
 }
 
-impl Asker {
-    /// Fails if one of the peers runs another application.
-    ///
-    /// # Errors
-    /// [`SetupError::OtherApplication`].
-    pub fn check_applications(&self, peers: &[String]) -> Result<(), SetupError> {
-        self.ask_fellows(peers, |_| Ok(())).map(drop)
+impl Asker<'_> {
+    /// An asker for queries whose answers need a majority.
+    pub(super) fn patient(self) -> Self {
+        Self { timeout: 2 * self.timeout, ..self }
     }
 
-    pub(super) fn query(&self, url: &str, kind: &str, payload: Bytes) -> Result<Bytes, QueryError> {
-        query_with(&self.options, &[url.to_owned()], kind, payload, ANSWER_TIMEOUT)
-    }
-
-    /// `None` if the peer runs and has no answer, as an earlier release has none for a later query.
-    fn ask(&self, url: &str, kind: &str) -> Result<Option<Bytes>, QueryError> {
-        match self.query(url, kind, Bytes::new()) {
+    /// Asks at all URLs at the same time.
+    pub(super) async fn ask_each(
+        self,
+        urls: &[String],
+        kind: &'static str,
+        payload: Bytes,
+    ) -> Vec<Reply> {
+        let query = |url: &String| Query {
+            urls: vec![url.clone()],
+            kind,
+            payload: payload.clone(),
+            timeout: self.timeout,
+        };
+        let answers = self.network.ask(urls.iter().map(query).collect()).await;
+        let reply = |answer: Result<Bytes, QueryError>| match answer {
             Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(None),
             answer => answer.map(Some),
-        }
+        };
+        answers.into_iter().map(reply).collect()
     }
 
-    pub(super) fn json<T: DeserializeOwned>(
-        &self,
-        url: &str,
-        kind: &str,
-    ) -> Result<Option<T>, QueryError> {
-        Ok(self.ask(url, kind)?.and_then(|answer| serde_json::from_slice(&answer).ok()))
+    pub(super) async fn ask(self, url: &str, kind: &'static str, payload: Bytes) -> Reply {
+        self.ask_each(&[url.to_owned()], kind, payload).await.pop().unwrap_or(Ok(None))
     }
 
-    pub(super) fn cluster(&self, url: &str, kind: &str) -> Result<Option<Cluster>, QueryError> {
-        Ok(self.ask(url, kind)?.and_then(|answer| Cluster::decode(&answer).ok()))
+    /// Asks at the URLs whose `earlier` reply `calls_for` it, so that a silent peer costs one timeout only. The result
+    /// has `Ok(None)` for the other URLs.
+    pub(super) async fn follow_up<T>(
+        self,
+        urls: &[String],
+        earlier: &[T],
+        calls_for: impl Fn(&T) -> bool,
+        kind: &'static str,
+    ) -> Vec<Reply> {
+        let chosen = urls.iter().zip(earlier).filter(|(_, reply)| calls_for(reply));
+        let chosen: Vec<_> = chosen.map(|(url, _)| url.clone()).collect();
+        let mut replies = self.ask_each(&chosen, kind, Bytes::new()).await.into_iter();
+        let reply_after = |earlier| if calls_for(earlier) { replies.next() } else { None };
+        earlier.iter().map(reply_after).map(|reply| reply.unwrap_or(Ok(None))).collect()
     }
 
-    /// Calls `ask` for all peers at the same time, and fails if one of them runs another application. A peer whose
-    /// name could not be asked for counts as silent.
-    pub(super) fn ask_fellows<T: Send>(
-        &self,
-        peers: &[String],
-        ask: impl Fn(&str) -> Result<T, QueryError> + Sync,
-    ) -> Result<Vec<Result<T, QueryError>>, SetupError> {
-        let ask = |url: &str| Ok((ask(url)?, self.check_application(url)?));
-        let checked = in_parallel(peers, ask).into_iter().map(|answer| match answer {
-            Ok((answer, fits)) => fits.map(|()| Ok(answer)),
-            Err(silence) => Ok(Err(silence)),
-        });
-        checked.collect()
-    }
-
-    fn check_application(&self, url: &str) -> Result<Result<(), SetupError>, QueryError> {
-        let Some(ours) = &self.application else { return Ok(Ok(())) };
-        Ok(match self.json::<Application>(url, QUERY_APPLICATION)? {
-            // A new version may have a new name.
-            Some(theirs) if theirs.level == ours.level && theirs.name != ours.name => {
-                let (url, ours, theirs) = (url.to_owned(), ours.name.clone(), theirs.name);
-                Err(SetupError::OtherApplication { url, ours, theirs })
-            }
-            _ => Ok(()),
-        })
+    /// Waits between two rounds of questions.
+    pub(super) async fn pause(self) {
+        self.network.sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Asks each peer on a thread of its own, or on this one if none can be started.
-pub(super) fn in_parallel<T: Send>(peers: &[String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
-    let ask = &ask;
-    thread::scope(|scope| {
-        let named = || thread::Builder::new().name("oarlock-ask".into());
-        let asking: Vec<_> =
-            peers.iter().map(|url| named().spawn_scoped(scope, move || ask(url))).collect();
-        let answers = asking.into_iter().map(|asking| asking.ok()?.join().ok());
-        answers.zip(peers).map(|(answer, url)| answer.unwrap_or_else(|| ask(url))).collect()
-    })
+impl StartingMember<'_> {
+    /// The time at which a question ends that may take `default`.
+    pub(super) fn deadline(&self, default: Duration) -> Duration {
+        self.asker.network.after(self.intent.timeout.unwrap_or(default))
+    }
+
+    pub(super) fn has_passed(&self, deadline: Duration) -> bool {
+        self.asker.network.now() >= deadline
+    }
+
+    /// Checks that the program reads data of these levels.
+    pub(super) fn check_reads(&self, needed: Levels) -> Result<(), SetupError> {
+        let reads = self.intent.reads;
+        if reads.covers(needed) { Ok(()) } else { Err(StartError::Level { needed, reads }.into()) }
+    }
+
+    /// Fails if one of the peers that have given these `answers` runs another application. A peer whose name cannot be
+    /// asked for counts as silent afterwards.
+    pub(super) async fn check_applications<T>(
+        &self,
+        peers: &[String],
+        answers: &mut [Result<T, QueryError>],
+    ) -> Result<(), SetupError> {
+        let Some(ours) = &self.intent.application else { return Ok(()) };
+        let names = self.asker.follow_up(peers, answers, Result::is_ok, QUERY_APPLICATION).await;
+        for ((url, answer), name) in peers.iter().zip(answers).zip(names) {
+            match as_json::<Application>(name) {
+                // A new version may have a new name.
+                Ok(Some(theirs)) if theirs.level == ours.level && theirs.name != ours.name => {
+                    let (url, ours, theirs) = (url.clone(), ours.name.clone(), theirs.name);
+                    return Err(SetupError::OtherApplication { url, ours, theirs });
+                }
+                Ok(_) => {}
+                Err(silence) => *answer = Err(silence),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decodes a reply. One that cannot be read counts as no answer.
+pub(super) fn as_json<T: DeserializeOwned>(reply: Reply) -> Reply<T> {
+    Ok(reply?.and_then(|answer| serde_json::from_slice(&answer).ok()))
+}
+
+/// As [`as_json`], for a list of members.
+pub(super) fn as_cluster(reply: Reply) -> Reply<Cluster> {
+    Ok(reply?.and_then(|answer| Cluster::decode(&answer).ok()))
 }
 
 pub(super) fn json(value: &impl Serialize) -> Bytes {

@@ -1,31 +1,15 @@
-//! A member with damaged or outdated data has itself replaced, and sets that data aside (M22).
-//!
-//! The steps, each of which may be interrupted:
-//!
-//! 1. The peers confirm that the directory is that of a present member, and that they have its last committed entry, if
-//!    that can be read. The file `repairing` records it.
-//! 2. The peers remove that member, and add a new one at its URL (M16).
-//! 3. The data moves to [`SET_ASIDE`], and `repairing` is deleted. The directory is then that of a joiner.
+//! The questions of a member that has itself replaced, because it cannot use its data (M22).
 
-use std::ffi::OsStr;
-use std::fmt::Display;
-use std::fs;
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-
-use oarlock_core::bootstrap::Recovered;
+use oarlock_core::bootstrap::inspect;
 use oarlock_logstore::{LogReader, LogStore, WalView};
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
-use super::files::{self, at, sync_name};
-use super::peers::json;
-use super::start::Fit;
-use super::{Applicant, LOG_TARGET, SetupError};
-
-/// The directory, within each [`DataDir`], that gets the data. Nothing here ever deletes it.
-pub const SET_ASIDE: &str = "set-aside";
+use super::join::later;
+use super::peers::{StartingMember, as_json, json};
+use super::rounds::{DEFAULT_TIMEOUT, Rounds};
+use super::{DataFault, Disk, LOG_TARGET, SetupError};
+use crate::markers::{Confirmation, Owner};
 
 /// Asks whether the cluster has a [`Committed`] entry. A member answers after a read index.
 pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
@@ -65,227 +49,162 @@ impl Committed {
     }
 }
 
-/// Whose a directory is. A damaged log cannot tell.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Owner {
-    cluster: u64,
-    member: u64,
-    birth: u64,
-    /// The number of its rescues, which may have kept the cluster's id.
-    rescues: u64,
+/// What a directory says about its member, for the peers to confirm.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    fault: DataFault,
+    /// The message of the error that has led to the repair.
+    damage: String,
+    owner: Owner,
+    /// The confirmation after which the member has asked for its own removal.
+    confirmed: Option<Confirmation>,
+    /// The last committed entry, if the log can be read.
+    committed: Option<Committed>,
+    /// The history id and the member's peer URLs, if the data is intact.
+    intact: Option<(History, Vec<String>)>,
 }
 
-/// The cluster that has confirmed the owner. A later rescue changes it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Confirmation {
-    cluster: u64,
-    epoch: u64,
+/// Whether a peer's report confirms a [`Claim`].
+#[derive(Debug, PartialEq)]
+enum Fit {
+    Yes,
+    /// The peer may still replay its log.
+    NotYet,
+    No,
 }
 
-/// A directory that holds data of a member, and may be the root of a volume.
-#[derive(Debug)]
-pub struct DataDir {
-    /// The directory.
-    pub path: PathBuf,
-    /// Whether the entry with this name is data of the member.
-    pub is_data: fn(&OsStr) -> bool,
-}
-
-/// The repair of one member.
-#[derive(Debug)]
-pub struct Repair {
-    /// The files that name the [`Owner`]. A directory of the log has one too, because either disk may be lost.
-    owners: Vec<PathBuf>,
-    confirmation: PathBuf,
-    dirs: Vec<DataDir>,
-}
-
-impl Repair {
-    /// For the member whose snapshots are below `member_dir`. `main` contains that directory, or is it.
-    #[must_use]
-    pub fn new(member_dir: &Path, main: DataDir, log: Option<DataDir>) -> Self {
-        let homes = [member_dir].into_iter().chain(log.iter().map(|dir| &*dir.path));
-        let (owners, confirmation) =
-            (homes.map(|dir| dir.join("owner")).collect(), main.path.join("repairing"));
-        Self { owners, confirmation, dirs: [main].into_iter().chain(log).collect() }
-    }
-
-    /// Records whose the directory is. Call it after each boot.
-    ///
-    /// # Errors
-    /// The directory cannot be written.
-    pub fn record_owner(&self, recovered: &Recovered) -> Result<(), SetupError> {
-        let owner = Owner {
-            cluster: recovered.cluster.id(),
-            member: recovered.id,
-            birth: recovered.birth,
-            rescues: recovered.rescue_epoch,
+impl StartingMember<'_> {
+    /// Waits until a member with a majority confirms the claim. The cluster does not change.
+    pub(super) async fn confirm_owner(&self, claim: &Claim) -> Result<Confirmation, SetupError> {
+        let deadline = match claim.fault {
+            DataFault::Damaged => {
+                let (damage, id) = (&claim.damage, claim.owner.member);
+                log::warn!(
+                    target: LOG_TARGET,
+                    "{damage}; member {id:x} repairs itself, once a majority runs without it"
+                );
+                self.deadline(DEFAULT_TIMEOUT)
+            }
+            // Most removals are meant, and their members have to end soon.
+            DataFault::Removed => self.short_deadline(),
         };
-        self.owners.iter().try_for_each(|path| files::write(path, &owner))
+        let confirm = async |url: &str, theirs: &Cluster| self.confirm(claim, url, theirs).await;
+        let confirmed = Rounds::begin(self, None, deadline)?.until_granted(confirm).await;
+        confirmed.map_err(|error| claim.explain(error))
     }
 
-    /// Whether a repair was interrupted, and may have removed the member.
-    #[must_use]
-    pub fn is_begun(&self) -> bool {
-        self.confirmation.exists()
+    /// Waits until a member that confirms the claim has added a new member in the owner's place.
+    pub(super) async fn replace_owner(&self, claim: &Claim) -> Result<(), SetupError> {
+        let replace = async |url: &str, theirs: &Cluster| {
+            self.confirm(claim, url, theirs).await?;
+            self.request_join(url, true).await.map(drop)
+        };
+        let rounds = Rounds::begin(self, None, self.deadline(DEFAULT_TIMEOUT))?;
+        rounds.until_granted(replace).await.map_err(|error| claim.explain(error))
     }
 
-    /// Gives up an interrupted repair, because the operator has mended the data meanwhile.
-    ///
-    /// # Errors
-    /// The directory cannot be written.
-    pub fn cancel(&self) -> Result<(), SetupError> {
-        files::remove(&self.confirmation)
-    }
-
-    /// Finishes a repair that was interrupted while it moved the data, and returns whether there was one. Call it
-    /// before the data is looked at.
-    ///
-    /// # Errors
-    /// The data cannot be moved.
-    pub fn resume(&self) -> Result<bool, SetupError> {
-        if self.is_begun() && self.earlier().is_some() {
-            self.set_aside().map(|()| true)
-        } else {
-            Ok(false)
-        }
-    }
-
-    /// Has the member replaced by one of the `others`, because of this `damage`, and then sets its data aside.
-    ///
-    /// # Errors
-    /// [`SetupError::NotRepaired`], or why no peer has replaced the member in time. The data is where it was.
-    pub fn run(
+    /// Checks the claim with the member at `url`, which has reported the cluster `theirs`.
+    async fn confirm(
         &self,
-        applicant: &Applicant<'_>,
-        others: &[String],
-        damage: &dyn Display,
-    ) -> Result<(), SetupError> {
-        let refused = |reason: &str| SetupError::NotRepaired {
-            damage: damage.to_string(),
-            reason: reason.into(),
+        claim: &Claim,
+        url: &str,
+        theirs: &Cluster,
+    ) -> Result<Confirmation, SetupError> {
+        let check = |theirs: &Cluster| match claim.fit(theirs, &self.intent.url()) {
+            Fit::Yes => Ok(Confirmation { cluster: theirs.id(), epoch: theirs.epoch() }),
+            Fit::NotYet => Err(later(url, &"it does not know this data directory yet")),
+            Fit::No => Err(SetupError::InUse { url: self.intent.url() }),
         };
-        if let Some(earlier) = self.earlier() {
-            let earlier = earlier.display();
-            return Err(refused(&format!(
-                "{earlier} holds the data of an earlier repair: check the disk, and delete that"
-            )));
-        }
-        let owners = self.owners.iter().filter_map(|path| files::read::<Owner>(path).transpose());
-        let owners = owners.collect::<Result<Vec<_>, _>>()?;
-        let Some(&owner) = owners.first().filter(|first| owners.iter().all(|it| it == *first))
-        else {
-            return Err(refused(
-                "nothing shows whose the data is: it has not run with self-repair, or is mixed",
-            ));
-        };
-        if others.is_empty() {
-            return Err(refused("it knows no other member"));
-        }
-        let id = owner.member;
-        log::warn!(target: LOG_TARGET, "{damage}; member {id:x} repairs itself, once a majority runs without it");
-        let read =
-            |log: WalView| Committed::at(&*log.reader(), log.state().ok()?.hard_state.commit);
-        let committed = WalView::open(&applicant.dir).ok().and_then(read);
-        let is_held = || {
-            let Some(committed) = committed else { return Some(true) };
-            let ask = |url: &String| applicant.asker.query(url, QUERY_HOLDS, json(&committed)).ok();
-            others.iter().filter_map(ask).find_map(|answer| serde_json::from_slice(&answer).ok())
-        };
-        let screen = |theirs: &Cluster| {
-            let fit = owner.fit(theirs, &applicant.url(), files::read(&self.confirmation)?);
-            if matches!(fit, Fit::Yes) {
-                match is_held() {
-                    Some(true) => {}
-                    Some(false) => {
-                        return Err(refused(
-                            "it has committed entries that the others lack: save them",
-                        ));
-                    }
-                    None => return Ok(Fit::NotYet),
-                }
-                self.dirs.iter().try_for_each(|dir| at(&dir.path, create_dir(&dir.path)))?; // a disk may be new
-                files::write(
-                    &self.confirmation,
-                    &Confirmation { cluster: theirs.id(), epoch: theirs.epoch() },
-                )?;
-            }
-            Ok(fit)
-        };
-        match applicant.enter(others, None, &screen) {
-            Ok(_) => self.set_aside(),
-            Err(SetupError::InUse { .. }) => Err(refused(
-                "it was removed or left out of a rescue, the data is another member's, or the others replace nobody",
+        let confirmation = check(theirs)?;
+        let Some(committed) = claim.committed else { return Ok(confirmation) };
+        match as_json(self.asker.patient().ask(url, QUERY_HOLDS, json(&committed)).await) {
+            // The member has made a read index for its answer, so its list is current now.
+            Ok(Some(true)) => check(&self.members_of(url).await?),
+            Ok(Some(false)) => Err(refusal(
+                &claim.damage,
+                "it has committed entries that the others lack: save them",
             )),
-            Err(error) => Err(error),
+            _ => Err(later(url, &"no majority confirms that it has this member's entries")),
         }
-    }
-
-    fn earlier(&self) -> Option<PathBuf> {
-        self.dirs
-            .iter()
-            .map(|dir| dir.path.join(SET_ASIDE))
-            .find(|aside| aside.symlink_metadata().is_ok())
-    }
-
-    fn set_aside(&self) -> Result<(), SetupError> {
-        for dir in &self.dirs {
-            at(&dir.path, dir.set_aside())?;
-        }
-        files::remove(&self.confirmation)?;
-        log::warn!(
-            target: LOG_TARGET,
-            "the data of the replaced member is in {}: delete it once the cause is known, or no further repair is made",
-            self.earlier().unwrap_or_default().display()
-        );
-        Ok(())
     }
 }
 
-impl Owner {
-    /// Whether a peer's report shows that this is the directory of the member at `url`, or was so at the confirmation.
-    fn fit(self, theirs: &Cluster, url: &str, confirmed: Option<Confirmation>) -> Fit {
-        let listed = theirs.member_by_peer_url(url).filter(|listed| listed.id == self.member);
-        match (confirmed, listed, theirs.birth(self.member)) {
-            _ if theirs.id() != self.cluster => Fit::No,
+impl Claim {
+    pub(super) fn read(disk: &Disk, fault: DataFault, damage: &str) -> Result<Self, SetupError> {
+        let markers = disk.markers();
+        let Some(owner) = markers.owner()? else {
+            let reason =
+                "nothing shows whose the data is: it has not run with self-repair, or is mixed";
+            return Err(refusal(damage, reason));
+        };
+        let log = disk.log.clone().open_read_only().ok();
+        let committed =
+            |log: &WalView| Committed::at(&*log.reader(), log.state().ok()?.hard_state.commit);
+        let intact = |log: &WalView| {
+            let recovered = inspect(log, &*log.snapshots()).ok()?;
+            Some((recovered.history().history?, recovered.identity().urls))
+        };
+        Ok(Self {
+            fault,
+            damage: damage.to_owned(),
+            owner,
+            confirmed: markers.confirmation()?,
+            committed: log.as_ref().and_then(committed),
+            intact: log.as_ref().and_then(intact),
+        })
+    }
+
+    pub(super) fn confirmed_by(self, confirmed: Option<Confirmation>) -> Self {
+        Self { confirmed, ..self }
+    }
+
+    /// Whether a peer's report shows that this is the directory of the member at `url`, or was so at the confirmation,
+    /// or is that of its predecessor.
+    fn fit(&self, theirs: &Cluster, url: &str) -> Fit {
+        let owner = self.owner;
+        let yes_if = |fits| if fits { Fit::Yes } else { Fit::No };
+        let listed = theirs.member_by_peer_url(url).filter(|listed| listed.id == owner.member);
+        match (self.confirmed, listed, theirs.birth(owner.member)) {
+            _ if theirs.id() != owner.cluster => Fit::No,
             // The peer replays its log, or is one of those that the rescue has left out.
-            _ if theirs.epoch() < self.rescues => Fit::NotYet,
-            (_, Some(_), Some(birth)) => {
-                if birth == self.birth {
-                    Fit::Yes
-                } else {
-                    Fit::No
-                }
+            _ if theirs.epoch() < owner.rescues => Fit::NotYet,
+            (None, ..) if theirs.is_removed(owner.member) => {
+                yes_if(self.has_successor(theirs, url))
             }
+            // The peer has yet to apply the removal, which a repair must not undo.
+            (None, ..) if self.fault == DataFault::Removed => Fit::NotYet,
+            (_, Some(_), Some(birth)) => yes_if(birth == owner.birth),
             (Some(then), ..) if theirs.epoch() > then.epoch => Fit::No,
             (Some(then), ..) if theirs.epoch() == then.epoch => Fit::Yes,
-            (None, ..) if theirs.is_removed(self.member) => Fit::No,
             // A learner that was still catching up has published nothing.
             (None, Some(listed), None) if listed.is_learner => Fit::Yes,
-            (None, None, Some(_)) if theirs.member(self.member).is_some() => Fit::No,
+            (None, None, Some(_)) if theirs.member(owner.member).is_some() => Fit::No,
             _ => Fit::NotYet,
         }
     }
-}
 
-impl DataDir {
-    fn set_aside(&self) -> io::Result<()> {
-        let aside = self.path.join(SET_ASIDE);
-        create_dir(&aside)?;
-        let names = fs::read_dir(&self.path)?
-            .map(|entry| Ok(entry?.file_name()))
-            .collect::<io::Result<Vec<_>>>()?;
-        for name in names.iter().filter(|name| *name != SET_ASIDE && (self.is_data)(name)) {
-            fs::rename(self.path.join(name), aside.join(name))?;
+    /// Whether another member has taken the removed owner's `url`, as after a start without the volume. A rescue also
+    /// removes members, but it begins another history.
+    fn has_successor(&self, theirs: &Cluster, url: &str) -> bool {
+        let Some((history, urls)) = &self.intact else { return false };
+        self.committed.is_some()
+            && theirs.history() == Some(*history)
+            && urls.iter().any(|own| same_url(own, url))
+            && theirs.member_by_peer_url(url).is_some()
+    }
+
+    /// Words the refusal by all members as that of a repair.
+    fn explain(&self, error: SetupError) -> SetupError {
+        let reason = "it was removed or left out of a rescue, the data is another member's, or the others replace nobody";
+        match error {
+            SetupError::InUse { .. } => refusal(&self.damage, reason),
+            other => other,
         }
-        fs::File::open(&aside)?.sync_all()?;
-        sync_name(&aside)
     }
 }
 
-fn create_dir(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    sync_name(path)
+fn refusal(damage: &str, reason: &str) -> SetupError {
+    SetupError::NotRepaired { damage: damage.to_owned(), reason: reason.to_owned() }
 }
 
 #[cfg(test)]
@@ -296,6 +215,11 @@ mod tests {
     use super::*;
 
     const URL: &str = "http://a:1";
+
+    fn claim(owner: Owner) -> Claim {
+        let (fault, damage) = (DataFault::Damaged, String::new());
+        Claim { fault, damage, owner, confirmed: None, committed: None, intact: None }
+    }
 
     /// M22.
     #[test]
@@ -308,48 +232,22 @@ mod tests {
         removed.apply(&Change::Remove(a)).expect("a member");
         let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0 });
-        assert!(matches!(own.fit(&known, URL, None), Fit::Yes));
-        assert!(
-            matches!(own.fit(&removed, URL, confirmed), Fit::Yes),
-            "its own request has removed it"
-        );
-        assert!(matches!(own.fit(&cluster, URL, None), Fit::NotYet));
-        let rescued = Owner { rescues: 1, ..own };
-        assert!(
-            matches!(rescued.fit(&known, URL, None), Fit::NotYet),
-            "M22: its old majority replaces it"
-        );
+        assert_eq!(claim(own).fit(&known, URL), Fit::Yes);
+        let interrupted = claim(own).confirmed_by(confirmed);
+        assert_eq!(interrupted.fit(&removed, URL), Fit::Yes, "its own request has removed it");
+        assert_eq!(claim(own).fit(&cluster, URL), Fit::NotYet);
+        let rescued = claim(Owner { rescues: 1, ..own });
+        assert_eq!(rescued.fit(&known, URL), Fit::NotYet, "M22: its old majority replaces it");
+        let left = Claim { fault: DataFault::Removed, ..claim(own) };
+        assert_eq!(left.fit(&known, URL), Fit::NotYet, "M22: a peer that lags undoes a removal");
         for (owner, theirs, what) in [
             (own, &removed, "removed, or left out"),
             (Owner { birth: 9, ..own }, &known, "another history"),
             (Owner { member: b, birth: 8, ..own }, &known, "another member"),
             (Owner { cluster: 1, ..own }, &known, "another cluster"),
         ] {
-            assert!(matches!(owner.fit(theirs, URL, None), Fit::No), "M22: {what}");
+            assert_eq!(claim(owner).fit(theirs, URL), Fit::No, "M22: {what}");
         }
-    }
-
-    #[test]
-    fn a_move_that_was_interrupted_is_finished_and_nothing_else_is_moved() {
-        let tmp = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| tmp.path().join(name);
-        let main =
-            DataDir { path: tmp.path().into(), is_data: |name| name == "wal" || name == "snap" };
-        let repair = Repair::new(tmp.path(), main, None);
-        for name in ["snap", "other", "set-aside/wal"] {
-            fs::create_dir_all(path(name)).expect("made");
-        }
-        assert!(!repair.resume().expect("nothing to do"), "that repair is complete");
-        files::write(&repair.confirmation, &Confirmation { cluster: 1, epoch: 0 })
-            .expect("written");
-        assert_eq!(
-            fs::read_to_string(path("repairing")).expect("there"),
-            r#"{"cluster":1,"epoch":0}"#
-        );
-        assert!(repair.resume().expect("moved"));
-        let exist = ["set-aside/wal", "set-aside/snap", "other", "snap", "repairing"]
-            .map(|it| path(it).exists());
-        assert_eq!(exist, [true, true, true, false, false]);
     }
 
     /// M22.
@@ -374,14 +272,5 @@ mod tests {
         ] {
             assert_eq!(other.is_in(&log), Some(false), "M22: {other:?}");
         }
-    }
-
-    #[test]
-    fn the_owner_keeps_its_bytes() {
-        let text = r#"{"cluster":1,"member":2,"birth":3,"rescues":4}"#;
-        assert_eq!(
-            serde_json::from_str(text).ok(),
-            Some(Owner { cluster: 1, member: 2, birth: 3, rescues: 4 })
-        );
     }
 }

@@ -1,32 +1,28 @@
 //! Asks the other members whether a forced standalone restart is needed, and whose turn it is (M18).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{BootError, RunningMember, inspect, stored_verdict};
-use oarlock_core::driver::after;
+use oarlock_core::bootstrap::{RunningMember, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::peers::{RETRY_PAUSE, in_parallel, json};
+use super::peers::{Reply, StartingMember, as_cluster, as_json, json};
 use super::replay::Members;
-use super::{Applicant, LOG_TARGET, RescueMarker, SetupError};
+use super::{Disk, LOG_TARGET, SetupError};
 use crate::Fitness;
-use crate::survey::{MAX_PEERS, Waiting};
+use crate::network::{MAX_PEERS, fixed_answers};
 
 pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
 
 /// How long a repeated rescue waits for a majority.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much longer a process that cannot be asked is tried, because it may be starting or stopping.
-const GRACE: Duration = Duration::from_secs(2);
 
 /// Where a member's log ends.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -70,7 +66,7 @@ struct Survivors {
 }
 
 /// What the log of a member that is to be rescued says.
-pub struct Survivor {
+pub(super) struct Survivor {
     end: LogEnd,
     /// The stored commit index may lag, so the members at either end of the tail may be those in force.
     committed: Members,
@@ -80,45 +76,22 @@ pub struct Survivor {
     is_out: bool,
 }
 
-impl std::fmt::Debug for Survivor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Survivor").field("end", &self.end).finish_non_exhaustive()
-    }
-}
-
-impl Survivor {
-    /// The levels at the end of the log.
-    #[must_use]
-    pub fn levels(&self) -> Levels {
-        self.last.cluster.levels()
-    }
-
-    /// The peer URLs of all members at the end of the log.
-    #[must_use]
-    pub fn urls(&self) -> BTreeSet<String> {
-        self.last.urls().cloned().collect()
-    }
-}
-
 /// The outcome of a check that has not refused the rescue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RescueNeed {
+#[derive(Debug)]
+pub(super) enum RescueNeed {
     /// The member is the only voter, and nobody was asked.
     Alone,
     /// A majority runs, so the member restarts.
     Restart,
-    /// The majority is lost, and this is the survivor to rescue.
-    Rescue,
+    /// The majority is lost, and this is the survivor to rescue. That removes the members at these URLs.
+    Rescue { former_urls: Vec<String> },
 }
 
-impl Applicant<'_> {
-    /// Reads the log of a member that is to be rescued.
-    ///
-    /// # Errors
-    /// The log fails its checks, or its member was still joining.
-    pub fn survivor(&self, log: &WalStore) -> Result<Survivor, SetupError> {
-        let dir = || self.dir.clone();
-        let not_booted = |source: BootError| SetupError::Boot { dir: dir(), source: source.into() };
+impl Survivor {
+    /// Reads the log of a member that is to be rescued. It fails if the member was still joining.
+    pub(super) fn read(log: &WalStore, disk: &Disk) -> Result<Self, SetupError> {
+        let dir = || disk.dir.clone();
+        let not_booted = |error| disk.not_booted(error);
         let replay = |tail| {
             Members::of(log, tail).map_err(|error| match error {
                 ReplayError::Boot(error) => not_booted(error),
@@ -140,19 +113,22 @@ impl Applicant<'_> {
             rescues: true,
         };
         let is_out = stored_verdict(&log.state().map_err(StartError::from)?).is_some();
-        Ok(Survivor { end, committed, last, running: RunningMember::booted(&recovered), is_out })
+        Ok(Self { end, committed, last, running: RunningMember::booted(&recovered), is_out })
     }
 
-    /// Asks the members of the survivor's log, and the `listed` ones. With a `marker`, the call sets it before the
-    /// first question, and never rescues if it was set already.
-    ///
-    /// # Errors
-    /// The rescue is refused.
-    pub fn check_rescue(
+    /// The levels at the end of the log.
+    pub(super) fn levels(&self) -> Levels {
+        self.last.cluster.levels()
+    }
+}
+
+impl StartingMember<'_> {
+    /// Asks the members of the survivor's log, and the listed ones. With the marker of an `earlier` order, the answer
+    /// is never a rescue.
+    pub(super) async fn check_rescue(
         &self,
         own: &Survivor,
-        listed: &[String],
-        marker: Option<&RescueMarker>,
+        earlier: Option<&Path>,
     ) -> Result<RescueNeed, SetupError> {
         let (members, voter) =
             ([&own.committed, &own.last], if own.is_out { 0 } else { own.end.member });
@@ -161,22 +137,19 @@ impl Applicant<'_> {
         if has_majority(&survivors) {
             return Ok(RescueNeed::Alone);
         }
-        let is_repeated = marker.map_or(Ok(false), RescueMarker::exists)?;
+        let is_repeated = earlier.is_some();
         // Survivors that are all told to rescue have to find each other.
-        let transport = (self.bind)(Identity::new(own.end.member, own.end.cluster))?;
-        // Before any refusal, because a supervisor repeats the call until the others happen to be silent.
-        marker.map_or(Ok(()), RescueMarker::set)?;
-        let waiting = Arc::new(Waiting::new(vec![(QUERY_LOG_END, json(&own.end))]));
-        transport.start(waiting.clone())?;
-        survivors.learn(members.into_iter().flat_map(Members::urls).chain(listed));
-        let deadline = after(match is_repeated {
-            true => self.timeout.unwrap_or(DEFAULT_TIMEOUT),
-            false => self.founding_delay,
-        });
+        let answers = fixed_answers(vec![(QUERY_LOG_END, json(&own.end))]);
+        let listener = self.port.listen(Identity::new(own.end.member, own.end.cluster), answers)?;
+        survivors.learn(members.into_iter().flat_map(Members::urls).chain(&self.intent.others()));
+        let deadline = match is_repeated {
+            true => self.deadline(DEFAULT_TIMEOUT),
+            false => self.asker.network.after(self.intent.founding_delay),
+        };
         loop {
             let known = survivors.urls.len();
-            survivors.ask(self, own);
-            survivors.hear(&waiting.diallers());
+            survivors.ask(self, own).await;
+            survivors.hear(&listener.diallers().fellows);
             if is_repeated && has_majority(&survivors) {
                 log::warn!(
                     target: LOG_TARGET,
@@ -184,19 +157,19 @@ impl Applicant<'_> {
                 );
                 return Ok(RescueNeed::Restart);
             }
-            let is_settled = survivors.urls.len() == known && survivors.unasked.is_empty();
-            let late = Instant::now().checked_duration_since(deadline);
-            if late.is_some_and(|late| is_settled || late >= GRACE && survivors.urls.len() == known)
-            {
+            // A process that cannot be asked is tried a little longer, because it may be starting or stopping.
+            let grace =
+                if survivors.unasked.is_empty() { Duration::ZERO } else { self.asker.timeout };
+            if survivors.urls.len() == known && self.has_passed(deadline.saturating_add(grace)) {
                 break;
             }
-            thread::sleep(RETRY_PAUSE);
+            self.asker.pause().await;
         }
         let is_ahead = |end: &Option<LogEnd>| end.is_some_and(|end| end.goes_before(&own.end));
         if let Some(url) = survivors.rescued {
             Err(SetupError::RescuedElsewhere { url })
-        } else if let Some(marker) = marker.filter(|_| is_repeated) {
-            Err(SetupError::RescueRepeated { marker: marker.path.clone() })
+        } else if let Some(marker) = earlier {
+            Err(SetupError::RescueRepeated { marker: marker.to_owned() })
         } else if has_majority(&survivors) && own.is_out {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) {
@@ -208,7 +181,9 @@ impl Applicant<'_> {
         } else if let Some((url, reason)) = survivors.unasked.pop_first() {
             Err(SetupError::SurvivorNotAsked { url, reason })
         } else {
-            Ok(RescueNeed::Rescue)
+            let former: BTreeSet<_> =
+                own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
+            Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
         }
     }
 }
@@ -251,20 +226,25 @@ impl Survivors {
         }
     }
 
-    fn ask(&mut self, applicant: &Applicant<'_>, own: &Survivor) {
-        let (asker, cluster, ours) = (&applicant.asker, own.end.cluster, &own.last);
-        let ask = |url: &str| -> Result<_, QueryError> {
-            let end = asker.json::<LogEnd>(url, QUERY_LOG_END)?;
-            match asker.cluster(url, QUERY_MEMBERS) {
+    async fn ask(&mut self, member: &StartingMember<'_>, own: &Survivor) {
+        let (asker, cluster, ours) = (member.asker, own.end.cluster, &own.last);
+        let others: Vec<_> =
+            self.urls.iter().filter(|url| !member.intent.is_own(url)).cloned().collect();
+        let ends = asker.ask_each(&others, QUERY_LOG_END, Bytes::new()).await;
+        let lists = asker.follow_up(&others, &ends, Result::is_ok, QUERY_MEMBERS).await;
+        let has_node = |list: &Reply| matches!(list, Ok(Some(_)));
+        let fitnesses = asker.follow_up(&others, &lists, has_node, Fitness::QUERY).await;
+        let combine = |((end, list), fitness): ((Reply, Reply), Reply)| {
+            let end = as_json::<LogEnd>(end)?;
+            let fitness = fitness.transpose().and_then(|answer| Fitness::of(&answer));
+            match as_cluster(list) {
                 Err(_) if end.is_some() => Ok((end, None, None)),
-                theirs => {
-                    Ok((end, theirs?, Fitness::of(&asker.query(url, Fitness::QUERY, Bytes::new()))))
-                }
+                theirs => Ok((end, theirs?, fitness)),
             }
         };
-        let others: Vec<_> = self.urls.iter().filter(|it| !applicant.is_own(it)).cloned().collect();
+        let answers = ends.into_iter().zip(lists).zip(fitnesses).map(combine);
         self.unasked.clear();
-        for (url, answer) in others.iter().zip(in_parallel(&others, ask)) {
+        for (url, answer) in others.iter().zip(answers) {
             let (end, theirs, fitness) = match answer {
                 Ok(answer) => answer,
                 Err(QueryError::Unreachable { .. } | QueryError::Url(_)) => continue,

@@ -105,6 +105,18 @@ pub enum Unwelcome {
         /// The finding, which is stored with the log.
         verdict: Verdict,
     },
+    /// A running cluster expects one of its members at the address of this founder, whose directory is empty.
+    #[error(
+        "cluster {theirs:x} dials this address, and expects its member {expected:x} here, so no new cluster is \
+         bootstrapped"
+    )]
+    #[non_exhaustive]
+    Dialled {
+        /// The id of that cluster.
+        theirs: u64,
+        /// The id of that member.
+        expected: u64,
+    },
 }
 
 impl Unwelcome {
@@ -114,13 +126,20 @@ impl Unwelcome {
         match self {
             Self::Removed { .. } | Self::ListedElsewhere { .. } => Remedy::Join,
             Self::AlreadyBootstrapped { .. } | Self::MaxLearners { .. } => Remedy::Replace,
-            Self::NotItsPlace { .. } => Remedy::PutBack,
+            Self::NotItsPlace { .. } | Self::Dialled { .. } => Remedy::PutBack,
             Self::OtherCluster { .. } => Remedy::Wait,
             Self::Strangers { .. } | Self::OtherHistory { .. } | Self::NotJoined { .. } => {
                 Remedy::SaveAndReplace
             }
             Self::Verdict { verdict, .. } => verdict.remedy(),
         }
+    }
+
+    /// The error of a founder at whose address the cluster `theirs` expects another member.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn dialled(theirs: u64, expected: u64) -> Self {
+        Self::Dialled { theirs, expected }
     }
 
     /// The error that stops member `id` because of `verdict`.

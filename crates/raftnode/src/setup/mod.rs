@@ -1,24 +1,24 @@
 //! [`NodeSetup`]: starts a member on disk and TCP in one call.
 
-use std::cell::Cell;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use oarlock_admission::Survey;
+use oarlock_admission::network::answer_timeout;
 use oarlock_admission::setup::{
-    Applicant, Application, Asker, DataDir, JoinHandler, JoinRules, Repair, RescueMarker,
-    RescueNeed, SetupError, has_only_snapshots, supported_levels,
+    Application, Goal, Intent, JoinHandler, JoinRules, Rescue, SetupError, Started,
+    supported_levels,
 };
-use oarlock_admission::{Survey, SurveyError};
-use oarlock_core::bootstrap::{
-    Admission, Boot, BootError, Recovered, Remedy, Standalone, Unwelcome, boot, found_from_backup,
-    is_initialised,
-};
+use oarlock_admission::tcp::TcpNetwork;
+use oarlock_core::bootstrap::{Recovered, Standalone};
 use oarlock_core::driver::after;
-use oarlock_core::{ApplyError, Config, SnapshotView, StartError, StateMachine};
-use oarlock_logstore::{LogStore, WalOptions, WalStore};
-use oarlock_membership::{Cluster, Levels, UncommittedTail, check_peer_url, same_url};
+use oarlock_core::{
+    ApplyError, Config, NodeEnd, NodeError, SnapshotView, StartError, StateMachine,
+};
+use oarlock_logstore::{LogStore, WalStore};
+use oarlock_membership::{Cluster, Levels, UncommittedTail, check_peer_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
 use crate::{NodeBuilder, NodeHandle};
@@ -26,9 +26,9 @@ use crate::{NodeBuilder, NodeHandle};
 mod mode;
 pub use mode::StartMode;
 
+mod program;
 mod sponsor;
 
-const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first start of a joiner waits for its promotion.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -186,7 +186,7 @@ impl NodeSetup {
     /// restarted with a longer list. A member that was removed is refused with its old directory, and joins as a new
     /// one with an empty directory.
     ///
-    /// A node can still end after this call has returned, for example if the directory is another member's.
+    /// A node can still end after this call has returned, for example if its peers object only later.
     /// [`NodeHandle::until_end`] says why.
     ///
     /// # Errors
@@ -204,12 +204,16 @@ impl NodeSetup {
         // The state machine's own data would be ahead of the new member's log.
         self.joins.repairs =
             mode == StartMode::Repair && !machine.keeps_own_data() && machine.applied_index() == 0;
-        if mode == StartMode::Rescue {
-            return self.rescue(machine);
-        }
-        self.enter(&peers, machine, |setup, applicant, others| {
-            applicant.join_or_found(others, Some(setup.founders(&peers)?))
-        })
+        let goal = match mode {
+            StartMode::Rescue => Goal::Rescue(Rescue {
+                options: Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) },
+                applied: machine.keeps_own_data().then(|| machine.applied_index()),
+                asks: true,
+            }),
+            _ => Goal::Enter { may_found: true },
+        };
+        let intent = self.intent(goal, &peers, &machine)?;
+        self.run(&intent, None, machine)
     }
 
     /// Bootstraps a new cluster whose initial members, the *founders*, are at these URLs. If the directory already
@@ -226,16 +230,8 @@ impl NodeSetup {
         founders: &[impl AsRef<str>],
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        let founders = checked_urls(founders)?;
-        let mut log = self.open()?;
-        let first = || {
-            let (id, cluster) = self.founders(&founders)?;
-            self.check_founders(&founders, &machine)?;
-            self.admit(Admission::found(id, &cluster), founders.len() == 1)?;
-            Ok(Boot::New { id, cluster })
-        };
-        let recovered = self.boot(&mut log, first)?;
-        self.run(log, recovered, machine)
+        let intent = self.intent(Goal::Found, founders, &machine)?;
+        self.run(&intent, None, machine)
     }
 
     /// Joins the cluster of the running members at these URLs. One URL is enough. If the directory already holds a
@@ -249,102 +245,8 @@ impl NodeSetup {
         members: &[impl AsRef<str>],
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        self.enter(&checked_urls(members)?, machine, |_, applicant, others| applicant.join(others))
-    }
-
-    /// With data, checks the `peers` and restarts. Without, `ask` chooses whether to join or to bootstrap.
-    fn enter<M: StateMachine>(
-        self,
-        peers: &[String],
-        machine: M,
-        ask: impl Fn(&Self, &Applicant<'_>, &[String]) -> Result<Boot, SetupError>,
-    ) -> Result<NodeHandle<M::Output>, SetupError> {
-        let (members, applicant) = (self.others(peers), self.applicant(&machine));
-        // A member that cannot run must not be added.
-        let can_run = || {
-            self.config.validate().map_err(StartError::from)?;
-            Ok::<_, SetupError>(self.check_port()?)
-        };
-        let open_and_boot = || {
-            if has_only_snapshots(&self.dir) {
-                can_run()?;
-                applicant.drop_snapshots_for_join(&members)?;
-            }
-            let mut log = self.open()?;
-            let recovered =
-                self.boot(&mut log, || can_run().and_then(|()| ask(&self, &applicant, &members)))?;
-            Ok::<_, SetupError>((log, recovered))
-        };
-        let repair = self.joins.repairs.then(|| {
-            let is_data =
-                |name: &_| ["wal", "snap", "owner", "rescued"].iter().any(|it| name == *it);
-            Repair::new(&self.dir, DataDir { path: self.dir.clone(), is_data }, None)
-        });
-        repair.as_ref().map_or(Ok(false), Repair::resume)?;
-        let (log, recovered) = match (open_and_boot(), &repair) {
-            (Err(damage @ (SetupError::Open { .. } | SetupError::Boot { .. })), Some(repair))
-                if damage.remedy() == Some(Remedy::Replace) =>
-            {
-                can_run()?;
-                repair.run(&applicant, &members, &damage)?;
-                open_and_boot()?
-            }
-            (booted, _) => booted?,
-        };
-        drop(applicant);
-        repair.map_or(Ok(()), |repair| {
-            repair.record_owner(&recovered).and_then(|()| repair.cancel())
-        })?;
-        if recovered.incarnation > 1 {
-            self.admit(
-                Admission::rejoin(&recovered, std::slice::from_ref(&self.url), &members),
-                false,
-            )?;
-        }
-        let (is_new, url) = (recovered.incarnation == 1, self.url.clone());
-        let node = self.run(log, recovered, machine)?;
-        if is_new {
-            catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
-        }
-        Ok(node)
-    }
-
-    /// Rescues the member, or restarts it. The URLs of the members that it removes are added to those that it invites.
-    fn rescue<M: StateMachine>(mut self, machine: M) -> Result<NodeHandle<M::Output>, SetupError> {
-        self.config.validate().map_err(StartError::from)?;
-        let no_data = || SetupError::NothingToRescue { dir: self.dir.clone() };
-        let exists = WalOptions::new(&self.dir).exists();
-        if !self.dir.as_os_str().is_empty() && matches!(exists, Ok(false)) {
-            return Err(no_data());
-        }
-        let mut log = self.open()?;
-        if !self.holds_member(&log)? {
-            return Err(no_data());
-        }
-        let (applicant, marker) = (self.applicant(&machine), RescueMarker::of(&self.dir));
-        let survivor = applicant.survivor(&log)?;
-        let (needed, reads) = (survivor.levels(), applicant.reads);
-        if !reads.covers(needed) {
-            return Err(StartError::Level { needed, reads }.into());
-        }
-        let mut how = Boot::Restart;
-        if applicant.check_rescue(&survivor, &self.joins.listed, Some(&marker))?
-            == RescueNeed::Rescue
-        {
-            let rescue = Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) };
-            how = match machine.keeps_own_data() {
-                true => Boot::StandaloneWithData { rescue, applied: machine.applied_index() },
-                false => Boot::Standalone(rescue),
-            };
-            marker.set_former_urls(&self.others(&Vec::from_iter(survivor.urls())))?;
-        } else {
-            marker.set()?;
-        }
-        drop(applicant);
-        self.joins.listed.extend(marker.former_urls()?);
-        let snapshots = log.snapshots();
-        let recovered = boot(&mut log, &*snapshots, &how).map_err(|it| self.not_booted(it))?;
-        self.run(log, recovered, machine)
+        let intent = self.intent(Goal::Join, members, &machine)?;
+        self.run(&intent, None, machine)
     }
 
     /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
@@ -359,128 +261,43 @@ impl NodeSetup {
         backup: &mut dyn SnapshotView,
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
-        let founders = checked_urls(founders)?;
-        let mut log = self.open()?;
-        if self.holds_member(&log)? {
-            return Err(SetupError::NotEmpty { dir: self.dir });
-        }
         // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
-        let needed = Levels::new(1, machine_level);
-        let reads = self.reads(&machine);
-        if !reads.covers(needed) {
-            return Err(StartError::Level { needed, reads }.into());
-        }
-        let (id, cluster) = self.founders(&founders)?;
-        self.check_founders(&founders, &machine)?;
-        let (snapshots, cluster) = (log.snapshots(), cluster.founded_at(needed));
-        let admission =
-            Admission::restore(id, &cluster, backup).map_err(|error| self.not_booted(error))?;
-        self.admit(admission, true)?;
-        let recovered = found_from_backup(&mut log, &*snapshots, id, &cluster, backup)
-            .map_err(|error| self.not_booted(error))?;
-        self.run(log, recovered, machine)
+        let founding_levels = Levels::new(1, machine_level);
+        let intent = Intent { founding_levels, ..self.intent(Goal::Restore, founders, &machine)? };
+        self.run(&intent, Some(backup), machine)
     }
 
-    /// Refuses to found beside a founder that runs another application.
-    fn check_founders(
+    fn intent(
         &self,
-        founders: &[String],
+        goal: Goal,
+        members: &[impl AsRef<str>],
         machine: &impl StateMachine,
-    ) -> Result<(), SetupError> {
-        self.asker(machine).check_applications(&self.others(founders))
-    }
-
-    fn others(&self, urls: &[String]) -> Vec<String> {
-        urls.iter().filter(|url| !same_url(url, &self.url)).cloned().collect()
-    }
-
-    fn applicant(&self, machine: &impl StateMachine) -> Applicant<'_> {
-        Applicant {
-            dir: self.dir.clone(),
-            urls: vec![self.url.clone()],
-            reads: self.reads(machine),
-            asker: self.asker(machine),
-            bind: Box::new(|identity| self.bind(identity)),
-            founding_delay: self.founding_delay,
-            timeout: self.join_timeout,
-            replaces: self.joins.replaces,
-            is_replacement: Cell::new(false),
-        }
-    }
-
-    fn asker(&self, machine: &impl StateMachine) -> Asker {
-        let named = |name| Application { name, level: machine.max_level() };
-        Asker { options: self.transport.clone(), application: self.application.clone().map(named) }
-    }
-
-    fn reads(&self, machine: &impl StateMachine) -> Levels {
-        supported_levels(machine.max_level()).lower(self.max_levels())
-    }
-
-    /// Asks the peers (M13). If the caller `expects_new_url`, a cluster that has it is reported as using it.
-    fn admit(&self, mut admission: Admission, expects_new_url: bool) -> Result<(), SetupError> {
-        let survey = Survey::new(self.transport.clone())
-            .timeout(self.join_timeout.unwrap_or(DEFAULT_JOIN_TIMEOUT))
-            .founding_delay(self.founding_delay);
-        survey.run(&mut admission, |identity| self.bind(identity)).map_err(|error| match error {
-            SurveyError::Listen(error) => error.into(),
-            SurveyError::Unwelcome(_) if admission.planned().is_none() => {
-                SetupError::Superseded { dir: self.dir.clone() }
-            }
-            SurveyError::Unwelcome(
-                Unwelcome::AlreadyBootstrapped { .. } | Unwelcome::ListedElsewhere { .. },
-            ) if expects_new_url => SetupError::InUse { url: self.url.clone() },
-            SurveyError::Unwelcome(reason) => SetupError::Unwelcome(reason),
-            other => StartError::Transport(other.into()).into(),
-        })
-    }
-
-    fn not_booted(&self, source: BootError) -> SetupError {
-        SetupError::Boot { dir: self.dir.clone(), source: source.into() }
-    }
-
-    fn max_levels(&self) -> Levels {
-        self.config.max_levels.unwrap_or(Levels::ALL)
-    }
-
-    fn open(&self) -> Result<WalStore, SetupError> {
+    ) -> Result<Intent, SetupError> {
+        let members = checked_urls(members)?;
         checked_urls(&[&self.url])?;
         if self.dir.as_os_str().is_empty() {
             return Err(SetupError::NoDirectory);
         }
-        let opened = WalOptions::new(&self.dir).open_or_create();
-        opened.map_err(|source| SetupError::Open { dir: self.dir.clone(), source })
+        let level = machine.max_level();
+        Ok(Intent {
+            token: self.token.clone(),
+            application: self.application.clone().map(|name| Application { name, level }),
+            replaces: self.joins.replaces,
+            repairs: self.joins.repairs,
+            founding_delay: self.founding_delay,
+            timeout: self.join_timeout,
+            answer_timeout: answer_timeout(self.config.election_timeout()),
+            ..Intent::new(
+                goal,
+                &self.url,
+                &members,
+                supported_levels(level).lower(self.max_levels()),
+            )
+        })
     }
 
-    fn holds_member(&self, log: &WalStore) -> Result<bool, SetupError> {
-        Ok(is_initialised(log).map_err(StartError::from)?)
-    }
-
-    fn boot(
-        &self,
-        log: &mut WalStore,
-        first: impl FnOnce() -> Result<Boot, SetupError>,
-    ) -> Result<Recovered, SetupError> {
-        let how = if self.holds_member(log)? { Boot::Restart } else { first()? };
-        let snapshots = log.snapshots();
-        let recovered = boot(log, &*snapshots, &how).map_err(|error| self.not_booted(error))?;
-        RescueMarker::of(&self.dir).clear()?;
-        Ok(recovered)
-    }
-
-    /// This member's id, and the cluster that it may found. Nothing is founded at a URL that cannot be served, because
-    /// the log would keep it.
-    fn founders(&self, urls: &[String]) -> Result<(u64, Cluster), SetupError> {
-        let listed: Vec<_> = urls.iter().map(|url| (url, [url])).collect();
-        let cluster = Cluster::from_initial(&self.token, &listed).map_err(SetupError::Founders)?;
-        let own = cluster.member_by_peer_url(&self.url);
-        let id = own.ok_or_else(|| SetupError::NotAFounder { url: self.url.clone() })?.id;
-        self.check_port()?;
-        Ok((id, cluster))
-    }
-
-    fn check_port(&self) -> Result<(), TcpError> {
-        self.bind(Identity::new(1, 0)).map(drop)
+    fn max_levels(&self) -> Levels {
+        self.config.max_levels.unwrap_or(Levels::ALL)
     }
 
     fn bind(&self, identity: Identity) -> Result<TcpTransport, TcpError> {
@@ -493,6 +310,29 @@ impl NodeSetup {
 
     fn run<M: StateMachine>(
         mut self,
+        intent: &Intent,
+        backup: Option<&mut dyn SnapshotView>,
+        machine: M,
+    ) -> Result<NodeHandle<M::Output>, SetupError> {
+        let Started { log, recovered, may_be_misplaced, .. } =
+            self.boot(intent, machine.applied_index(), backup)?;
+        let markers = self.disk().markers();
+        self.joins.listed.extend(markers.former_urls()?);
+        markers.end_repair()?;
+        let is_new = intent.goal.may_join() && recovered.incarnation == 1;
+        let url = self.url.clone();
+        let node = self.start_node(intent, log, recovered, machine)?;
+        if is_new {
+            catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
+        } else if may_be_misplaced {
+            check_place(&node, 2 * intent.answer_timeout)?;
+        }
+        Ok(node)
+    }
+
+    fn start_node<M: StateMachine>(
+        mut self,
+        intent: &Intent,
         log: WalStore,
         recovered: Recovered,
         machine: M,
@@ -505,15 +345,15 @@ impl NodeSetup {
             .clone()
             .max_levels(self.max_levels())
             .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
-        let (asker, has_tls) = (self.asker(&machine), self.url.starts_with("https://"));
+        let has_tls = self.url.starts_with("https://");
         let joins =
-            JoinHandler::new(JoinRules { has_tls, ..self.joins }, asker, &recovered, log.reader());
+            JoinHandler::new(JoinRules { has_tls, ..self.joins }, intent, &recovered, log.reader());
         let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
         (self.customize)(builder)
             .data_dir(&self.dir)
-            .start_sponsoring(joins, machine, |handler| {
+            .start_sponsoring(joins, TcpNetwork::new(self.transport), machine, |handler| {
                 transport.start(handler)?;
                 Ok(Arc::new(transport))
             })
@@ -524,7 +364,21 @@ impl NodeSetup {
     }
 }
 
-/// Waits until a new member has the role that it is to have, or a while. Fails with the reason if it hears no leader.
+/// Waits for the node's own check of its URLs, which knows whether members have moved (M8).
+fn check_place<R: Send + 'static>(
+    node: &NodeHandle<R>,
+    timeout: Duration,
+) -> Result<(), SetupError> {
+    if let Ok(Ok(NodeEnd::Failed(error))) = node.until_end().wait_timeout(timeout)
+        && let NodeError::Unwelcome(reason) = &*error
+    {
+        return Err(SetupError::Unwelcome(reason.clone()));
+    }
+    Ok(())
+}
+
+/// Waits for at most [`CATCH_UP_TIMEOUT`] until a new member has joined and, if that is due, has been promoted. Fails
+/// with the reason if it hears no leader.
 fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
     let deadline = after(CATCH_UP_TIMEOUT);
     let is_done = |cluster: &Cluster| {

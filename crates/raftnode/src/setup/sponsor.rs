@@ -1,10 +1,12 @@
 //! A node that answers members which start: it admits joiners, and tells survivors where its log ends.
 
 use std::error::Error;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use oarlock_admission::network::BoxFuture;
 use oarlock_admission::setup::{JoinHandler, Sponsor};
+use oarlock_admission::tcp::{TcpNetwork, block_on};
 use oarlock_core::driver::after;
 use oarlock_core::{StartError, StateMachine, Status};
 use oarlock_membership::{ChangeRequest, Cluster};
@@ -19,44 +21,69 @@ impl NodeBuilder {
     pub fn start_sponsoring<S: StateMachine, T: Transport>(
         self,
         joins: JoinHandler,
+        network: TcpNetwork,
         machine: S,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<NodeHandle<S::Output>, StartError> {
-        let joins = Arc::new(joins);
-        let answering = Arc::clone(&joins);
-        let builder = self.answer_first(move |kind, payload| answering.answer(kind, payload));
-        let node = builder.ends_at_lost_entries(joins.rules.repairs).start(machine, connect)?;
-        joins.serve(Box::new(node.downgrade()));
+        let sponsor = Arc::new(NodeSponsor(OnceLock::new()));
+        let answering = Arc::clone(&sponsor);
+        let node = self
+            .ends_at_lost_entries(joins.rules.repairs)
+            .answer_first(move |kind, payload| {
+                block_on(joins.answer(&*answering, &network, kind, payload))
+            })
+            .start(machine, connect)?;
+        sponsor.0.get_or_init(|| node.downgrade());
         Ok(node)
     }
 }
 
-/// No handle is kept during a wait, so that the owner's last one stops the node when it is dropped.
-fn node<R>(weak: &WeakHandle<R>) -> Result<NodeHandle<R>, String> {
-    weak.upgrade().ok_or_else(|| "it does not run".into())
+/// The node, once it has started. It owns its handler, so the handler must not keep it running.
+struct NodeSponsor<R>(OnceLock<WeakHandle<R>>);
+
+impl<R> NodeSponsor<R> {
+    /// No handle is kept during a wait, so that the owner's last one stops the node when it is dropped.
+    fn node(&self) -> Result<NodeHandle<R>, String> {
+        self.0.get().and_then(WeakHandle::upgrade).ok_or_else(|| "it does not run".into())
+    }
 }
 
-impl<R: Send + 'static> Sponsor for WeakHandle<R> {
+/// The waits block, since each query has a thread of the transport.
+impl<R: Send + 'static> Sponsor for NodeSponsor<R> {
     fn status(&self) -> Result<Status, String> {
-        Ok(node(self)?.status())
+        Ok(self.node()?.status())
+    }
+
+    fn connected(&self) -> Result<Vec<u64>, String> {
+        let links = self.status()?.links;
+        Ok(links.iter().filter(|link| link.connected_ms.is_some()).map(|link| link.id).collect())
     }
 
     fn cluster(&self) -> Result<Arc<Cluster>, String> {
-        Ok(node(self)?.cluster())
+        Ok(self.node()?.cluster())
     }
 
     fn max_learners(&self) -> Result<Option<u64>, String> {
-        Ok(node(self)?.config().max_learners)
+        Ok(self.node()?.config().max_learners)
     }
 
-    fn read_index(&self, timeout: Duration) -> Result<(), String> {
-        let read = node(self)?.read_index_by(after(timeout));
-        read.wait().map(drop).map_err(|error| error.to_string())
+    fn read_index(&self, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let read = self.node()?.read_index_by(after(timeout));
+            read.wait().map(drop).map_err(|error| error.to_string())
+        })
     }
 
-    fn change(&self, request: ChangeRequest, timeout: Duration) -> Result<Arc<Cluster>, String> {
-        let change = node(self)?.request_change(request);
-        let result = change.wait_timeout(timeout).map_err(|_| "a change of members is pending")?;
-        result.map_err(|error| error.to_string())
+    fn change(
+        &self,
+        request: ChangeRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Cluster>, String>> {
+        Box::pin(async move {
+            let change = self.node()?.request_change(request);
+            let result =
+                change.wait_timeout(timeout).map_err(|_| "a change of members is pending")?;
+            result.map_err(|error| error.to_string())
+        })
     }
 }

@@ -1,7 +1,6 @@
 //! Decides at which levels a member founds its cluster (L11).
 
-use oarlock_membership::{Cluster, Levels};
-use oarlock_raftnode::bootstrap::Admission;
+use oarlock_membership::Levels;
 
 use crate::exit::{Failure, Kind};
 
@@ -13,43 +12,33 @@ pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 
 /// All levels at which a server founds, ascending: those of earlier releases, and what `--max-levels` leaves
 /// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
-const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
+pub(crate) const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
 
 /// The levels at which the first founder begins.
 pub(crate) fn levels(max_levels: Levels) -> Levels {
     POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default()
 }
 
-/// The cluster that the member `id` founds with `founders`, once `admit` has asked the others. If some of them have
-/// begun, it takes their levels.
-///
-/// # Errors
-/// The others object (exit 78), or have begun above `max_levels` (exit 64).
-pub(crate) fn cluster(
-    founders: &Cluster,
-    id: u64,
-    max_levels: Levels,
-    admit: impl FnOnce(&mut Admission) -> Result<(), Failure>,
-) -> Result<Cluster, Failure> {
-    let at = |levels| founders.clone().founded_at(levels);
-    let own = at(levels(max_levels));
-    let mut admission = Admission::found(id, &own).or_any_of(POSSIBLE.map(at));
-    admit(&mut admission)?;
-    let cluster = admission.planned().map_or(own, |(_, begun)| begun.clone());
-    let levels = cluster.levels();
-    if !max_levels.covers(levels) {
-        let error = format_args!(
-            "the other founders have begun at level {levels}, which --max-levels={max_levels} does not allow"
-        );
-        let help = "start without --max-levels; to bootstrap at a lower level, give the flag to every founder";
-        return Err(Failure::new(Kind::Usage, error).help(help));
-    }
-    Ok(cluster)
+/// The failure of a founder whose fellows have begun at `levels`, above its `--max-levels`.
+pub(crate) fn above_cap(levels: Levels, max_levels: Levels) -> Failure {
+    let error = format_args!(
+        "the other founders have begun at level {levels}, which --max-levels={max_levels} does not allow"
+    );
+    let help =
+        "start without --max-levels; to bootstrap at a lower level, give the flag to every founder";
+    Failure::new(Kind::Usage, error).help(help)
 }
 
 #[cfg(test)]
 mod tests {
-    use oarlock_raftnode::bootstrap::{Answer, Decision};
+    use std::{future::ready, path::Path, time::Duration};
+
+    use bytes::Bytes;
+    use oarlock_admission::network::{BoxFuture, Network, Query};
+    use oarlock_admission::setup::{Disk, Goal, Intent, MemberList, Program, SetupError, Start};
+    use oarlock_admission::tcp::{TcpPort, block_on};
+    use oarlock_membership::Cluster;
+    use oarlock_transport::{QueryError, TcpOptions, TcpTransport};
 
     use super::*;
 
@@ -73,14 +62,64 @@ mod tests {
         Cluster::decode(&cluster.encode()).ok()
     }
 
-    fn found(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<Cluster, Failure> {
-        let answers = answers.map(|known| known.map_or(Answer::Silent, Answer::Member));
-        cluster(&founders("t"), id("a"), max_levels, |admission| {
-            let decision =
-                admission.decide(&answers).map_err(|error| crate::fault::unwelcome(&error))?;
-            assert_eq!(decision, Decision::Start);
-            Ok(())
-        })
+    /// Two peers with fixed answers.
+    struct Peers([Option<Cluster>; 2]);
+
+    impl Network for Peers {
+        fn now(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn unix_time(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep(&self, _: Duration) -> BoxFuture<'_, ()> {
+            panic!("the first answers decide")
+        }
+
+        fn ask(&self, queries: Vec<Query>) -> BoxFuture<'_, Vec<Result<Bytes, QueryError>>> {
+            let answers = self.0.iter().take(queries.len()).map(|known| {
+                known.as_ref().map(|cluster| cluster.encode().into()).ok_or(QueryError::Unsupported)
+            });
+            Box::pin(ready(answers.collect()))
+        }
+    }
+
+    struct Founder<'a>(&'a Path);
+
+    impl Program for Founder<'_> {
+        type Error = SetupError;
+
+        fn disk(&self) -> Disk {
+            let disk = crate::cluster::repair::disk(self.0, None);
+            Disk { log: disk.log.segment_size(64 << 10), ..disk }
+        }
+
+        fn check(&mut self, _: bool) -> Result<Option<MemberList>, SetupError> {
+            Ok(None)
+        }
+    }
+
+    /// The id of the cluster that the member `a` founds. It is derived from the levels too.
+    fn found(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<u64, Failure> {
+        let urls = ["a", "b", "c"].map(|name| format!("http://{name}:1"));
+        let intent = Intent {
+            token: "t".into(),
+            founding_levels: levels(max_levels),
+            adoptable_levels: POSSIBLE.into(),
+            ..Intent::new(Goal::Found, &urls[0], &urls, max_levels)
+        };
+        let dir = tempfile::tempdir().expect("a directory");
+        let port =
+            TcpPort(|identity| TcpTransport::bind(identity, "127.0.0.1:0", TcpOptions::new()));
+        let started =
+            block_on(Start::new(intent, &mut Founder(dir.path()), &Peers(answers), &port).run());
+        match started.map_err(SetupError::from) {
+            Ok(started) => Ok(started.recovered.cluster.id()),
+            Err(SetupError::Level { needed, reads }) => Err(above_cap(needed, reads)),
+            Err(error) => Err(error.into()),
+        }
     }
 
     #[test]
@@ -88,7 +127,7 @@ mod tests {
         assert_eq!(LEVELS.to_string(), "1.1", "in this and every later version");
         for (cap, expected) in [("9.9", "1.1"), ("3.0", "1.0"), ("0.1", "0.0"), ("0.0", "0.0")] {
             let cluster = found(cap.parse().expect("levels"), [None, None]).expect("no objection");
-            assert_eq!(cluster, founders("t").founded_at(expected.parse().expect("levels")));
+            assert_eq!(cluster, founders("t").founded_at(expected.parse().expect("levels")).id());
         }
     }
 
@@ -101,7 +140,7 @@ mod tests {
             ([answer(LEVELS, &["b"]), answer(OLD, &[])], LEVELS),
         ] {
             let cluster = found(Levels::ALL, answers).expect("the same cluster");
-            assert_eq!(cluster, founders("t").founded_at(expected), "L11");
+            assert_eq!(cluster, founders("t").founded_at(expected).id(), "L11");
         }
         let capped = found(OLD, [answer(LEVELS, &[]), None]).expect_err("above its cap");
         assert!(capped.text().contains("--max-levels=0.0"), "{}", capped.text());

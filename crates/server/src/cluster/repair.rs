@@ -1,51 +1,37 @@
 //! `--self-repair`: the server's directories and rules for the library's repair (M16, M22).
 
-use std::{ffi::OsStr, sync::Arc};
+use std::{ffi::OsStr, path::Path, sync::Arc};
 
-use oarlock_admission::setup::{Applicant, DataDir, JoinRules, Repair, SetupError};
+use oarlock_admission::setup::{DataDir, Disk, JoinRules, SetupError};
 use oarlock_etcd_api::PublishedState;
-use oarlock_etcd_config::Config;
-use oarlock_raftnode::bootstrap::Remedy;
+use oarlock_etcd_config::{Config, member_dir};
+use oarlock_wal::RealVfs;
 
-use crate::exit::Failure;
+/// Whether the member repairs itself. A rescue wants the member's own data, and its dry run changes nothing.
+pub(crate) const fn is_wanted(config: &Config) -> bool {
+    config.self_repair && config.force_new.is_none()
+}
 
-/// The repair of the member, if it has the flag.
-pub(crate) fn of(config: &Config) -> Option<Repair> {
-    let main = DataDir { path: config.data_dir.clone(), is_data: |name| name == "member" };
+/// Where a server's files are, and which of them a repair sets aside.
+pub(crate) fn disk(data_dir: &Path, wal_dir: Option<&Path>) -> Disk {
     let is_data = |name: &OsStr| {
         let name = name.to_string_lossy();
         [".wal", ".tmp", ".torn-"].iter().any(|it| name.contains(it))
             || ["LOCK", "wal-dir.id", "owner", "oarlock"].contains(&&*name)
     };
-    let wal_dir =
-        config.wal_dir.clone().filter(|dir| !dir.starts_with(config.data_dir.join("member")));
-    let log = wal_dir.map(|path| DataDir { path, is_data });
-    config.self_repair.then(|| Repair::new(&config.data_dir.join("member"), main, log))
+    let member = data_dir.join("member");
+    let wal_dir = wal_dir.filter(|dir| !dir.starts_with(&member)).map(Path::to_owned);
+    Disk {
+        root: DataDir { path: data_dir.to_owned(), is_data: |name| name == "member" },
+        log_root: wal_dir.clone().map(|path| DataDir { path, is_data }),
+        owner_dirs: [member].into_iter().chain(wal_dir).collect(),
+        ..Disk::new(Arc::new(RealVfs), &member_dir(data_dir))
+    }
 }
 
-/// Has the member replaced because of `damage`, and sets its data aside.
-///
-/// # Errors
-/// The damage, with the reason why it is not repaired; or the others have not answered in time.
-pub(crate) fn run(
-    config: &Config,
-    applicant: &Applicant<'_>,
-    damage: Failure,
-) -> Result<(), Failure> {
-    let others = config.with_discovered_members()?.other_peer_urls();
-    let Some(repair) = of(config).filter(|_| !others.is_empty()) else {
-        return Err(damage.repairable(false));
-    };
-    match repair.run(applicant, &others, &damage.text()) {
-        Err(SetupError::NotRepaired { reason, .. }) => {
-            let failure =
-                damage.context(format_args!("the member does not repair itself, because {reason}"));
-            let by_hand =
-                failure.help("correct that if you can, and start again, or do it by hand");
-            Err(by_hand.remedy(Remedy::SaveAndReplace).repairable(false))
-        }
-        done => Ok(done?),
-    }
+/// Gives up an interrupted repair, because the member serves from its data after all.
+pub(crate) fn end(config: &Config) -> Result<(), SetupError> {
+    Ok(disk(&config.data_dir, config.wal_dir.as_deref()).markers().end_repair()?)
 }
 
 /// Which members this one replaces, or adds again, at their own request: those of its list, if it has the flag.

@@ -1,6 +1,7 @@
 //! Runs a member, from opening the sockets to its end.
 
 mod api_config;
+mod data_dir;
 mod listen;
 mod ports;
 mod process;
@@ -10,9 +11,8 @@ mod start;
 
 use std::{io, pin::Pin, thread, time::Duration};
 
-use oarlock_admission::setup::Repair;
 use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, Metrics, NodeParts, UsersConfig};
-use oarlock_etcd_config::{Config, ListenUrl, etcd_data, wal_dir};
+use oarlock_etcd_config::{Config, ListenUrl};
 use oarlock_grpc::{ConnectionSlots, ConnectionThreads};
 use oarlock_raftnode::NodeHandle;
 use tokio::{runtime, sync::oneshot, time::timeout};
@@ -56,25 +56,19 @@ pub(crate) trait Owner {
 pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
     let metrics = Metrics::new(config.quota_bytes)
         .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
-    // A rescue wants this member's own data, and its dry run changes nothing.
-    let repair = repair::of(config).filter(|_| config.force_new.is_none());
-    repair.as_ref().map_or(Ok(false), Repair::resume)?;
-    let mut is_begun = repair.as_ref().is_some_and(Repair::is_begun);
     let users = check_flags(config)?;
-    let damage = check_data(config).err();
-    let mut run = Run { config: config.clone(), users, metrics, stop: None, damage };
+    // With repairs, the start makes this check after it has finished an interrupted one.
+    if !repair::is_wanted(config) {
+        data_dir::check_layout(config)?;
+    }
+    let mut run = Run { config: config.clone(), users, metrics, stop: None, damage: None };
     // A repair that is refused ends the loop, and one that has set data aside refuses the next.
     loop {
-        // An interrupted repair may have removed the member, before its damage shows again.
-        let is_repairable =
-            |it: &mut Failure| it.is_repairable || it.kind() == Kind::NotMember && is_begun;
-        if let Some(failure) = run.damage.take_if(|it| repair.is_none() || !is_repairable(it)) {
-            return Err(failure);
-        }
-        is_begun &= run.damage.is_none();
         match run_once(owner, &mut run) {
-            Ok(()) => return Ok(()),
-            Err(failure) => run.damage = Some(failure),
+            Err(failure) if failure.fault.is_some() && repair::is_wanted(config) => {
+                run.damage = Some(failure);
+            }
+            ended => return ended,
         }
     }
 }
@@ -139,21 +133,13 @@ fn run_once<O: Owner>(
 
 /// Makes the checks of a start that open no port and write nothing.
 pub(crate) fn check(config: &Config) -> Result<(), Failure> {
-    check_flags(config).and_then(|_| check_data(config))
+    check_flags(config).and_then(|_| data_dir::check_layout(config))
 }
 
 /// Also loads the keys for tokens.
 fn check_flags(config: &Config) -> Result<UsersConfig, Failure> {
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
     api_config::users(&config.users)
-}
-
-fn check_data(config: &Config) -> Result<(), Failure> {
-    let is_lost = etcd_data::has_lost_imported_log(&config.data_dir);
-    etcd_data::check(config).map_err(|error| Failure::from(error).repairable(is_lost))?;
-    let (data_dir, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
-    let is_lost = wal_dir.is_some_and(|dir| wal_dir::has_lost_one_disk(data_dir, dir));
-    wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
 }
 
 /// The failure to start a thread.
@@ -185,7 +171,7 @@ async fn serve<O: Owner>(
                 is_ready = true;
                 log::info!("ready to serve client requests"); // etcd's words, for which scripts wait
                 owner.ready(config);
-                if let Some(Err(error)) = repair::of(config).map(|repair| repair.cancel()) {
+                if let Err(error) = repair::end(config) {
                     log::warn!("{error}");
                 }
             }

@@ -8,7 +8,7 @@ mod rescue;
 mod snapshot;
 mod wal;
 
-pub(crate) use rescue::{rescue, show_plan};
+pub(crate) use rescue::{rescue, show_forced_plan};
 pub(crate) use snapshot::{Import, check_import, export, restore, save, status, unfinished};
 pub(crate) use wal::{dump, repair, verify};
 

@@ -2,7 +2,8 @@
 
 use std::io::{self, Write};
 
-use oarlock_etcd_config::{ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
+use oarlock_admission::setup::{Disk, SetupError};
+use oarlock_etcd_config::{Config, ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
 use oarlock_membership::StandalonePlan;
 use oarlock_raftnode::{
     LogStore, WalOptions, WalStoreError, WalView,
@@ -10,7 +11,7 @@ use oarlock_raftnode::{
 };
 
 use crate::{
-    cluster::force::standalone,
+    cluster::force::{no_data, standalone},
     exit::{Failure, Kind},
     fault,
 };
@@ -41,11 +42,33 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     print(recovered.rescued.as_ref())
 }
 
+/// Prints what a start with `--force-new-cluster` would do.
+///
+/// # Errors
+/// There is no data, or no plan can be made.
+pub(crate) fn show_forced_plan(
+    config: &Config,
+    order: ForceNew,
+    disk: &Disk,
+) -> Result<(), Failure> {
+    let failed = |error: WalStoreError| fault::store(&error, &disk.dir);
+    if !disk.log.exists().map_err(failed)? {
+        return Err(no_data(config));
+    }
+    let view = WalView::open(&disk.dir).map_err(failed)?;
+    let state = view.state().map_err(|error| fault::boot(&error.into()))?;
+    if state.metadata.is_empty() {
+        return Err(no_data(config));
+    }
+    let again = disk.markers().has_restarted(&state).map_err(SetupError::from)?;
+    show_plan(&view, Standalone { again, ..standalone(order) })
+}
+
 /// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.
 ///
 /// # Errors
 /// No plan can be made, or the output is closed.
-pub(crate) fn show_plan(store: &WalView, order: Standalone) -> Result<(), Failure> {
+fn show_plan(store: &WalView, order: Standalone) -> Result<(), Failure> {
     let plan =
         plan_standalone(store, &*store.snapshots(), order).map_err(|error| fault::boot(&error))?;
     print(plan.as_ref())

@@ -203,6 +203,9 @@ fn greet(
     }
 
     let (from, refused) = (theirs.from, |refusal| HelloError::Refused(theirs.from, refusal));
+    if (theirs.cluster, theirs.to) != (shared.identity.cluster, shared.identity.id) {
+        handler.misdirected(theirs.cluster, theirs.to);
+    }
     shared.identity.check_dialler(theirs.cluster, from, theirs.to).map_err(refused)?;
     theirs.check_group().map_err(refused)?;
     let info = theirs.clone().into_info();

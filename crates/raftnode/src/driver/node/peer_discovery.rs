@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_core::driver::peer_discovery::unknown_members;
@@ -13,9 +13,7 @@ use oarlock_transport::{QUERY_MEMBERS, Transport};
 use super::Node;
 use crate::driver::inbox::input::Control;
 use oarlock_admission::ask_all;
-
-/// How long one member may take to answer.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+use oarlock_admission::network::answer_timeout;
 
 impl Node {
     /// Asks the other members for peers, on a new thread, while no leader is known.
@@ -37,7 +35,7 @@ impl Node {
         let ask = move || {
             let Some(transport) = shared.transport.get() else { return };
             let answers = ask_all(&others, |(id, urls)| {
-                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT)
+                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), answer_timeout(timeout))
             });
             shared.inbox.control(Control::MemberLists(answers.into_iter().flatten().collect()));
         };

@@ -4,7 +4,6 @@
 //! instead of letting it wait for ever (M14).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,16 +21,13 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use crate::driver::inbox::input::Control;
-use oarlock_admission::{Survey, ask_all};
+use oarlock_admission::network::answer_timeout;
+use oarlock_admission::{Survey, ask_all, markers};
 
-/// How long one member may take to answer.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim one.
 const MAX_UNLISTED: usize = 16;
-/// The marker file in the directory of a founder that has bootstrapped a duplicate of its cluster (M9).
-const DUPLICATE_MARKER: &str = "duplicate";
 
 /// The member that is checked, as of its start.
 #[derive(Debug)]
@@ -91,7 +87,7 @@ impl NodeState {
 impl MembershipCheck {
     pub(crate) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
         if let Some(marker) =
-            dir.iter().map(|dir| dir.join(DUPLICATE_MARKER)).find(|it| it.exists())
+            dir.as_deref().map(markers::duplicate).filter(|marker| marker.exists())
         {
             return Err(StartError::Duplicate { marker });
         }
@@ -152,10 +148,10 @@ impl MembershipCheck {
     /// The answers of these members, by their ids.
     fn ask(&self, shared: &NodeState, members: &[Member]) -> BTreeMap<u64, Cluster> {
         let Some(transport) = shared.transport.get() else { return BTreeMap::new() };
+        let timeout = answer_timeout(shared.config.election_timeout());
         let answers = ask_all(members, |member| {
             let urls = shared.url_overrides.urls_to_dial(member);
-            let answer =
-                transport.query(member.id, &urls, QUERY_MEMBERS, Bytes::new(), QUERY_TIMEOUT);
+            let answer = transport.query(member.id, &urls, QUERY_MEMBERS, Bytes::new(), timeout);
             self.is_unsupported
                 .fetch_or(matches!(answer, Err(QueryError::Unsupported)), Ordering::Relaxed);
             answer
@@ -231,11 +227,10 @@ impl MembershipCheck {
     /// Without the file, each restart would acknowledge writes until a peer dials again.
     fn mark_duplicate(&self) {
         let Some(dir) = &self.dir else { return };
-        let marker = dir.join(DUPLICATE_MARKER);
-        if let Err(error) = File::create(&marker).and_then(|_| File::open(dir)?.sync_all()) {
+        if let Err(error) = markers::mark_duplicate(dir) {
             log::error!(
                 "cannot make {}: {error}; do not start this directory again",
-                marker.display()
+                markers::duplicate(dir).display()
             );
         }
     }

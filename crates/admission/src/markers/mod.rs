@@ -1,0 +1,35 @@
+//! The small files beside a member's log. Their names and contents are released formats.
+//!
+//! | file | exists if | holds |
+//! |---|---|---|
+//! | `duplicate` | a sole founder has found its real cluster running (M9) | nothing |
+//! | `rescued` | the last start was asked to rescue (M18) | nothing, or the URLs of the removed members |
+//! | `restarted` | a rescued server has started as usual | its number of rescues at that time |
+//! | `owner` | the member has run with self-repair (M22) | its ids, which a damaged log cannot tell |
+//! | `repairing` | a repair may have removed the member | the cluster that has confirmed the owner |
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+#[cfg(feature = "wal")]
+mod files;
+#[cfg(feature = "wal")]
+pub(crate) use files::{Confirmation, Owner, at, exists};
+#[cfg(feature = "wal")]
+pub use files::{FileError, Markers};
+
+/// The path of the file `duplicate` of the member in `dir`.
+#[must_use]
+pub fn duplicate(dir: &Path) -> PathBuf {
+    dir.join("duplicate")
+}
+
+/// Creates that file durably. A running node does so, whichever log it has.
+///
+/// # Errors
+/// The directory cannot be written.
+pub fn mark_duplicate(dir: &Path) -> io::Result<()> {
+    File::create(duplicate(dir))?;
+    File::open(dir)?.sync_all()
+}

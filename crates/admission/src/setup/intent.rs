@@ -1,0 +1,164 @@
+//! What a program's flags or calls ask of a start.
+
+use std::time::Duration;
+
+use oarlock_core::bootstrap::Standalone;
+use oarlock_membership::{Levels, same_url};
+use serde::{Deserialize, Serialize};
+
+use crate::Survey;
+use crate::network::answer_timeout;
+
+/// Members by name, each with its peer URLs.
+pub type MemberList = Vec<(String, Vec<String>)>;
+
+/// What a start is to do. Where the server and `NodeSetup` differ, a field says how.
+#[derive(Clone, Debug)]
+pub struct Intent {
+    /// How the member enters its cluster.
+    pub goal: Goal,
+    /// The member's name in `members`.
+    pub name: String,
+    /// The member's peer URLs. There is at least one.
+    pub urls: Vec<String>,
+    /// The founders, or the members to ask.
+    pub members: MemberList,
+    /// The token of a new cluster.
+    pub token: String,
+    /// The levels at which a new cluster begins.
+    pub founding_levels: Levels,
+    /// The levels, ascending, that a founder takes instead if other founders have begun at them (L11).
+    pub adoptable_levels: Vec<Levels>,
+    /// The highest levels that the program reads, and may use.
+    pub reads: Levels,
+    /// The program's application, if it has a name (M17).
+    pub application: Option<Application>,
+    /// Whether a member without data replaces the one that has run at its URL (M16).
+    pub replaces: bool,
+    /// Whether a member with unusable data has itself replaced (M22).
+    pub repairs: bool,
+    /// Whether the log is created, and so locked, before the peers are asked. Otherwise a refusal leaves no log.
+    pub creates_log_first: bool,
+    /// Which members ask their list whether their directory belongs to that cluster, when they restart (M13).
+    pub recheck: Recheck,
+    /// How a forgotten order is kept from rescuing a member again (M18).
+    pub rescue_guard: RescueGuard,
+    /// How long the member listens before it founds a cluster, or is rescued.
+    pub founding_delay: Duration,
+    /// How long it waits for the others; `None` for the default of each question.
+    pub timeout: Option<Duration>,
+    /// How long one member may take to answer; see [`answer_timeout`].
+    pub answer_timeout: Duration,
+}
+
+/// How a member enters its cluster. With all goals but the last two, a directory that holds a member is restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// Asks the listed members for admission, and waits while they cannot decide (M15).
+    Enter {
+        /// Whether it founds the cluster if all of them are fellow founders.
+        may_found: bool,
+    },
+    /// Founds the cluster, unless a peer objects (M13).
+    Found,
+    /// Asks any of the listed members for admission (M10).
+    Join,
+    /// Joins as etcd does: the cluster must have exactly the listed members, and is not asked to change.
+    JoinAsListed,
+    /// Founds a cluster from the program's backup (M3).
+    Restore,
+    /// Goes on as the only member (M18).
+    Rescue(Rescue),
+}
+
+/// The options of a rescue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rescue {
+    /// Those of the forced standalone restart.
+    pub options: Standalone,
+    /// The applied index of a state machine that keeps its own data.
+    pub applied: Option<u64>,
+    /// Whether the other members are asked first.
+    pub asks: bool,
+}
+
+/// See [`Intent::recheck`]. A running member asks the peers in its log anyway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recheck {
+    /// No member asks.
+    Never,
+    /// A member asks if it has always been alone.
+    SoleFounder,
+    /// Every member asks.
+    Always,
+}
+
+/// What an order to rescue does if no ordinary start lies between it and the last one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RescueGuard {
+    /// The member restarts once a majority answers, and is refused otherwise. A sole voter is never rescued.
+    AwaitMajority,
+    /// The order is ignored, and the member restarts at once.
+    Ignore,
+}
+
+/// The application of a program.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Application {
+    /// Its name.
+    pub name: String,
+    /// The highest machine level of the program, whatever its configuration allows.
+    pub level: u32,
+}
+
+impl Intent {
+    /// The intent of `NodeSetup` with its defaults, for the member at `url`. Members are named by their URLs.
+    #[must_use]
+    pub fn new(goal: Goal, url: &str, members: &[String], reads: Levels) -> Self {
+        Self {
+            goal,
+            name: url.to_owned(),
+            urls: vec![url.to_owned()],
+            members: members.iter().map(|url| (url.clone(), vec![url.clone()])).collect(),
+            token: "oarlock".into(),
+            founding_levels: Levels::ZERO,
+            adoptable_levels: Vec::new(),
+            reads,
+            application: None,
+            replaces: false,
+            repairs: false,
+            creates_log_first: true,
+            recheck: if goal.may_join() { Recheck::Always } else { Recheck::Never },
+            rescue_guard: RescueGuard::AwaitMajority,
+            founding_delay: Survey::FOUNDING_DELAY,
+            timeout: None,
+            answer_timeout: answer_timeout(Duration::ZERO),
+        }
+    }
+
+    pub(super) fn url(&self) -> String {
+        self.urls.first().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn is_own(&self, url: &str) -> bool {
+        self.urls.iter().any(|own| same_url(own, url))
+    }
+
+    /// The URLs of the other listed members.
+    pub(super) fn others(&self) -> Vec<String> {
+        let others = self.members.iter().filter(|(name, _)| *name != self.name);
+        others.flat_map(|(_, urls)| urls).filter(|url| !self.is_own(url)).cloned().collect()
+    }
+}
+
+impl Goal {
+    /// Whether a member without data may join a running cluster.
+    #[must_use]
+    pub const fn may_join(self) -> bool {
+        matches!(self, Self::Enter { .. } | Self::Join | Self::JoinAsListed)
+    }
+
+    pub(super) const fn is_rescue(self) -> bool {
+        matches!(self, Self::Rescue(_))
+    }
+}

@@ -1,0 +1,372 @@
+//! Carries out the steps that [`plan`] chooses.
+
+use std::cell::Cell;
+use std::fmt;
+
+use oarlock_core::StartError;
+use oarlock_core::bootstrap::{Boot, BootError, Recovered, boot, found_from_backup};
+use oarlock_logstore::{LogStore, WalStore};
+
+use super::directory::{Directory, Log};
+use super::peers::{Asker, StartingMember};
+use super::plan::{self, Booted, Marker, Obstacle, Progress, Question, Step};
+use super::repair::Claim;
+use super::rescue::{RescueNeed, Survivor};
+use super::{
+    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, Program, Refused, RescueGuard,
+    SetupError, Started,
+};
+use crate::markers::{self, FileError};
+use crate::network::{Network, PeerPort};
+
+/// The plan is a function of the steps that were carried out, so no input can break its order.
+const IN_ORDER: &str = "the plan has chosen the step that provides this";
+
+/// One start of a member.
+pub struct Start<'a, P: Program> {
+    member: StartingMember<'a>,
+    program: &'a mut P,
+    disk: Disk,
+    directory: Directory,
+    progress: Progress,
+    log: Option<WalStore>,
+    survivor: Option<Survivor>,
+    claim: Option<Claim>,
+    recovered: Option<Recovered>,
+    damage: Option<Damage<P::Error>>,
+    may_be_misplaced: bool,
+}
+
+impl<P: Program> fmt::Debug for Start<'_, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Start").field("next", &self.next_step()).finish_non_exhaustive()
+    }
+}
+
+impl<'a, P: Program> Start<'a, P> {
+    /// Inspects the directory of `program`, and changes nothing yet.
+    pub fn new(
+        intent: Intent,
+        program: &'a mut P,
+        network: &'a dyn Network,
+        port: &'a dyn PeerPort,
+    ) -> Self {
+        let disk = program.disk();
+        let asker = Asker { network, timeout: intent.answer_timeout };
+        Self {
+            member: StartingMember { intent, asker, port, is_replacement: Cell::new(false) },
+            program,
+            directory: disk.inspect(),
+            disk,
+            progress: Progress::default(),
+            log: None,
+            survivor: None,
+            claim: None,
+            recovered: None,
+            damage: None,
+            may_be_misplaced: false,
+        }
+    }
+
+    /// Gives up the present data. A program calls this first if the damage has ended its last run.
+    pub fn report(&mut self, mut damage: Damage<P::Error>) {
+        // An interrupted repair may have removed the member, before its damage shows again.
+        if self.directory.is_repairing {
+            damage.fault = DataFault::Damaged;
+        }
+        self.progress = Progress { fault: Some(damage.fault), ..Progress::default() };
+        self.damage = Some(damage);
+        self.log = None;
+    }
+
+    /// Takes all steps.
+    ///
+    /// # Errors
+    /// The member must not start.
+    pub async fn run(mut self) -> Result<Started, Refused<P::Error>> {
+        loop {
+            if let Some(started) = self.step().await? {
+                return Ok(started);
+            }
+        }
+    }
+
+    /// Takes one step. Call it again only if it returns `Ok(None)`.
+    ///
+    /// # Errors
+    /// The member must not start.
+    pub async fn step(&mut self) -> Result<Option<Started>, Refused<P::Error>> {
+        let step = self.next_step();
+        log::debug!(target: LOG_TARGET, "the next step of the start is {step:?}");
+        let is_local_check = step == Step::CheckLocally;
+        let done = match step {
+            Step::OpenLog => self.open_log(),
+            Step::CheckLocally => self.check_locally(),
+            Step::Ask(question) => self.ask(question).await.map_err(Cause::Setup),
+            Step::Mark(marker) => self.mark(marker).map_err(file_error),
+            Step::SetAside => self.set_aside().map_err(file_error),
+            Step::SetSnapshotsAside => self.set_snapshots_aside().map_err(file_error),
+            Step::CreateLog => self.create_log(),
+            Step::Import => self.import(),
+            Step::Boot(how) => self.boot(&how).map_err(Cause::Setup),
+            Step::Run => return Ok(Some(self.started())),
+            Step::Refuse(obstacle) => return Err(self.refuse(obstacle)),
+        };
+        match done {
+            Ok(()) => Ok(None),
+            Err(cause) if self.damage.is_some() => Err(self.end_repair(cause, is_local_check)),
+            Err(cause) => self.report_if_damage(cause).map(|()| None),
+        }
+    }
+
+    fn next_step(&self) -> Step {
+        plan::next(&self.member.intent, &self.directory, &self.progress)
+    }
+
+    fn open_log(&mut self) -> Result<(), Cause<P::Error>> {
+        self.program.before_open().map_err(Cause::Program)?;
+        (self.directory.log, self.log) = self.disk.open_log()?;
+        let holds_member = self.directory.log == Log::HoldsMember;
+        self.directory.has_import =
+            self.program.find_import(holds_member).map_err(Cause::Program)?;
+        if holds_member && self.member.intent.goal.is_rescue() {
+            self.directory.follows_rescue = self.follows_rescue()?;
+        }
+        Ok(())
+    }
+
+    fn follows_rescue(&self) -> Result<bool, SetupError> {
+        let markers = self.disk.markers();
+        let state = self.log.as_ref().expect(IN_ORDER).state().map_err(StartError::from)?;
+        Ok(match self.member.intent.rescue_guard {
+            RescueGuard::AwaitMajority => markers.is_rescue_marked()?,
+            RescueGuard::Ignore => !markers.has_restarted(&state)?,
+        })
+    }
+
+    fn check_locally(&mut self) -> Result<(), Cause<P::Error>> {
+        if let Some(members) = self.program.check(self.damage.is_some()).map_err(Cause::Program)? {
+            self.member.intent.members = members;
+        }
+        match self.member.intent.goal {
+            Goal::Rescue(rescue) if rescue.asks => self.read_survivor()?,
+            Goal::Restore => self.member.check_reads(self.member.intent.founding_levels)?,
+            Goal::Enter { .. } | Goal::Join => self.check_joiner()?,
+            _ if self.damage.is_some() => self.check_joiner()?,
+            _ => {}
+        }
+        self.progress.is_checked = true;
+        Ok(())
+    }
+
+    fn read_survivor(&mut self) -> Result<(), SetupError> {
+        let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
+        // With the other guard, the program lets a member run above its cap, as at any restart.
+        if self.member.intent.rescue_guard == RescueGuard::AwaitMajority {
+            self.member.check_reads(survivor.levels())?;
+        }
+        self.survivor = Some(survivor);
+        Ok(())
+    }
+
+    /// Finds what would stop a member after the cluster has added it.
+    fn check_joiner(&self) -> Result<(), SetupError> {
+        if self.member.intent.goal == (Goal::Enter { may_found: true }) {
+            self.member.founders()?;
+        }
+        let Some(log) = &self.log else { return Ok(self.disk.check_writable()?) };
+        match log.snapshots().newest(&|_| true) {
+            Ok(None) => Ok(self.disk.markers().check_writable(&self.disk.dir)?),
+            Ok(Some(left)) => Err(self.disk.not_booted(BootError::Unfinished(left))),
+            Err(error) => Err(self.disk.not_booted(error.into())),
+        }
+    }
+
+    async fn ask(&mut self, question: Question) -> Result<(), SetupError> {
+        let Self { member, progress, disk, .. } = self;
+        match question {
+            Question::Found => {
+                progress.admitted = Some(member.found(self.program.backup(), disk).await?.into());
+            }
+            Question::Join => progress.admitted = Some(member.join().await?.into()),
+            Question::Enter { may_found } => {
+                progress.admitted = Some(member.enter(may_found).await?.into());
+            }
+            Question::ExpectsNewMember => {
+                let earlier = disk.members_in_snapshot();
+                progress.expects_new_member = Some(member.is_expected(earlier.as_ref()).await);
+            }
+            Question::Belongs => {
+                let recovered = self.recovered.as_ref().expect(IN_ORDER);
+                self.may_be_misplaced = !member.check_belongs(recovered).await?;
+                progress.belongs = true;
+            }
+            Question::NeedsRescue => {
+                let survivor = self.survivor.take().expect(IN_ORDER);
+                let markers = disk.markers();
+                let earlier = self.directory.follows_rescue.then_some(&*markers.rescued);
+                let need = member.check_rescue(&survivor, earlier).await;
+                if matches!(need, Ok(RescueNeed::Restart) | Err(_)) {
+                    markers.mark_rescue()?;
+                }
+                progress.rescue_need = Some(need?);
+            }
+            Question::ConfirmOwner => {
+                let damage = self.damage.as_ref().expect(IN_ORDER);
+                let claim = Claim::read(disk, damage.fault, &damage.text)?;
+                progress.confirmation = Some(member.confirm_owner(&claim).await?);
+                self.claim = Some(claim);
+            }
+            Question::Replace => {
+                let claim = self.claim.take().expect(IN_ORDER);
+                member.replace_owner(&claim.confirmed_by(progress.confirmation)).await?;
+                progress.is_replaced = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn mark(&mut self, marker: Marker) -> Result<(), FileError> {
+        let (intent, markers) = (&self.member.intent, self.disk.markers());
+        match &marker {
+            Marker::RescueOrdered => markers.mark_rescue()?,
+            Marker::RescueBegins(former_urls) => {
+                if intent.rescue_guard == RescueGuard::AwaitMajority {
+                    markers.set_former_urls(former_urls)?;
+                }
+            }
+            Marker::RepairBegins(confirmation) => markers.begin_repair(*confirmation)?,
+            Marker::Booted => {
+                let recovered = self.recovered.as_ref().expect(IN_ORDER);
+                if !intent.goal.is_rescue() {
+                    if intent.rescue_guard == RescueGuard::Ignore {
+                        markers.record_restart(recovered.rescue_epoch)?;
+                    }
+                    markers.clear_rescue()?;
+                }
+                if intent.repairs {
+                    markers.record_owner(recovered)?;
+                }
+            }
+        }
+        self.progress.marked = Some(marker);
+        Ok(())
+    }
+
+    fn set_aside(&mut self) -> Result<(), FileError> {
+        self.damage = None;
+        self.disk.set_aside()?;
+        self.disk = self.program.disk();
+        self.directory = self.disk.inspect();
+        self.progress = Progress { is_repaired: true, ..Progress::default() };
+        Ok(())
+    }
+
+    fn set_snapshots_aside(&mut self) -> Result<(), FileError> {
+        self.disk.set_snapshots_aside()?;
+        self.directory.log = Log::Missing;
+        Ok(())
+    }
+
+    fn create_log(&mut self) -> Result<(), Cause<P::Error>> {
+        // A lost log is only reported, so nothing is prepared for it.
+        if self.directory.log == Log::Missing {
+            self.program.before_create().map_err(Cause::Program)?;
+        }
+        let created = self.disk.log.clone().create();
+        self.log = Some(created.map_err(|error| self.disk.not_opened(error))?);
+        self.directory.log = Log::Empty;
+        Ok(())
+    }
+
+    fn import(&mut self) -> Result<(), Cause<P::Error>> {
+        self.program.import(self.log.as_mut().expect(IN_ORDER)).map_err(Cause::Program)?;
+        self.directory.log = Log::HoldsMember;
+        Ok(())
+    }
+
+    fn boot(&mut self, how: &Boot) -> Result<(), SetupError> {
+        let log = self.log.as_mut().expect(IN_ORDER);
+        let snapshots = log.snapshots();
+        let booted = match (how, self.program.backup()) {
+            (Boot::New { id, cluster }, Some(backup)) => {
+                found_from_backup(log, &*snapshots, *id, cluster, backup)
+            }
+            _ => boot(log, &*snapshots, how),
+        };
+        let recovered = booted.map_err(|error| self.disk.not_booted(error))?;
+        self.progress.booted = Some(Booted {
+            is_first_start: recovered.incarnation == 1,
+            is_sole_founder: recovered.is_sole_founder(),
+        });
+        self.recovered = Some(recovered);
+        Ok(())
+    }
+
+    fn started(&mut self) -> Started {
+        Started {
+            log: self.log.take().expect(IN_ORDER),
+            recovered: self.recovered.take().expect(IN_ORDER),
+            is_replacement: self.progress.is_repaired || self.member.is_replacement.get(),
+            may_be_misplaced: self.may_be_misplaced,
+        }
+    }
+
+    /// Lets the plan decide about an error that a repair may cure. Any other error ends the start.
+    fn report_if_damage(&mut self, cause: Cause<P::Error>) -> Result<(), Refused<P::Error>> {
+        if let Cause::Setup(error) = &cause
+            && let Some(fault) = DataFault::shown_by(error, self.directory.log == Log::HoldsMember)
+        {
+            self.report(Damage { fault, text: error.to_string(), cause });
+            return Ok(());
+        }
+        Err(Refused { cause, not_repaired: None })
+    }
+
+    /// The refusal after a step of a repair has failed with `cause`.
+    fn end_repair(&mut self, cause: Cause<P::Error>, is_local_check: bool) -> Refused<P::Error> {
+        let is_removed = self.progress.fault == Some(DataFault::Removed);
+        match cause {
+            Cause::Setup(SetupError::NotRepaired { reason, .. }) => self.unrepaired(Some(reason)),
+            Cause::Setup(error) if is_removed || is_local_check => {
+                self.unrepaired(Some(format!("of this error: {error}")))
+            }
+            Cause::Program(_) if is_removed => self.unrepaired(None),
+            cause => Refused { cause, not_repaired: None },
+        }
+    }
+
+    /// The refusal that reports the damage itself.
+    fn unrepaired(&mut self, mut reason: Option<String>) -> Refused<P::Error> {
+        let Damage { fault, cause, .. } = self.damage.take().expect(IN_ORDER);
+        // Most removals are meant, so their error is the same with and without repairs.
+        if let Some(reason) = reason.take_if(|_| fault == DataFault::Removed) {
+            log::info!(target: LOG_TARGET, "the removed member does not join again, because {reason}");
+        }
+        Refused { cause, not_repaired: reason }
+    }
+
+    fn refuse(&mut self, obstacle: Obstacle) -> Refused<P::Error> {
+        let dir = self.disk.dir.clone();
+        let error = match obstacle {
+            Obstacle::Duplicate => {
+                StartError::Duplicate { marker: markers::duplicate(&dir) }.into()
+            }
+            Obstacle::NothingToRescue => SetupError::NothingToRescue { dir },
+            Obstacle::NotEmpty => SetupError::NotEmpty { dir },
+            Obstacle::Fault => return self.unrepaired(None),
+            Obstacle::Alone => return self.unrepaired(Some("it knows no other member".into())),
+            Obstacle::EarlierRepair(earlier) => {
+                return self.unrepaired(Some(format!(
+                    "{} holds the data of an earlier repair: check the disk, and move that directory elsewhere",
+                    earlier.display()
+                )));
+            }
+        };
+        Refused { cause: error.into(), not_repaired: None }
+    }
+}
+
+fn file_error<E>(error: FileError) -> Cause<E> {
+    Cause::Setup(error.into())
+}

@@ -1,0 +1,101 @@
+//! Translates the flags into the intent of a start, and its refusals into failures that name the flags.
+
+use std::time::Duration;
+
+use oarlock_admission::network::answer_timeout;
+use oarlock_admission::setup::{
+    Cause, Goal, Intent, Recheck, Refused, Rescue, RescueGuard, SetupError, supported_levels,
+};
+use oarlock_etcd_api::MAX_LEVEL;
+use oarlock_etcd_config::{Config, InitialState, etcd_data};
+use oarlock_raftnode::bootstrap::{Remedy, Standalone, Survey};
+
+use super::{force, founding};
+use crate::exit::{Failure, Kind};
+
+/// How long a founder waits while the machines of an old cluster are replaced one by one, and a repair for a majority.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// What the flags ask for. With existing data, the `--initial-*` flags are ignored, as in etcd.
+pub(crate) fn of(config: &Config) -> Intent {
+    let goal = goal(config);
+    Intent {
+        goal,
+        name: config.name.clone(),
+        urls: config.advertise_peer.clone(),
+        members: config.initial_cluster.clone(),
+        token: config.token.clone(),
+        founding_levels: founding::levels(config.max_levels),
+        adoptable_levels: founding::POSSIBLE.into(),
+        reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
+        application: None,
+        replaces: config.self_repair,
+        repairs: config.self_repair,
+        creates_log_first: false,
+        recheck: match config.initial_state {
+            InitialState::New => Recheck::Never,
+            InitialState::Existing => Recheck::SoleFounder,
+        },
+        rescue_guard: RescueGuard::Ignore,
+        founding_delay: config.founding_delay.unwrap_or(Survey::FOUNDING_DELAY),
+        timeout: (goal != Goal::JoinAsListed).then_some(REPLACEMENT_TIMEOUT),
+        answer_timeout: answer_timeout(config.election_timeout()),
+    }
+}
+
+fn goal(config: &Config) -> Goal {
+    let has_served = etcd_data::has_lost_imported_log(&config.data_dir); // such a member never founds again (D5)
+    let may_found = config.initial_state == InitialState::New && !has_served;
+    let has_peers = config.discovery.is_some() || !config.other_peer_urls().is_empty();
+    match config.force_new {
+        Some(order) => Goal::Rescue(Rescue {
+            options: Standalone { again: true, ..force::standalone(order) },
+            applied: None,
+            asks: !config.skip_rescue_check,
+        }),
+        None if config.self_repair && has_peers => Goal::Enter { may_found },
+        None if may_found => Goal::Found,
+        None => Goal::JoinAsListed,
+    }
+}
+
+/// The failure for a start with this `goal` that was refused.
+pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) -> Failure {
+    let failure = match refused.cause {
+        Cause::Program(failure) => failure,
+        // The start has already repaired what it could.
+        Cause::Setup(error) => in_terms_of_flags(config, goal, error).repairable(false),
+    };
+    // A member without peers has nobody to be replaced by, so the advice for its damage stays.
+    match refused.not_repaired.filter(|_| matches!(goal, Goal::Enter { .. })) {
+        Some(reason) => failure
+            .context(format_args!("the member does not repair itself, because {reason}"))
+            .help("correct that if you can, and start again, or do it by hand")
+            .remedy(Remedy::SaveAndReplace),
+        None => failure,
+    }
+}
+
+fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure {
+    match error {
+        SetupError::Level { needed, .. } if goal == Goal::Found => {
+            founding::above_cap(needed, config.max_levels)
+        }
+        SetupError::NothingToRescue { .. } => force::no_data(config),
+        SetupError::Unwelcome(_) => Failure::from(error).at(&config.data_dir, None),
+        SetupError::NoMembers => Failure::new(
+            Kind::Usage,
+            "--initial-cluster lists no other member that could be asked about the cluster",
+        )
+        .help("list the members as `etcdctl member add` printed them"),
+        SetupError::Unreachable(error) => Failure::new(
+            Kind::InUse,
+            format_args!("cannot fetch cluster information: no other member answers ({error})"),
+        )
+        .help(
+            "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be joined: \
+             bootstrap a new cluster from its backup with `oarlock snapshot restore`",
+        ),
+        other => other.into(),
+    }
+}

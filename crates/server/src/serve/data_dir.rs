@@ -1,0 +1,143 @@
+//! The server's part in the steps of a start: `--data-dir`, `--wal-dir`, discovery, and the import of etcd's data.
+
+use std::{
+    fs::DirBuilder,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::Path,
+    sync::Arc,
+};
+
+use oarlock_admission::setup::{Disk, MemberList, Program};
+use oarlock_etcd_api::{Metrics, Preload};
+use oarlock_etcd_config::{Config, etcd_data, wal_dir};
+use oarlock_raftnode::WalStore;
+use oarlock_wal::{PacedVfs, Vfs};
+
+use crate::{
+    cluster::repair,
+    exit::{Failure, Kind},
+    tools,
+};
+
+/// The server, as a start sees it.
+pub(super) struct ServerProgram<'a> {
+    config: &'a Config,
+    metrics: Metrics,
+    vfs: Arc<dyn Vfs>,
+    import: Option<tools::Import>,
+    /// Reads the snapshot while the log is verified.
+    pub(super) preload: Option<Preload>,
+}
+
+impl<'a> ServerProgram<'a> {
+    /// # Errors
+    /// `--data-dir` is no directory, or holds an unfinished restore.
+    pub(super) fn new(config: &'a Config, metrics: Metrics) -> Result<Self, Failure> {
+        check_data_dir(&config.data_dir)?;
+        tools::unfinished(&config.data_dir)?;
+        let vfs = PacedVfs::spawn()
+            .map_err(|error| Failure::new(Kind::Io, error).context("cannot start a thread"))?;
+        Ok(Self { config, metrics, vfs: Arc::new(vfs), import: None, preload: None })
+    }
+
+    fn attach_wal_dir(&self) -> Result<(), Failure> {
+        Ok(wal_dir::attach(&self.config.data_dir, self.config.wal_dir.as_deref())?)
+    }
+}
+
+impl Program for ServerProgram<'_> {
+    type Error = Failure;
+
+    fn disk(&self) -> Disk {
+        let Config { data_dir, wal_dir, unsafe_no_fsync, .. } = self.config;
+        let disk = repair::disk(data_dir, wal_dir.as_deref());
+        let log = disk.log.vfs(Arc::clone(&self.vfs)).unsafe_no_fsync(*unsafe_no_fsync);
+        Disk { log: log.observer(Arc::new(self.metrics.clone())), ..disk }
+    }
+
+    fn check(&mut self, _: bool) -> Result<Option<MemberList>, Failure> {
+        if self.config.force_new.is_some() {
+            return Ok(None); // a survivor needs no list
+        }
+        let config = self.config.with_discovered_members()?;
+        config.check_initial()?;
+        config.check_can_dial()?;
+        Ok(Some(config.initial_cluster))
+    }
+
+    fn before_open(&mut self) -> Result<(), Failure> {
+        let config = self.config;
+        if repair::is_wanted(config) {
+            check_layout(config)?;
+        }
+        // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
+        let has_log = match &config.wal_dir {
+            Some(given) => wal_dir::has_log(&wal_dir::log_dir(&config.data_dir, given))?,
+            None => self.disk().log.exists().unwrap_or(false),
+        };
+        if has_log {
+            self.attach_wal_dir()?;
+            self.preload = Preload::begin(&config.member_dir().join("snap"));
+        }
+        Ok(())
+    }
+
+    fn before_create(&mut self) -> Result<(), Failure> {
+        make_data_dir(&self.config.data_dir)?;
+        self.attach_wal_dir()
+    }
+
+    fn find_import(&mut self, holds_member: bool) -> Result<bool, Failure> {
+        if holds_member {
+            tools::check_import(self.config)?;
+            etcd_data::keep_etcd_out(&self.config.data_dir)?; // a crash may have ended the import before this
+        } else {
+            self.preload = None; // an interrupted import may have left a snapshot that the next one replaces
+            self.import = tools::Import::read(self.config)?;
+        }
+        Ok(self.import.is_some())
+    }
+
+    fn import(&mut self, log: &mut WalStore) -> Result<(), Failure> {
+        self.import.take().map_or(Ok(()), |import| import.write(self.config, log))
+    }
+}
+
+/// Checks that `--data-dir` and `--wal-dir` belong together, and hold no data of etcd that cannot be served.
+pub(super) fn check_layout(config: &Config) -> Result<(), Failure> {
+    let is_lost = etcd_data::has_lost_imported_log(&config.data_dir);
+    etcd_data::check(config).map_err(|error| Failure::from(error).repairable(is_lost))?;
+    let (data_dir, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
+    let is_lost = wal_dir.is_some_and(|dir| wal_dir::has_lost_one_disk(data_dir, dir));
+    wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
+}
+
+/// Refuses a file or a dangling link, because no directory can be created there.
+fn check_data_dir(dir: &Path) -> Result<(), Failure> {
+    if dir.symlink_metadata().is_err() || dir.is_dir() {
+        return Ok(());
+    }
+    Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is no directory", dir.display()))
+        .at(dir, None)
+        .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
+}
+
+/// Creates the data directory with access for its owner only, as etcd does. Logs a warning if an existing one is open
+/// to others.
+fn make_data_dir(dir: &Path) -> Result<(), Failure> {
+    let failed = |error: std::io::Error| {
+        Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
+            .at(dir, None)
+            .help("choose a directory that the user of oarlock may write to")
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    let mode = std::fs::metadata(dir).map_err(failed)?.permissions().mode();
+    if mode & 0o077 != 0 {
+        let mode = mode & 0o777;
+        log::warn!(
+            target: "oarlock_server::start",
+            "others can enter {} (mode {mode:o}); 700 is recommended", dir.display()
+        );
+    }
+    Ok(())
+}
