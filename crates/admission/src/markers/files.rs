@@ -35,7 +35,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
-/// The member to which a directory belongs.
+/// The member to which a directory belongs. All fields are 0 during a rescue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) cluster: u64,
@@ -120,13 +120,35 @@ impl Markers {
             owners.extend(self.read_json::<Owner>(path)?);
         }
         owners.dedup();
-        Ok(owners.pop().filter(|_| owners.is_empty()))
+        // A rescue by release 4d61b38 has left the file as it was.
+        let is_rescued = !self.former_urls()?.is_empty();
+        let is_current = |owner: &Owner| owner.cluster != 0 && (owner.rescues > 0 || !is_rescued);
+        Ok(owners.pop().filter(|owner| owners.is_empty() && is_current(owner)))
     }
 
     /// Records that the directory belongs to the member that has just booted.
     pub(crate) fn record_owner(&self, recovered: &Recovered) -> Result<(), FileError> {
         for path in &self.owners {
             self.write_json(path, &Owner::of(recovered))?;
+        }
+        Ok(())
+    }
+
+    /// As [`record_owner`](Self::record_owner) for a start without self-repair, which creates no file.
+    pub(crate) fn update_owner(&self, recovered: &Recovered) -> Result<(), FileError> {
+        self.overwrite_owners(Owner::of(recovered))
+    }
+
+    /// Forbids repairs until the next boot. Call it before a rescue: the old majority would confirm the old owner, and
+    /// the repair would undo the rescue (M22).
+    pub fn suspend_repairs(&self) -> Result<(), FileError> {
+        self.overwrite_owners(Owner::default())?;
+        self.end_repair()
+    }
+
+    fn overwrite_owners(&self, owner: Owner) -> Result<(), FileError> {
+        for path in self.owners.iter().filter(|path| exists(&*self.vfs, path)) {
+            self.write_json(path, &owner)?;
         }
         Ok(())
     }

@@ -270,6 +270,21 @@ pub enum SetupError {
     #[doc(hidden)]
     #[error(transparent)]
     OtherMembers(JoinError),
+    /// The member was not rescued, because it and another survivor may each have acknowledged writes that the other
+    /// lacks. That happens after a majority has gone back to older copies of its directories.
+    #[error(
+        "this member, at {own}, and the survivor at {url} have diverged, so each may hold the only copy of \
+         acknowledged writes: keep both directories. To go on with the data at {own}, stop the member at {url}, and \
+         rescue this one; to go on with the data at {url}, leave this member stopped, and rescue that one, unless it \
+         has a majority; {RETRY}"
+    )]
+    #[non_exhaustive]
+    SurvivorDiverged {
+        /// This member's URL.
+        own: String,
+        /// The URL of the other survivor.
+        url: String,
+    },
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
@@ -309,7 +324,9 @@ impl SetupError {
             }
             Self::MajorityAnswers { .. } => Remedy::StartAsUsual,
             Self::SurvivorAhead { .. } | Self::RescuedElsewhere { .. } => Remedy::JoinSurvivor,
-            Self::SurvivorNotAsked { .. } | Self::OtherHistoryAnswers { .. } => Remedy::StopOthers,
+            Self::SurvivorNotAsked { .. }
+            | Self::SurvivorDiverged { .. }
+            | Self::OtherHistoryAnswers { .. } => Remedy::StopOthers,
             Self::RescueRepeated { .. } => Remedy::Rescue,
             _ => return None,
         })

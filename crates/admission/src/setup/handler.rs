@@ -13,9 +13,9 @@ use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_ur
 use oarlock_wire::levels::LEARNER_LIMITS;
 
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
+use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
 use super::peers::{Asker, QUERY_APPLICATION, as_cluster, as_json, json};
 use super::repair::{Committed, QUERY_HOLDS};
-use super::rescue::{LogEnd, QUERY_LOG_END};
 use super::{Application, Intent, LOG_TARGET};
 use crate::network::{BoxFuture, Network};
 use crate::survey::QUERY_PLAN;
@@ -129,7 +129,15 @@ impl JoinHandler {
                 Some(json(&entry.is_in(&*self.log)?))
             }
             QUERY_APPLICATION => self.application.as_ref().map(json),
-            QUERY_LOG_END => Some(json(&LogEnd::of(self.cluster_id, self.id, &*self.log)?)),
+            QUERY_LOG_END => {
+                let status = node.status().ok();
+                // An applied entry is on the disk, where a committed one may have yet to replace another.
+                let applied = status.as_ref().map_or(0, |status| status.applied);
+                let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
+                let quarantine = status.and_then(|status| status.quarantined);
+                end.out = quarantine.map(|quarantine| Exclusion::of(quarantine.verdict));
+                Some(json(&end.answer(payload, &*self.log, applied)))
+            }
             _ => None,
         }
     }

@@ -26,6 +26,7 @@ pub use error::{SetupError, remedy_for_store};
 
 mod found;
 mod join;
+mod log_end;
 mod peers;
 mod repair;
 mod rescue;

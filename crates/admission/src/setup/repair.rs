@@ -24,7 +24,7 @@ pub(super) struct Committed {
 }
 
 impl Committed {
-    fn at(log: &dyn LogReader, index: u64) -> Option<Self> {
+    pub(super) fn at(log: &dyn LogReader, index: u64) -> Option<Self> {
         let entry =
             log.entries(index, index.checked_add(1)?, u64::MAX).ok().and_then(|mut it| it.pop());
         Some(Self {
@@ -32,6 +32,11 @@ impl Committed {
             term: log.term(index).ok()?,
             crc: entry.map(|it| crc32fast::hash(&it.data)),
         })
+    }
+
+    /// Whether a `log` that is committed up to `commit` has another entry in this one's place.
+    pub(super) fn contradicts(self, log: &dyn LogReader, commit: u64) -> bool {
+        self.index <= commit.min(log.last_index()) && self.is_in(log) == Some(false)
     }
 
     /// Whether a current `log` has this entry. Of a compacted one, it can only tell that terms never decrease.
@@ -133,8 +138,7 @@ impl Claim {
     pub(super) fn read(disk: &Disk, fault: DataFault, damage: &str) -> Result<Self, SetupError> {
         let markers = disk.markers();
         let Some(owner) = markers.owner()? else {
-            let reason =
-                "nothing shows whose the data is: it has not run with self-repair, or is mixed";
+            let reason = "nothing shows whose the data is: it has not run with self-repair, not since its rescue, or is mixed";
             return Err(refusal(damage, reason));
         };
         let log = disk.log.clone().open_read_only().ok();

@@ -2,52 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{RunningMember, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
-use serde::{Deserialize, Serialize};
 
+use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
 use super::peers::{Reply, StartingMember, as_cluster, as_json, json};
 use super::replay::Members;
 use super::{Disk, LOG_TARGET, SetupError};
 use crate::Fitness;
-use crate::network::{MAX_PEERS, fixed_answers};
-
-pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
+use crate::network::{MAX_PEERS, Responder};
 
 /// How long a repeated rescue waits for a majority.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Where a member's log ends.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct LogEnd {
-    cluster: u64,
-    member: u64,
-    term: u64,
-    index: u64,
-    /// Whether the member waits to be rescued itself.
-    rescues: bool,
-}
-
-impl LogEnd {
-    /// `None` if the log changes between the two reads.
-    pub(super) fn of(cluster: u64, member: u64, log: &dyn LogReader) -> Option<Self> {
-        let index = log.last_index();
-        Some(Self { cluster, member, term: log.term(index).ok()?, index, rescues: false })
-    }
-
-    /// Of two equal logs that are both to be rescued, that of the lower id is.
-    fn goes_before(&self, own: &Self) -> bool {
-        let wins_tie = self.rescues && self.member < own.member;
-        (self.term, self.index, wins_tie) > (own.term, own.index, false)
-    }
-}
 
 /// What the other members have answered so far, by their URLs. An earlier release does not tell where its log ends.
 #[derive(Default)]
@@ -61,8 +34,10 @@ struct Survivors {
     rescued: Option<String>,
     /// Those with this member's cluster id and another history.
     impostors: BTreeSet<String>,
-    /// Those in quarantine, which count for nothing.
-    quarantined: BTreeSet<String>,
+    /// Those in quarantine. They count for no majority, but one of them may have the newest log.
+    quarantined: BTreeMap<String, Option<LogEnd>>,
+    /// Those that may have acknowledged other writes than this member, so that neither log is the newer one.
+    diverged: BTreeSet<String>,
 }
 
 /// What the log of a member that is to be rescued says.
@@ -72,8 +47,8 @@ pub(super) struct Survivor {
     committed: Members,
     last: Members,
     running: RunningMember,
-    /// Whether it has a verdict, and so does not count for a majority.
-    is_out: bool,
+    log: Arc<dyn LogReader>,
+    commit: u64,
 }
 
 /// The outcome of a check that has not refused the rescue.
@@ -105,15 +80,30 @@ impl Survivor {
             return Err(SetupError::NothingToRescue { dir: dir() });
         }
         let recovered = inspect(log, &*log.snapshots()).map_err(not_booted)?;
-        let end = LogEnd {
-            cluster: recovered.cluster.id(),
-            member: whole.id,
-            term: whole.last_term,
-            index: whole.last_index,
-            rescues: true,
-        };
-        let is_out = stored_verdict(&log.state().map_err(StartError::from)?).is_some();
-        Ok(Self { end, committed, last, running: RunningMember::booted(&recovered), is_out })
+        let verdict = stored_verdict(&log.state().map_err(StartError::from)?);
+        let (log, commit) = (log.reader(), recovered.hard_state.commit);
+        let last_entry = (whole.last_term, whole.last_index);
+        let mut end = LogEnd::at(recovered.cluster.id(), whole.id, last_entry, &*log, commit);
+        end.rescues = true;
+        end.out = verdict.is_some().then(|| Exclusion::of(verdict));
+        Ok(Self { end, committed, last, running: RunningMember::booted(&recovered), log, commit })
+    }
+
+    fn responder(&self) -> Responder {
+        let (end, log, commit) = (self.end, Arc::clone(&self.log), self.commit);
+        Arc::new(move |kind, payload| {
+            (kind == QUERY_LOG_END).then(|| json(&end.answer(payload, &*log, commit)))
+        })
+    }
+
+    /// Whether this log and that of a peer may each hold acknowledged writes that the other lacks.
+    fn may_differ_from(&self, theirs: &LogEnd, is_out: bool) -> bool {
+        let is_contradicted =
+            theirs.committed.is_some_and(|entry| entry.contradicts(&*self.log, self.commit));
+        let has_verdict = [self.end.out, theirs.out].contains(&Some(Exclusion::Diverged));
+        // An earlier release does not say why it is in quarantine, so its log is not recommended.
+        let is_unexplained = is_out && theirs.out.is_none() && theirs.goes_before(&self.end);
+        theirs.contradicts || is_contradicted || has_verdict || is_unexplained
     }
 
     /// The levels at the end of the log.
@@ -131,7 +121,7 @@ impl StartingMember<'_> {
         earlier: Option<&Path>,
     ) -> Result<RescueNeed, SetupError> {
         let (members, voter) =
-            ([&own.committed, &own.last], if own.is_out { 0 } else { own.end.member });
+            ([&own.committed, &own.last], if own.end.out.is_some() { 0 } else { own.end.member });
         let has_majority = |survivors: &Survivors| survivors.are_majority(voter, members);
         let mut survivors = Survivors::default();
         if has_majority(&survivors) {
@@ -139,7 +129,7 @@ impl StartingMember<'_> {
         }
         let is_repeated = earlier.is_some();
         // Survivors that are all told to rescue have to find each other.
-        let answers = fixed_answers(vec![(QUERY_LOG_END, json(&own.end))]);
+        let answers = own.responder();
         let listener = self.port.listen(Identity::new(own.end.member, own.end.cluster), answers)?;
         survivors.learn(members.into_iter().flat_map(Members::urls).chain(&self.intent.others()));
         let deadline = match is_repeated {
@@ -165,19 +155,20 @@ impl StartingMember<'_> {
             }
             self.asker.pause().await;
         }
-        let is_ahead = |end: &Option<LogEnd>| end.is_some_and(|end| end.goes_before(&own.end));
         if let Some(url) = survivors.rescued {
             Err(SetupError::RescuedElsewhere { url })
         } else if let Some(marker) = earlier {
             Err(SetupError::RescueRepeated { marker: marker.to_owned() })
-        } else if has_majority(&survivors) && own.is_out {
+        } else if has_majority(&survivors) && own.end.out.is_some() {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
-        } else if has_majority(&survivors) {
+        } else if has_majority(&survivors) && survivors.fellows_agree() {
             Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
         } else if !survivors.impostors.is_empty() {
             Err(SetupError::OtherHistoryAnswers { urls: survivors.impostors.into_iter().collect() })
-        } else if let Some((url, _)) = survivors.fellows.iter().find(|(_, end)| is_ahead(end)) {
-            Err(SetupError::SurvivorAhead { url: url.clone() })
+        } else if let Some(url) = survivors.diverged.pop_first() {
+            Err(SetupError::SurvivorDiverged { own: self.intent.url(), url })
+        } else if let Some(url) = survivors.newest_before(&own.end) {
+            Err(SetupError::SurvivorAhead { url })
         } else if let Some((url, reason)) = survivors.unasked.pop_first() {
             Err(SetupError::SurvivorNotAsked { url, reason })
         } else {
@@ -195,6 +186,33 @@ impl Survivors {
         let runs =
             |voter: &Member| voter.id == own || self.has_answered(voter.id, &voter.peer_urls);
         whole.have_majority(runs) && (committed.have_majority(runs) || !self.fellows.is_empty())
+    }
+
+    fn fellows_agree(&self) -> bool {
+        self.fellows.keys().all(|url| !self.diverged.contains(url))
+    }
+
+    /// The URL of the survivor with the newest log, if that goes before the log that ends at `own`.
+    fn newest_before(&self, own: &LogEnd) -> Option<String> {
+        let (mut newest, mut holder) = (own, None);
+        for (url, end) in self.fellows.iter().chain(&self.quarantined) {
+            if let Some(end) = end.as_ref().filter(|end| end.goes_before(newest)) {
+                (newest, holder) = (end, Some(url));
+            }
+        }
+        holder.cloned()
+    }
+
+    /// Takes note of a member of this history.
+    fn add(&mut self, own: &Survivor, url: &str, end: Option<LogEnd>, fitness: Option<Fitness>) {
+        let is_out =
+            fitness == Some(Fitness::Quarantined) || end.is_some_and(|end| end.out.is_some());
+        if end.is_some_and(|end| own.may_differ_from(&end, is_out)) {
+            self.diverged.insert(url.to_owned());
+        }
+        let earlier = self.fellows.remove(url).or(self.quarantined.remove(url)).flatten();
+        let members = if is_out { &mut self.quarantined } else { &mut self.fellows };
+        members.insert(url.to_owned(), end.or(earlier));
     }
 
     fn has_answered(&self, id: u64, urls: &[String]) -> bool {
@@ -216,7 +234,7 @@ impl Survivors {
     fn hear(&mut self, diallers: &BTreeMap<u64, Vec<String>>) {
         for (id, urls) in diallers {
             let is_known =
-                urls.iter().any(|url| self.quarantined.iter().any(|it| same_url(it, url)));
+                urls.iter().any(|url| self.quarantined.keys().any(|it| same_url(it, url)));
             if !self.has_answered(*id, urls) && !is_known {
                 self.learn(urls);
                 let url = urls.first().cloned().unwrap_or_else(|| "an unknown URL".into());
@@ -230,7 +248,7 @@ impl Survivors {
         let (asker, cluster, ours) = (member.asker, own.end.cluster, &own.last);
         let others: Vec<_> =
             self.urls.iter().filter(|url| !member.intent.is_own(url)).cloned().collect();
-        let ends = asker.ask_each(&others, QUERY_LOG_END, Bytes::new()).await;
+        let ends = asker.ask_each(&others, QUERY_LOG_END, json(&own.end.committed)).await;
         let lists = asker.follow_up(&others, &ends, Result::is_ok, QUERY_MEMBERS).await;
         let has_node = |list: &Reply| matches!(list, Ok(Some(_)));
         let fitnesses = asker.follow_up(&others, &lists, has_node, Fitness::QUERY).await;
@@ -265,12 +283,8 @@ impl Survivors {
                     true => self.rescued = Some(url.clone()),
                     false => _ = self.impostors.insert(url.clone()),
                 }
-            } else if is_same_cluster && fitness == Some(Fitness::Quarantined) {
-                self.fellows.remove(url);
-                self.quarantined.insert(url.clone());
             } else if is_same_cluster {
-                let known = self.fellows.entry(url.clone()).or_default();
-                *known = end.or(*known);
+                self.add(own, url, end, fitness);
                 self.learn(theirs.iter().flat_map(Cluster::members).flat_map(|it| &it.peer_urls));
             } else if has_left || theirs.is_some_and(|it| it.epoch() > ours.cluster.epoch()) {
                 self.rescued = Some(url.clone());
@@ -282,12 +296,6 @@ impl Survivors {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_end_of_a_log_keeps_its_bytes() {
-        let end = LogEnd { cluster: 1, member: 2, term: 3, index: 4, rescues: true };
-        assert_eq!(json(&end), r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true}"#);
-    }
 
     /// M18.
     #[test]
@@ -306,13 +314,5 @@ mod tests {
         assert!(!survivors.are_majority(own, [&all, &alone]), "it cannot commit the removals");
         survivors.fellows.insert(b.into(), None);
         assert!(survivors.are_majority(own, [&other, &all]));
-    }
-
-    /// M18.
-    #[test]
-    fn a_later_term_goes_before_a_longer_log() {
-        let end = |term, index| LogEnd { cluster: 1, member: 2, term, index, rescues: false };
-        assert!(end(3, 5).goes_before(&end(2, 9)) && !end(2, 9).goes_before(&end(3, 5)));
-        assert!(!LogEnd { member: 1, ..end(3, 5) }.goes_before(&end(3, 5)), "it is not rescued");
     }
 }

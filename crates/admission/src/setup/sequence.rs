@@ -231,6 +231,7 @@ impl<'a, P: Program> Start<'a, P> {
         match &marker {
             Marker::RescueOrdered => markers.mark_rescue()?,
             Marker::RescueBegins(former_urls) => {
+                markers.suspend_repairs()?;
                 if intent.rescue_guard == RescueGuard::AwaitMajority {
                     markers.set_former_urls(former_urls)?;
                 }
@@ -246,6 +247,8 @@ impl<'a, P: Program> Start<'a, P> {
                 }
                 if intent.repairs {
                     markers.record_owner(recovered)?;
+                } else if recovered.rescue_epoch > 0 {
+                    markers.update_owner(recovered)?;
                 }
             }
         }

@@ -11,7 +11,10 @@ use oarlock_raftnode::{
 };
 
 use crate::{
-    cluster::force::{no_data, standalone},
+    cluster::{
+        force::{no_data, standalone},
+        repair,
+    },
     exit::{Failure, Kind},
     fault,
 };
@@ -34,6 +37,10 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
         return show_plan(&WalView::open(&dir).map_err(failed)?, order);
     }
     let mut store = WalOptions::new(&dir).open().map_err(failed)?;
+    // With `--wal-dir`, this is a link to the disk of the log.
+    let log_dir = dir.join("wal").read_link().ok();
+    let markers = repair::disk(&flags.data_dir, log_dir.as_deref()).markers();
+    markers.suspend_repairs().map_err(SetupError::from)?;
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &Boot::Standalone(order))
         .map_err(|error| fault::boot(&error))?;

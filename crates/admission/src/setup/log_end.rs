@@ -1,0 +1,110 @@
+//! What survivors tell each other about their logs before a rescue (M18).
+
+use std::ops::Not;
+
+use oarlock_core::bootstrap::Verdict;
+use oarlock_logstore::LogReader;
+use serde::{Deserialize, Serialize};
+
+use super::repair::Committed;
+
+/// Asks for a [`LogEnd`]. The payload is the asker's last [`Committed`] entry; earlier releases send none.
+pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
+
+/// Where a member's log ends. Earlier releases send only the first five fields.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LogEnd {
+    pub(super) cluster: u64,
+    pub(super) member: u64,
+    term: u64,
+    index: u64,
+    /// Whether the member waits to be rescued itself.
+    pub(super) rescues: bool,
+    /// Its last committed entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) committed: Option<Committed>,
+    /// Whether it has committed another entry in the place of the asker's last committed one.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) contradicts: bool,
+    /// Why it takes no part in its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) out: Option<Exclusion>,
+}
+
+/// Why a member counts for no majority.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Exclusion {
+    /// Its log is only too short, or its cluster has been rescued without it, so it can be compared with the others.
+    Behind,
+    /// It has committed entries that a leader has replaced.
+    #[serde(other)]
+    Diverged,
+}
+
+impl Exclusion {
+    /// For a member in quarantine. Only one that has lost entries can be there without a verdict.
+    pub(super) const fn of(verdict: Option<Verdict>) -> Self {
+        match verdict {
+            Some(Verdict::Diverged { .. }) => Self::Diverged,
+            _ => Self::Behind,
+        }
+    }
+}
+
+impl LogEnd {
+    /// The end of a `log` that is committed up to `commit`; `None` if the log changes between the reads.
+    pub(super) fn of(cluster: u64, member: u64, log: &dyn LogReader, commit: u64) -> Option<Self> {
+        let index = log.last_index();
+        Some(Self::at(cluster, member, (log.term(index).ok()?, index), log, commit))
+    }
+
+    /// As [`of`](Self::of), with the term and the index of the last entry.
+    pub(super) fn at(
+        cluster: u64,
+        member: u64,
+        (term, index): (u64, u64),
+        log: &dyn LogReader,
+        commit: u64,
+    ) -> Self {
+        let committed = Committed::at(log, commit);
+        Self { cluster, member, term, index, committed, ..Self::default() }
+    }
+
+    /// The answer to the query with this `payload`.
+    pub(super) fn answer(self, payload: &[u8], log: &dyn LogReader, commit: u64) -> Self {
+        let theirs = serde_json::from_slice::<Committed>(payload);
+        Self { contradicts: theirs.is_ok_and(|theirs| theirs.contradicts(log, commit)), ..self }
+    }
+
+    /// Of two equal logs that are both to be rescued, that of the lower id is.
+    pub(super) fn goes_before(&self, own: &Self) -> bool {
+        let wins_tie = self.rescues && self.member < own.member;
+        (self.term, self.index, wins_tie) > (own.term, own.index, false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::peers::json;
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_log_keeps_its_bytes() {
+        let released = r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true"#;
+        let added =
+            r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"out":"behind""#;
+        for text in [format!("{released}}}"), format!("{released}{added}}}")] {
+            let end: LogEnd = serde_json::from_str(&text).expect("an answer");
+            assert_eq!(json(&end), text);
+        }
+    }
+
+    /// M18.
+    #[test]
+    fn a_later_term_goes_before_a_longer_log() {
+        let end = |term, index| LogEnd { cluster: 1, member: 2, term, index, ..LogEnd::default() };
+        assert!(end(3, 5).goes_before(&end(2, 9)) && !end(2, 9).goes_before(&end(3, 5)));
+        assert!(!LogEnd { member: 1, ..end(3, 5) }.goes_before(&end(3, 5)), "it is not rescued");
+    }
+}
