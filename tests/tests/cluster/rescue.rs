@@ -1,12 +1,17 @@
 //! The rescue of a cluster that has lost two of its three members for good.
 
 use crate::util::{SOON, put_eventually};
-use oarlock_tests::{Client, Cluster, Flags, Member, Outcome, scenario};
-use std::sync::atomic::{AtomicBool, Ordering};
+use oarlock_tests::{Client, Cluster, Flags, Member, Outcome, eventually, scenario};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Writes until told to stop and returns what was acknowledged.
-fn write_until(client: &Client, writer: usize, stop: &AtomicBool) -> Vec<String> {
+fn write_until(
+    client: &Client,
+    writer: usize,
+    stop: &AtomicBool,
+    count: &AtomicUsize,
+) -> Vec<String> {
     let mut acked = Vec::new();
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -17,6 +22,7 @@ fn write_until(client: &Client, writer: usize, stop: &AtomicBool) -> Vec<String>
             Ok(_) => acked.push(key),
             Err(_) => break,
         }
+        count.fetch_add(1, Ordering::Relaxed);
     }
     acked
 }
@@ -30,18 +36,20 @@ fn the_survivor_has_every_acknowledged_write_and_is_rescued_once() {
         cluster.client(survivor)?.put("early", "x")?;
         // From here on a majority is leader and survivor: whatever is acknowledged, the survivor's log holds.
         cluster.members[first_gone].kill();
-        let stop = AtomicBool::new(false);
+        let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
         let clients = (0..8).map(|_| cluster.client(leader)).collect::<Outcome<Vec<_>>>()?;
         let mut acked: Vec<String> = std::thread::scope(|scope| {
             let threads: Vec<_> = clients
                 .iter()
                 .enumerate()
                 .map(|(writer, client)| {
-                    let stop = &stop;
-                    scope.spawn(move || write_until(client, writer, stop))
+                    let (stop, count) = (&stop, &count);
+                    scope.spawn(move || write_until(client, writer, stop, count))
                 })
                 .collect();
-            std::thread::sleep(Duration::from_millis(700)); // let them write: the end comes in the middle of it
+            // The end comes in the middle of the writes. Their number is checked once the writers have stopped.
+            let are_enough = || (count.load(Ordering::Relaxed) > 200).then_some(());
+            let _ = eventually("the writes", Duration::from_secs(60), are_enough);
             cluster.members[survivor].kill();
             cluster.members[leader].kill();
             stop.store(true, Ordering::Relaxed);
