@@ -60,11 +60,11 @@ pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError>
             own.display()
         );
         let again = match database(data_dir).is_file() {
-            true => format!("delete {} and {}", own.display(), barrier.display()),
+            true => format!("move {} and {} out of --data-dir", own.display(), barrier.display()),
             false => "restore it into an empty --data-dir".to_owned(),
         };
         return Err(invalid(error).at(&own).help(format!(
-            "nothing was changed. Put the log back, or replace the member, with an empty --data-dir. To begin again \
+            "nothing was changed. Put the log back, or move --data-dir aside and replace the member. To begin again \
              with the backup, and without these writes, {again}"
         )));
     }

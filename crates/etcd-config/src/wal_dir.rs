@@ -68,7 +68,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         Some(id) if id_in(dir)?.as_ref() != Some(&id) => refuse(
             "does not hold the log of",
             "Mount the disk with this member's log, or start the member with its place as --wal-dir. If the log is \
-             lost, replace the member, with two empty directories",
+             lost, move both directories aside, and replace the member",
         ),
         Some(id)
             if !is_same(dir, &link)
@@ -77,7 +77,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         {
             refuse(
                 &format!("and {} both hold a log of", shown(&link)),
-                "One is a copy, and may be outdated: remove the one that the member does not run with",
+                "One is a copy, and may be outdated: move aside the one that the member does not run with",
             )
         }
         Some(_) => Ok(()),
@@ -92,7 +92,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         ),
         None if holds_any_log(dir)? => refuse(
             "holds a log that does not belong to",
-            "Give the --data-dir that belongs to it. If that is lost, replace the member, with two empty directories",
+            "Give the --data-dir that belongs to it. If that is lost, move the log aside, and replace the member",
         ),
         None => Ok(()),
     }

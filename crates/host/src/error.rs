@@ -71,8 +71,8 @@ pub enum Error {
     /// are lost. Once a host has ended with this error, its directory is refused, like one that was [rolled
     /// back](Self::RolledBack).
     #[error(
-        "host {by} knows this host by another directory: put the right one back, or start with a new host id and an \
-         empty directory, and replace this host's members"
+        "host {by} knows this host by another directory: put the right one back, or move this one aside, start with a \
+         new host id and an empty directory, and replace this host's members"
     )]
     Wiped {
         /// The host that noticed.
@@ -83,7 +83,7 @@ pub enum Error {
     /// [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
     #[error(
         "host {by} has seen a later start of this host, so the directory is an old copy: put the newest one back, or \
-         start with a new host id and an empty directory, and replace this host's members"
+         move this one aside, start with a new host id and an empty directory, and replace this host's members"
     )]
     RolledBack {
         /// The host that noticed.
@@ -344,7 +344,8 @@ pub enum Error {
     /// A rescue has named this host as lost. Its directory is refused from then on, unless you set
     /// [`HostBuilder::trust_directory`](crate::HostBuilder::trust_directory).
     #[error(
-        "host {by} knows that a rescue has declared this host lost: start with a new host id and an empty directory"
+        "host {by} knows that a rescue has declared this host lost: move its directory aside, and start with a new \
+         host id and an empty directory"
     )]
     DeclaredLost {
         /// The host that has said so.

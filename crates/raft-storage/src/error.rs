@@ -95,7 +95,7 @@ impl fmt::Display for Error {
             Self::LogMissing { dir } => write!(
                 f,
                 "{} has no log, but this member has run before: correct the path, or else remove the member, \
-                 delete its snapshots and its state, and add it under a new id",
+                 move its snapshots and its state aside, and add it under a new id",
                 dir.display()
             ),
             Self::BeyondLog { index, last } => write!(

@@ -13,7 +13,8 @@ impl Failure {
 }
 
 fn steps(remedy: Remedy) -> String {
-    const JOIN: &str = "start it with an empty --data-dir and --initial-cluster-state existing";
+    const JOIN: &str = "start it with an empty --data-dir and --initial-cluster-state existing. Move any old data \
+        directory aside, and delete it only once the cluster is known to have its data";
     match remedy {
         Remedy::Wait => "start the other members of --initial-cluster, and try again".into(),
         Remedy::Join => format!("add this member (etcdctl member add), unless that is done, and {JOIN}"),

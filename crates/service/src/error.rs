@@ -138,7 +138,9 @@ pub enum Error {
 
 const fn advice(end: &NodeEnd) -> &'static str {
     match end {
-        NodeEnd::Removed => "; it can only join again as a new member, with an empty directory",
+        NodeEnd::Removed => {
+            "; it can only join again as a new member, with an empty directory: move the old one aside"
+        }
         _ => "",
     }
 }

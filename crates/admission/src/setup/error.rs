@@ -122,8 +122,8 @@ pub enum SetupError {
         reason: String,
     },
     /// The joining member was admitted, but no leader has reached it. The directory holds the member: correct the
-    /// cause, and start it again. To join under another URL, remove this member from the cluster, and empty the
-    /// directory.
+    /// cause, and start it again. To join under another URL, remove this member from the cluster, and move the
+    /// directory aside.
     #[error("this member was admitted, but the leader does not reach it at {url}: {reason}")]
     NotReached {
         /// This member's URL.
@@ -189,8 +189,8 @@ pub enum SetupError {
     },
     /// The member was not rescued, because another survivor has a newer log, or has an equal log and is being rescued.
     #[error(
-        "the survivor at {url} has a newer log, or is being rescued: rescue that one, and let this one join it with an \
-         empty directory; {RETRY}"
+        "the survivor at {url} has a newer log, or is being rescued: rescue that one, move this directory aside, and \
+         let this one join it with an empty directory; {RETRY}"
     )]
     SurvivorAhead {
         /// The URL of that survivor.

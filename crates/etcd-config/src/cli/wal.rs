@@ -24,7 +24,7 @@ pub enum WalTool {
     /// Without --apply nothing is changed. With it, every file that will be touched is copied and synced first.
     ///
     /// A member that forgets what it has acknowledged can make its whole cluster lose committed writes. If the cluster
-    /// has a majority without this member, do not repair it: remove it, empty its directory, and add it again.
+    /// has a majority without this member, do not repair it: remove it, move its directory aside, and add it again.
     ///
     /// Exit codes: 0 if there is nothing to repair, or the repair is done. 1 if a repair is possible, with or without
     /// loss, and was shown. 65 if no repair is possible, or --apply would lose more than --accept-loss allows. Others

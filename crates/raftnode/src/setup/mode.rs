@@ -35,8 +35,9 @@ pub enum StartMode {
     /// the invitation of the former members.
     Rescue,
     /// As [`Replace`](Self::Replace), and a member whose directory is damaged, or is an older copy, is replaced too.
-    /// Set this mode on all members. Once the old id is removed, the data moves to `set-aside` in the directory. Delete
-    /// that when you know the cause: while it exists, a further repair is refused.
+    /// Set this mode on all members. Once the old id is removed, the data moves to `set-aside` in the directory. While
+    /// that exists, a further repair is refused. Move it elsewhere when you know the cause, and delete it only once the
+    /// cluster is known to have its data.
     ///
     /// An older copy shows only when the member runs. The node then ends, and the next start repairs it.
     ///

@@ -28,8 +28,8 @@ use crate::{
 const UNFINISHED: &str = "restore.unfinished";
 
 /// The content of that file, for operators.
-const NOTE: &str = "The restore of a backup into this directory has not finished. Delete the directory and restore \
-    again.\n";
+const NOTE: &str = "The restore of a backup into this directory has not finished. Move the directory aside, and \
+    restore again.\n";
 
 /// The levels of a cluster whose backup has users or roles. Like [`LEVELS`], they are part of the cluster's id.
 const WITH_USERS: Levels = Levels::new(1, 3);
@@ -60,7 +60,10 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
         Err(failure) => {
             target.remove();
             if let Some(dir) = &config.wal_dir {
-                log::warn!("empty {}, which may hold a part of the log", dir.display());
+                log::warn!(
+                    "move the files in {} aside: they may be a part of the log",
+                    dir.display()
+                );
             }
             return Err(failure);
         }
@@ -224,7 +227,7 @@ pub(crate) fn unfinished(data_dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let error = format!("the restore of a backup into {} has not finished", data_dir.display());
-    let help = "delete the directory, and run `oarlock snapshot restore` again";
+    let help = "move the directory aside, and run `oarlock snapshot restore` again";
     Err(Failure::new(Kind::Damaged, error).at(note, None).help(help))
 }
 
@@ -289,7 +292,7 @@ impl Target {
         let gone =
             gone.and_then(|()| if self.existed { Ok(()) } else { fs::remove_dir(&self.dir) });
         if let Err(error) = gone {
-            log::warn!("delete {}, which is incomplete: {error}", self.dir.display());
+            log::warn!("move {} aside, since it is incomplete: {error}", self.dir.display());
         }
     }
 }

@@ -17,12 +17,13 @@ use crate::{
 
 /// The warning with the better alternative.
 const REPLACE_INSTEAD: &str = "if this member is one of several: do NOT repair it, for a voter that forgets what it \
-    has acknowledged can make the whole cluster lose committed writes; remove it (etcdctl member remove), empty its \
-    --data-dir, and add it again (etcdctl member add). If it is the only copy there is, --accept-loss cuts it";
+    has acknowledged can make the whole cluster lose committed writes; remove it (etcdctl member remove), move its \
+    --data-dir aside, and add it again (etcdctl member add). If it is the only copy there is, --accept-loss cuts it";
 
 /// What to do if nothing can be kept.
 const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member is one of several: remove it (etcdctl \
-    member remove), empty its --data-dir, and add it again (etcdctl member add); for the only member, restore a copy";
+    member remove), move its --data-dir aside, and add it again (etcdctl member add); for the only member, restore a \
+    copy";
 
 /// Shows how a log can be repaired, and repairs it on request.
 ///
