@@ -3,13 +3,14 @@
 use std::{
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    os::fd::OwnedFd,
     os::unix::{fs::FileTypeExt, net::UnixListener},
     path::Path,
     thread,
     time::{Duration, Instant},
 };
 
-use socket2::{Domain, SockAddr, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
 use crate::accept::ListenSocket;
 
@@ -36,7 +37,7 @@ pub enum Holder {
 pub type BindError = (io::Error, Option<Holder>);
 
 impl ListenSocket {
-    /// Listens on a port, and waits for up to a minute if only ended connections occupy it. `[::]` serves IPv4 too,
+    /// Binds a port, and waits for up to a minute if only ended connections occupy it. `[::]` serves IPv4 too,
     /// unless `only_v6`.
     ///
     /// # Errors
@@ -45,12 +46,29 @@ impl ListenSocket {
         bind(address, only_v6, TIME_WAIT).map(Self::Tcp)
     }
 
-    /// Listens in `file`. Replaces the socket that an ended process left there, and nothing else.
+    /// Binds `file`. Replaces a socket there that does not listen, as an ended process leaves it, and nothing else.
     ///
     /// # Errors
     /// [`BindError`].
     pub fn in_file(file: &Path) -> Result<Self, BindError> {
         bind_file(file).map(Self::Unix).map_err(|error| (error, None))
+    }
+
+    /// Lets the system queue connections, which it has refused so far. A second call has no effect.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn listen(&self) -> io::Result<()> {
+        const BACKLOG: i32 = i32::MAX; // the system lowers it to its own limit
+        match self {
+            Self::Tcp(listener) => {
+                let socket = SockRef::from(listener);
+                // Connections inherit the option, and so do not keep the port from the next process.
+                socket.set_reuse_address(true)?;
+                socket.listen(BACKLOG)
+            }
+            Self::Unix(listener) => SockRef::from(listener).listen(BACKLOG),
+        }
     }
 }
 
@@ -67,10 +85,12 @@ fn bind_file(file: &Path) -> io::Result<UnixListener> {
             fs::remove_file(file)?;
         }
     }
-    UnixListener::bind(file)
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&SockAddr::unix(file)?)?;
+    Ok(OwnedFd::from(socket).into())
 }
 
-/// Listens on one address. Waits for at most `max_wait` if only ended connections occupy it.
+/// Binds one address. Waits for at most `max_wait` if only ended connections occupy it.
 fn bind(address: SocketAddr, only_v6: bool, max_wait: Duration) -> Result<TcpListener, BindError> {
     let deadline = Instant::now() + max_wait;
     let mut told = false;
@@ -95,15 +115,19 @@ fn bind(address: SocketAddr, only_v6: bool, max_wait: Duration) -> Result<TcpLis
     }
 }
 
-/// As [`TcpListener::bind`], whose queue holds 128 connections, and which leaves `only_v6` to a setting of the system.
+/// Unlike [`TcpListener::bind`], this does not listen, and does not leave `only_v6` to a setting of the system.
 fn open(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(only_v6)?;
     }
-    socket.bind(&address.into())?;
-    socket.listen(i32::MAX)?; // the system lowers it to its own limit
+    // Linux lets sockets with SO_REUSEADDR share a port until one listens. So the option is set only if connections of
+    // an earlier process are in the way, and only for the call.
+    if socket.bind(&address.into()).is_err() {
+        socket.set_reuse_address(true)?;
+        socket.bind(&address.into())?;
+        socket.set_reuse_address(false)?;
+    }
     Ok(socket.into())
 }
 

@@ -26,7 +26,7 @@ pub struct Port {
 /// Ports that serve the same requests, and share connection slots and one budget for responses.
 #[derive(Debug)]
 pub struct Listeners {
-    /// Their connections wait in the system's queue until [`serve`](Self::serve) is called.
+    /// Until [`serve`](Self::serve) is called, a port that listens queues its connections, and any other refuses them.
     pub ports: Vec<Port>,
     /// The certificates of the ports that accept TLS.
     pub tls: Option<Tls>,
@@ -47,6 +47,9 @@ impl Listeners {
         stopping: &watch::Receiver<bool>,
         tasks: &mut JoinSet<()>,
     ) -> io::Result<()> {
+        for port in &self.ports {
+            port.listener.listen()?;
+        }
         let budget = ResponseBudget::new(BudgetLimits::default());
         for port in &self.ports {
             let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);

@@ -54,6 +54,8 @@ pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
 
 /// A member is healthy if it can serve, as in etcd: no alarm is raised, there is a leader, and a linearizable read
 /// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm and a full disk.
+///
+/// A repaired member is not healthy until it votes, or a rollout would go on to stop a voter that the majority needs.
 async fn health<B: Backend>(
     State(Checked { backend, quota }): State<Checked<B>>,
     RawQuery(query): RawQuery,
@@ -82,6 +84,10 @@ async fn health<B: Backend>(
         "DISK FULL".to_owned()
     } else {
         match read(&backend).await {
+            // After the read, so that a member which replays its log knows that it was added.
+            Ok(()) if backend.cluster().awaits_promotion(backend.vitals().member_id) => {
+                "AWAITING PROMOTION".to_owned()
+            }
             Ok(()) => String::new(),
             Err(error) => format!("RANGE ERROR:{error}"),
         }

@@ -14,7 +14,7 @@ use super::plain::prepare;
 /// The address under which the clients of a Unix socket are counted and logged.
 const UNIX_CLIENT: SocketAddr = SocketAddr::new(net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// A socket that listens.
+/// A bound socket, which refuses connections until [`listen`](Self::listen) is called.
 #[derive(Debug)]
 pub enum ListenSocket {
     /// On a port.

@@ -8,6 +8,13 @@ use oarlock_transport::Accepts;
 
 use crate::exit::{Failure, Kind};
 
+/// When a bound port begins to accept connections.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Begin {
+    Now,
+    WhenServed,
+}
+
 /// Listens on all of `urls`, which are the value of `flag`. Two that differ only in their scheme share a listener.
 /// Also returns `urls`, with the ports that the system has chosen.
 ///
@@ -16,6 +23,7 @@ use crate::exit::{Failure, Kind};
 pub(crate) fn listen(
     flag: &str,
     urls: &[ListenUrl],
+    begin: Begin,
 ) -> Result<(Vec<Port>, Vec<ListenUrl>), Failure> {
     let (mut ports, mut bound) = (Vec::<(&ListenAddress, Port)>::new(), Vec::new());
     for url in urls {
@@ -28,6 +36,9 @@ pub(crate) fn listen(
             None => {
                 // If it is listed twice, listening fails.
                 let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
+                if begin == Begin::Now {
+                    listener.listen().map_err(|error| failure(flag, url, (error, None)))?;
+                }
                 ports.push((&url.address, Port { listener, accepts }));
             }
         }
@@ -97,7 +108,7 @@ mod tests {
     fn a_listener_is_another_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let taken = listener.local_addr().expect("bound");
-        let failure = listen("--listen-peer-urls", &[at(taken)]).expect_err("taken");
+        let failure = listen("--listen-peer-urls", &[at(taken)], Begin::Now).expect_err("taken");
         assert_eq!(failure.kind(), Kind::InUse);
         assert!(failure.help_text().is_some_and(|help| help.contains("another process listens")));
     }
@@ -105,11 +116,13 @@ mod tests {
     #[test]
     fn the_unspecified_address_of_ipv6_serves_both_kinds_and_may_stand_beside_that_of_ipv4() {
         let both = ListenSocket::on_port((Ipv6Addr::UNSPECIFIED, 0).into(), false);
+        let both = both.inspect(|both| both.listen().expect("bound"));
         let Ok(ListenSocket::Tcp(both)) = both else { return }; // no IPv6 here
         let port = both.local_addr().expect("bound").port();
         std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("IPv4 is served");
         let urls = [IpAddr::from(Ipv6Addr::UNSPECIFIED), Ipv4Addr::UNSPECIFIED.into()];
-        let (open, _) = listen("--flag", &urls.map(|ip| at((ip, 0).into()))).expect("both");
+        let (open, _) =
+            listen("--flag", &urls.map(|ip| at((ip, 0).into())), Begin::Now).expect("both");
         let ListenSocket::Tcp(first) = &open[0].listener else { panic!("no port") };
         assert!(socket2::SockRef::from(first).only_v6().expect("IPv6"));
     }

@@ -7,7 +7,7 @@ use oarlock_etcd_config::{Certificates, Config};
 use oarlock_grpc::{ConnectionSlots, ListenSocket, Listeners};
 use oarlock_transport::Accepts;
 
-use super::listen::listen;
+use super::listen::{Begin, listen};
 use crate::exit::Failure;
 
 /// The number of connections that `--listen-metrics-urls` can always have, however many clients there are.
@@ -16,7 +16,7 @@ const MONITOR_CONNECTIONS: usize = 64;
 /// The open ports for the other members.
 pub(super) type PeerPorts = Vec<(TcpListener, Accepts)>;
 
-/// Listens on all URLs, and puts the ports that the system has chosen into `config`.
+/// Binds the ports of all URLs, and puts the ports that the system has chosen into `config`.
 ///
 /// # Errors
 /// A certificate cannot be used, or a port not be opened.
@@ -24,11 +24,13 @@ pub(super) fn open(
     config: &mut Config,
     slots: ConnectionSlots,
 ) -> Result<(PeerPorts, ClientPorts), Failure> {
-    let (peers, peer_urls) = listen("--listen-peer-urls", &config.listen_peer)?;
+    let (peers, peer_urls) = listen("--listen-peer-urls", &config.listen_peer, Begin::Now)?;
     let tls = config.client_certificates.as_ref().map(Certificates::load).transpose()?;
-    let (clients, client_urls) = listen("--listen-client-urls", &config.listen_client)?;
-    let (http, http_urls) = listen("--listen-client-http-urls", &config.listen_client_http)?;
-    let (monitors, monitor_urls) = listen("--listen-metrics-urls", &config.listen_metrics)?;
+    // A rollout takes an open port for a member that is back, and goes on to replace the next disk.
+    let begin = if config.self_repair { Begin::WhenServed } else { Begin::Now };
+    let (clients, client_urls) = listen("--listen-client-urls", &config.listen_client, begin)?;
+    let (http, http_urls) = listen("--listen-client-http-urls", &config.listen_client_http, begin)?;
+    let (monitors, monitor_urls) = listen("--listen-metrics-urls", &config.listen_metrics, begin)?;
     config.set_bound_ports(peer_urls, client_urls)?;
     (config.listen_client_http, config.listen_metrics) = (http_urls, monitor_urls);
 
