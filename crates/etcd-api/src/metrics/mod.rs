@@ -40,6 +40,7 @@ pub struct Metrics {
     refused_clients: RefusalCounters,
     refusals: Refusals,
     repairs: IntCounter,
+    set_aside: IntGauge,
 }
 
 /// The values of the other metrics at the time of the request.
@@ -82,12 +83,19 @@ impl Metrics {
         let refusals = Refusals::default();
         let help = "Times that this process has replaced its member by a new one (--self-repair).";
         let repairs = IntCounter::new("oarlock_self_repairs_total", help)?;
-        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals, repairs })
+        let help = "1 while the directory set-aside holds the data of an earlier repair, which blocks the next one.";
+        let set_aside = IntGauge::new("oarlock_set_aside_exists", help)?;
+        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals, repairs, set_aside })
     }
 
     /// Counts that the member has repaired itself.
     pub fn count_repair(&self) {
         self.repairs.inc();
+    }
+
+    /// Records whether the data of an earlier repair is on the member's disks.
+    pub fn report_set_aside(&self, exists: bool) {
+        self.set_aside.set(exists.into());
     }
 
     /// Counts the clients that are refused.
@@ -116,6 +124,7 @@ impl Metrics {
         let page = Page(RefCell::default());
         page.add(self.fsync.clone());
         page.add(self.repairs.clone());
+        page.add(self.set_aside.clone());
         page.calls(reading.clients)?;
         page.clients(reading.clients, reading.applied)?;
         page.server(reading)?;

@@ -32,6 +32,11 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             open.join(" and ")
         ));
     }
+    if config.self_repair && config.force_new.is_some() {
+        let warning = "--self-repair does not repair this member while --force-new-cluster is set: take that flag out \
+                       after the rescue, and restart the member";
+        warnings.push(warning.to_owned());
+    }
     warnings
 }
 

@@ -5,5 +5,6 @@ pub(crate) mod force;
 pub(crate) mod founding;
 pub(crate) mod intent;
 pub(crate) mod moved_members;
+pub(crate) mod obstacles;
 pub(crate) mod peers;
 pub(crate) mod repair;

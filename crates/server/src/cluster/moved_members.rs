@@ -49,10 +49,16 @@ pub(crate) fn warn_of_unknown(
 }
 
 /// Words the node's warning in terms of flags and commands.
-pub(crate) struct Advice;
+pub(crate) struct Advice {
+    /// Whether the member has only ever run alone, and its flags list others. That is no move, and has its own warning.
+    pub(crate) is_unexpectedly_alone: bool,
+}
 
 impl Observer for Advice {
     fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
+        if self.is_unexpectedly_alone {
+            return;
+        }
         let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
         log::warn!(
             target: "oarlock_server::moves",

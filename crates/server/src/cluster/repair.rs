@@ -7,6 +7,10 @@ use oarlock_etcd_api::PublishedState;
 use oarlock_etcd_config::{Config, member_dir};
 use oarlock_wal::RealVfs;
 
+/// Why a member without peer TLS replaces nobody.
+pub(super) const NEEDS_TLS: &str =
+    "users are enabled, so a repair needs https and --peer-trusted-ca-file on all peer ports";
+
 /// Whether the member repairs itself. A rescue wants the member's own data, and its dry run changes nothing.
 pub(crate) const fn is_wanted(config: &Config) -> bool {
     config.self_repair && config.force_new.is_none()
@@ -45,10 +49,7 @@ pub(crate) fn rules(config: &Config, state: PublishedState) -> JoinRules {
     });
     let has_tls = config.checks_peers();
     // Whoever holds a member's address would read everything.
-    let veto = move || {
-        let reason = "users are enabled, so a repair needs https and --peer-trusted-ca-file on all peer ports";
-        (!has_tls && state.are_users_enabled()).then(|| reason.to_owned())
-    };
+    let veto = move || (!has_tls && state.are_users_enabled()).then(|| NEEDS_TLS.to_owned());
     let listed = discovered.map_or_else(|_| Vec::new(), |config| config.other_peer_urls());
     JoinRules {
         is_open: false,

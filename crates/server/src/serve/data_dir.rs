@@ -14,7 +14,7 @@ use oarlock_raftnode::WalStore;
 use oarlock_wal::{PacedVfs, Vfs};
 
 use crate::{
-    cluster::repair,
+    cluster::{obstacles, repair},
     exit::{Failure, Kind},
     tools,
 };
@@ -55,13 +55,17 @@ impl Program for ServerProgram<'_> {
         Disk { log: log.observer(Arc::new(self.metrics.clone())), ..disk }
     }
 
-    fn check(&mut self, _: bool) -> Result<Option<MemberList>, Failure> {
+    fn check(&mut self, is_repair: bool) -> Result<Option<MemberList>, Failure> {
         if self.config.force_new.is_some() {
             return Ok(None); // a survivor needs no list
         }
         let config = self.config.with_discovered_members()?;
         config.check_initial()?;
         config.check_can_dial()?;
+        // A member without peers is not repaired in any case, and reports its damage.
+        if is_repair && !config.other_peer_urls().is_empty() {
+            obstacles::check_space(&config)?;
+        }
         Ok(Some(config.initial_cluster))
     }
 

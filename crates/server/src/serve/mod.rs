@@ -18,7 +18,7 @@ use oarlock_raftnode::NodeHandle;
 use tokio::{runtime, sync::oneshot, time::timeout};
 
 use crate::{
-    cluster::repair,
+    cluster::{obstacles, repair},
     exit::{Failure, Kind},
     fault,
 };
@@ -155,6 +155,7 @@ async fn serve<O: Owner>(
     mut stop: &mut StopRequest,
 ) -> Result<(), Failure> {
     let handle = node.handle.clone();
+    obstacles::watch(config, &node);
     let api = EtcdApi::start(node, api_config::of(config, users));
     let threads = ConnectionThreads::start().map_err(no_threads)?;
     let mut tasks = api
@@ -169,6 +170,7 @@ async fn serve<O: Owner>(
         tokio::select! {
             () = &mut ready, if !is_ready => {
                 is_ready = true;
+                warn_if_alone(config, &handle);
                 log::info!("ready to serve client requests"); // etcd's words, for which scripts wait
                 owner.ready(config);
                 if let Err(error) = repair::end(config) {
@@ -219,6 +221,18 @@ fn end_of(node: NodeHandle<CommandResult>) -> io::Result<oneshot::Receiver<Resul
     let wait =
         move || drop(sender.send(node.until_end().wait().map_or(Ok(()), |end| fault::end(&end))));
     thread::Builder::new().name("oarlock-end".into()).spawn(wait).map(|_| receiver)
+}
+
+/// Warns a sole member whose flags list others. It serves all the same, since it may be the one in production.
+fn warn_if_alone(config: &Config, node: &NodeHandle<CommandResult>) {
+    let others = config.other_peer_urls().join(", ");
+    if node.cluster().members().len() == 1 && !others.is_empty() && config.force_new.is_none() {
+        log::warn!(
+            "this member runs alone, although --initial-cluster also lists {others}: that flag does not change a \
+             member that has data. To keep this data, add the others to this cluster (etcdctl member add). To \
+             bootstrap a new cluster with them, stop all, and move their data directories aside"
+        );
+    }
 }
 
 /// Logs the addresses.

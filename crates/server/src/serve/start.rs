@@ -113,6 +113,7 @@ fn run(
     let node_config = node_config(config).wait_for_founders(recovered.levels() == Levels::ZERO);
     let request_timeout = node_config.effective_request_timeout();
     let commit = recovered.hard_state.commit;
+    let is_unexpectedly_alone = recovered.is_sole_founder() && !config.other_peer_urls().is_empty();
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
     // The node bounds the questions that wait for an answer.
     let (asked, questions) = unbounded_channel();
@@ -122,7 +123,7 @@ fn run(
         .data_dir(config.member_dir())
         .peer_urls(&config.claimed_peer)
         .moved_members(move |member| moved_members::new_urls(&moved, member))
-        .observer(Arc::new(moved_members::Advice))
+        .observer(Arc::new(moved_members::Advice { is_unexpectedly_alone }))
         .answer_questions(move |question| drop(asked.send(question)))
         .start_sponsoring(joins, TcpNetwork::new(network), machine, |handler| {
             transport.start(handler)?;
