@@ -20,6 +20,10 @@ pub use {peer::Framer, proposal::APPLICATION};
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
 
+mod summary;
+#[doc(hidden)]
+pub use summary::LogSummary;
+
 pub mod levels;
 
 #[doc(hidden)]

@@ -19,6 +19,7 @@ use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
 use prost::Message;
 
 use crate::proposal::{Window, WindowError};
+use crate::summary::LogSummary;
 use crate::{levels, peer};
 
 const MAGIC: [u8; 8] = *b"OARSNAP1";
@@ -104,6 +105,8 @@ struct HeadRecord {
     library_level: u32,
     #[prost(uint32, tag = "9")]
     machine_level: u32,
+    #[prost(message, optional, tag = "10")]
+    summary: Option<LogSummary>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -150,6 +153,7 @@ impl SnapshotHead {
             births: births.collect(),
             library_level: levels.library,
             machine_level: levels.machine,
+            summary: self.summary().cloned(),
         };
         record.encode_to_vec().into()
     }
@@ -195,7 +199,23 @@ impl SnapshotHead {
             .map_err(|error: WindowError| SnapshotHeadError::Malformed(error.to_string()))?;
         let births = record.births.iter().map(|birth| (birth.member, birth.birth)).collect();
         let mark = SnapshotMark { index: record.index, term: record.term, conf_state };
-        Ok(Self { mark, cluster, window, births })
+        Ok(Self { mark, cluster, window, births }.with_summary(record.summary))
+    }
+
+    /// The summary of the log up to this snapshot (M20), if the head has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summary(&self) -> Option<&LogSummary> {
+        // An apply loop of the user's own carries the window into later heads, without updating the summary.
+        self.window.summary.as_deref().filter(|summary| summary.commit == self.mark.index)
+    }
+
+    /// Replaces the [summary](Self::summary).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_summary(mut self, summary: Option<LogSummary>) -> Self {
+        self.window.summary = summary.filter(LogSummary::is_well_formed).map(Box::new);
+        self
     }
 
     /// Writes the head where a snapshot's content begins; the state machine's bytes follow.

@@ -216,7 +216,9 @@ impl Founder {
             }
             if !is_ours {
                 self.other_cluster = Some(known.id());
-                strangers += usize::from(!is_predecessor);
+                // A peer that runs alone may have started with a package's defaults, and be the next to start over.
+                let may_follow = self.can_wait && known.members().len() == 1;
+                strangers += usize::from(!is_predecessor && !may_follow);
             }
         }
         if strangers > 0 && strangers == answers.len() {

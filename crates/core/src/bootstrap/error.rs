@@ -66,10 +66,10 @@ pub enum BootError {
     #[error("the content of the backup changes each time that it is written out")]
     BackupChanges,
     /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
-    /// Found it from the backup again, or delete the data first.
+    /// Found it from the backup again, or move the data aside first.
     #[error(
-        "snapshot {0} is left of an unfinished founding from a backup: found from the backup again, or delete the \
-         data first"
+        "snapshot {0} is left of an unfinished founding from a backup: found from the backup again, or move the \
+         data aside first"
     )]
     Unfinished(SnapshotId),
     /// The metadata record cannot be decoded.
@@ -188,9 +188,10 @@ pub enum BootError {
         /// The cluster in the snapshot's head.
         snapshot: u64,
     },
-    /// This member was removed from the cluster. Delete its data, and add it again under a new id.
+    /// This member was removed from the cluster. Move its data aside, and add it again under a new id.
     #[error(
-        "member {id:x} was removed from the cluster: delete its data and add it again as a new one"
+        "member {id:x} was removed from the cluster: add it again as a new one; move its data aside, and delete that \
+         only once the cluster is known to have it"
     )]
     Removed {
         /// The id of the member.

@@ -15,7 +15,7 @@ use oarlock_logstore::{
 use oarlock_membership::{Cluster, Levels, Member, RescueProof, StandalonePlan};
 use oarlock_transport::Identity;
 use oarlock_wire::levels::Rises;
-use oarlock_wire::{SnapshotHead, Window};
+use oarlock_wire::{LogSummary, SnapshotHead, Window};
 use raft::eraftpb::HardState;
 
 use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds};
@@ -169,6 +169,8 @@ pub struct Recovered {
     pub(crate) rises: Rises,
     /// The history ids and the data directory ids in the log.
     pub(crate) ids: LoggedIds,
+    /// How the last terms of the log begin.
+    pub(crate) summary: LogSummary,
     /// A random number for each boot.
     pub(crate) nonce: u64,
     /// The levels of the cluster that this boot has joined; zero after any other boot.
@@ -401,6 +403,22 @@ pub fn record_verdict(store: &mut dyn LogStore, verdict: Verdict) -> Result<(), 
     {
         let metadata = Some(metadata::with_verdict(&record, verdict));
         store.append(&LogBatch { metadata, ..LogBatch::default() })?;
+        store.sync()?;
+    }
+    Ok(())
+}
+
+/// Raises the stored number of starts to `incarnation`, durably. Proposals may use it afterwards (O22).
+///
+/// # Errors
+/// The log could not be read or written.
+#[doc(hidden)]
+pub fn raise_incarnation(store: &mut dyn LogStore, incarnation: u64) -> Result<(), LogError> {
+    if let Some((stored, record)) = stored_metadata(store)?
+        && stored.incarnation < incarnation
+    {
+        let raised = Metadata { incarnation, ..stored }.encode_over(&record);
+        store.append(&LogBatch { metadata: Some(raised), ..LogBatch::default() })?;
         store.sync()?;
     }
     Ok(())

@@ -143,7 +143,11 @@ impl RunningMember {
         } else if self.shares_history(known) {
             None
         } else if self.is_other_directory(known) {
-            Some(Unwelcome::AlreadyBootstrapped { id: self.id })
+            // A directory that has had a leader holds a history of its own, and may be the one with the real data.
+            Some(match self.has_published() {
+                true => Unwelcome::OtherHistory { id: self.id },
+                false => Unwelcome::AlreadyBootstrapped { id: self.id },
+            })
         } else {
             let is_other =
                 self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);

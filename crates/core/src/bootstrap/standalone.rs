@@ -181,6 +181,7 @@ pub(super) fn rescue(
     recovered.changes.append(&entries);
     recovered.rises.append(&entries); // keeps the level upgrades in the entries that remain (L7)
     recovered.ids.append(&entries);
+    recovered.summary.truncate(0); // it may name discarded entries, and no peer shares the earlier terms
     recovered.last_index = hard_state.commit;
     recovered.hard_state = hard_state;
     recovered.cluster.set_id(plan.cluster_id);

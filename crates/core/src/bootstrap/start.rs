@@ -6,7 +6,7 @@ use std::time::Duration;
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
 use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels};
 use oarlock_wire::levels::{self, Rises};
-use oarlock_wire::{Payload, SnapshotHead, Window};
+use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
@@ -163,7 +163,11 @@ pub(super) fn recover(
     let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
     let mut ids = LoggedIds::default();
     ids.install(head.as_ref().and_then(|head| head.cluster.history()));
+    let mut summary = head.as_ref().and_then(SnapshotHead::summary).cloned().unwrap_or_default();
+    let mut previous_term = mark.as_ref().map_or(0, |mark| mark.term);
     let mut on_entry = |entry: Entry| {
+        summary.extend(previous_term, std::slice::from_ref(&entry));
+        previous_term = entry.term;
         ids.append(std::slice::from_ref(&entry));
         rises.append(std::slice::from_ref(&entry));
         on_entry(entry);
@@ -203,6 +207,7 @@ pub(super) fn recover(
         changes,
         rises,
         ids,
+        summary,
         nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare,
@@ -315,6 +320,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         changes: ConfChangeIndex::none_through(0),
         rises: Rises::default(),
         ids: LoggedIds::default(),
+        summary: LogSummary::default(),
         nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare: false,

@@ -92,6 +92,9 @@ impl SeenForwards {
 impl Core {
     /// A member forwards a proposal to this one as its leader. The answer is an [`Event::ForwardReply`].
     pub fn handle_forward(&mut self, from: u64, forward: Forward) {
+        if self.note_if_disputed(from) {
+            return; // M20
+        }
         if let Some(reply) = self.proposals.seen_of(forward.kind).get(&forward) {
             // The forward was repeated or duplicated. Both copies must get the same answer, now or later, or one answer
             // would be wrong (O29).

@@ -5,6 +5,7 @@ use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
+use super::divergence::DISPUTED;
 
 /// The number of read rounds that a leader may have open for other members. Each member has one at a time, and another
 /// if that takes long. raft-rs keeps all of them until a majority has answered.
@@ -71,6 +72,7 @@ impl Core {
         self.update_priority(Some(&message));
         self.note_answer(&message);
         self.note_applied(&message);
+        self.note_follower(&message);
         self.transfer.note_answer(&message);
         self.repeat_transfer(&message);
         self.note_unstable_entries();
@@ -141,6 +143,11 @@ impl Core {
         if !self.is_driven() {
             return Err(StepError::Inert);
         }
+        let is_rejected = has_same_history && self.is_rejected_by(message);
+        let is_disputed = self.note_if_disputed(from) || is_rejected;
+        if is_disputed && self.has_majority_without(from) {
+            return Err(DISPUTED.into()); // whatever the message would prove (M20)
+        }
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         let removed_members = &self.removed_members;
@@ -165,7 +172,10 @@ impl Core {
         if has_same_history {
             self.check_divergence(message)?;
         }
-        Ok(())
+        if is_rejected && self.history().is_settled {
+            self.note_divergence();
+        }
+        if is_disputed { Err(DISPUTED.into()) } else { Ok(()) }
     }
 
     /// A message to this peer was lost: raft-rs probes until it answers.

@@ -28,6 +28,7 @@ mod ready;
 pub use ready::{must_persist_before_apply, should_wait_wal_sync};
 
 // Inputs.
+mod divergence;
 mod history;
 mod messages;
 pub use messages::StepError;
@@ -158,6 +159,8 @@ pub struct Core {
     rescue_epoch: u64,
     quarantined: Option<Quarantine>,
     commit_at_start: u64,
+    /// `None` unless the driver has asked to [compare logs](Self::compare_logs).
+    summaries: Option<Box<divergence::Summaries>>,
 
     ticks: ticks::Ticks,
     support: support::Support,
@@ -267,6 +270,7 @@ impl Core {
             removed: false,
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,
+            summaries: None,
             commit_at_start: recovered.hard_state.commit,
             ticks: ticks::Ticks::new(seed, config.election_ticks),
             support: support::Support::default(),

@@ -1,6 +1,6 @@
 //! Takes a member out of its cluster if its log has lost entries (M1), or has diverged from the leader's (M20).
 
-use oarlock_wire::{HelloExtension, Refused};
+use oarlock_wire::{HelloExtension, LogSummary, Refused};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
@@ -38,10 +38,20 @@ impl Core {
         self.check_acknowledged(Acknowledged { term, index, commit }, false);
     }
 
-    /// As [`handle_acknowledged`](Self::handle_acknowledged), for a hello from `term`. The hello also shows whether its
-    /// sender shares this member's history.
+    /// The admitted hello of `peer` from `term`, before any message of its connection. It shows whether the two logs
+    /// have diverged, and whether this one has [lost entries](Self::handle_acknowledged).
     #[doc(hidden)]
-    pub fn handle_hello(&mut self, term: u64, hello: &HelloExtension) {
+    pub fn handle_hello(
+        &mut self,
+        peer: u64,
+        term: u64,
+        hello: &HelloExtension,
+        summary: Option<LogSummary>,
+    ) {
+        self.note_summary(peer, term, hello, summary);
+        if self.is_disputed(peer) && self.has_majority_without(peer) {
+            return; // a leader of the other side has not stepped down yet
+        }
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
         self.check_acknowledged(
             remembered,
@@ -71,6 +81,12 @@ impl Core {
         let is_proven = has_same_history && self.history().is_settled;
         let verdict = is_proven.then_some(Verdict::LostEntries { acknowledged, last_index });
         self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
+    }
+
+    pub(super) fn note_divergence(&mut self) {
+        let commit = self.raw.raft.raft_log.committed;
+        let (last_index, verdict) = (self.log_bounds().1, Some(Verdict::Diverged { commit }));
+        self.quarantine(Quarantine { commit, last_index, verdict });
     }
 
     fn quarantine(&mut self, quarantine: Quarantine) {
@@ -115,8 +131,7 @@ impl Core {
             return Ok(());
         }
         if is_proof {
-            let (last_index, verdict) = (self.log_bounds().1, Some(Verdict::Diverged { commit }));
-            self.quarantine(Quarantine { commit, last_index, verdict });
+            self.note_divergence();
         }
         Err(Refused::NotNow("it contradicts a committed entry"))
     }

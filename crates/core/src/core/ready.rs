@@ -119,6 +119,8 @@ impl Core {
         let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // O5
         self.pipeline.start(&persist);
+        self.summarize(restore.as_ref(), &persist.entries, now.role.is_some())?; // M20
+        self.reject_logs(&mut now.messages);
         if commits_change {
             self.pipeline.limit_commit(commit_before); // O44
         }

@@ -124,6 +124,7 @@ impl Core {
         self.tick_future_voter();
         self.tick_promotions();
         self.tick_restoring();
+        self.tick_disputes();
     }
 
     /// Starts an election now. Does nothing if this node must not campaign: it is no voter, a snapshot or a conf change

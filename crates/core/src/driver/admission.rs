@@ -6,14 +6,15 @@ use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_transport::{PeerInfo, Refusal};
 use oarlock_wire::levels::{self, Gate, Readable};
-use oarlock_wire::{Abilities, Hello, HelloExtension, WireError};
+use oarlock_wire::{Abilities, Hello, HelloExtension, LogSummary, WireError};
 
 use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
 use crate::log_view::HistoryState;
 use crate::{Config, Role, StartError, Vitals};
 
-const REMEDY: &str = "remove this member and add it as a new one, with an empty data directory";
+const REMEDY: &str = "remove this member and add it as a new one; move its data directory aside, and delete that \
+    only once the cluster is known to have its data";
 
 /// The levels that this program reads, with a state machine that reads up to `machine_level`.
 pub const fn supported_levels(machine_level: u32) -> Levels {
@@ -57,6 +58,8 @@ pub struct LocalNode<'a> {
     pub vitals: Vitals,
     /// Its history.
     pub history: HistoryState,
+    /// The summary of its log, if it compares logs.
+    pub summary: Option<&'a LogSummary>,
     /// The last index known to be durable.
     pub durable: u64,
     /// The members as applied, for its peer URLs and the limit of learners.
@@ -90,7 +93,11 @@ impl LocalNode<'_> {
         let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
         let encode = |hello: &Hello| {
             let bytes = extension.add_to(&Readable::add_to(hello, levels));
-            Abilities::all().add_to(&bytes)
+            let bytes = Abilities::all().add_to(&bytes);
+            match self.summary {
+                Some(summary) if self.history.is_settled => summary.add_to(&bytes),
+                _ => bytes,
+            }
         };
         let bytes = encode(&hello);
         if bytes.len() <= Hello::MAX {
@@ -211,6 +218,7 @@ mod tests {
                 start_nonce: 1,
                 vitals,
                 history: HistoryState::default(),
+                summary: None,
                 durable: 3,
                 cluster,
                 matched,

@@ -92,7 +92,7 @@ pub enum StartError {
     /// between were released after the state machine had flushed them.
     #[error(
         "the state machine's data ends at entry {applied}, and it was durable up to entry {snapshot}: put the right \
-         data back, or remove this member and add it as a new one, with an empty log and empty data"
+         data back, or remove this member and add it as a new one, after moving its log and its data aside"
     )]
     StateMachineBehind {
         /// The index that the state machine has applied.
@@ -213,7 +213,8 @@ oarlock_logstore::debug_as_message!(NodeError);
 pub enum NodeEnd {
     /// The node was stopped on request.
     Stopped,
-    /// The node was removed from the cluster. Its data directory is no longer needed.
+    /// The node was removed from the cluster. Move its data directory aside, and delete that only once the cluster is
+    /// known to have its data.
     Removed,
     /// The node failed.
     Failed(Arc<NodeError>),

@@ -3,6 +3,9 @@
 use std::fmt;
 
 /// The steps that an operator takes after a refused start.
+///
+/// If a step needs an empty directory, move the old one aside. Delete it only once the cluster is known to have its
+/// data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {
@@ -48,6 +51,12 @@ impl fmt::Display for Remedy {
             Self::StopOthers => "if this member's data is wanted, stop them, and rescue it",
             Self::JoinSurvivor => "rescue that one unless it is done, and join it with an empty directory",
             Self::Rescue => "if the majority is lost for good, rescue a survivor",
-        })
+        })?;
+        if matches!(self, Self::Join | Self::Replace | Self::JoinSurvivor) {
+            f.write_str(
+                "; move an old directory aside, and delete it only once the cluster is known to have its data",
+            )?;
+        }
+        Ok(())
     }
 }

@@ -9,7 +9,7 @@ use super::{Remedy, Verdict};
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unwelcome {
-    /// The member was removed. Delete its data, and add it again under a new id.
+    /// The member was removed. Move its data aside, and add it again under a new id.
     #[error("member {id:x} has been permanently removed from the cluster")]
     Removed {
         /// The id of the member.
@@ -29,7 +29,7 @@ pub enum Unwelcome {
         theirs: u64,
     },
     /// All peers belong to another cluster. Check the list of members and its token, or the data directory. To become a
-    /// member of their cluster, this one must be added there, and join with an empty log.
+    /// member of their cluster, this one must be added there, and join after its directory was moved aside.
     #[doc(alias = "ClusterIdMismatch")]
     #[error("this member is of cluster {ours:x}, and all the peers belong to another one")]
     Strangers {
@@ -65,7 +65,8 @@ pub enum Unwelcome {
     /// A listed founder already belongs to another cluster, so no second cluster is bootstrapped.
     #[error(
         "a founder's address has answered for cluster {theirs:x}, and these machines are not replaced yet: {}; to grow \
-         that cluster, add this member there and let it join; to replace it, start all founders with empty directories",
+         that cluster, add this member there and let it join; to replace it, move the directories of all founders \
+         aside, and start them again",
         .missing.join(", ")
     )]
     #[non_exhaustive]
@@ -78,8 +79,9 @@ pub enum Unwelcome {
     /// So many voters are of another history that this member cannot have a majority.
     #[error(
         "the data directory of member {id:x} is of another history than those of the other voters, because the cluster \
-         was bootstrapped, restored or rescued twice: if their data is wanted, move this directory away and replace \
-         the member; if this data is wanted, stop them and rescue this member"
+         was bootstrapped, restored or rescued twice: there are two histories, so keep this data directory; if their \
+         data is wanted, move it aside and replace the member; if this data is wanted, stop them and rescue this \
+         member"
     )]
     #[non_exhaustive]
     OtherHistory {

@@ -41,9 +41,9 @@ pub struct Difference {
     /// a lagging member still reports it. So act on it only as the leader of this term; the next leader has the states
     /// compared again at once.
     pub term: u64,
-    /// The members whose state is not that of the majority of the voters, ascending. Remove them, and add them again
-    /// with empty data directories. Empty if no majority of the voters agrees, so that the damaged members cannot be
-    /// identified.
+    /// The members whose state is not that of the majority of the voters, ascending. Remove them, move their data
+    /// directories aside, and add them again. Empty if no majority of the voters agrees, so that the damaged members
+    /// cannot be identified.
     #[serde(serialize_with = "hex::many")]
     pub members: Vec<u64>,
     /// If the next comparison overtook this one before a majority agreed: the voters that had not answered, ascending.

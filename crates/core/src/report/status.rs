@@ -182,7 +182,8 @@ pub enum PeerState {
 /// back; or whose log has diverged from its leader's.
 ///
 /// Such a node must not vote or append again, because it has lost votes or acknowledged entries. Remove it from the
-/// cluster, and add it as a new member with an empty data directory.
+/// cluster, move its data directory aside, and add it as a new member. Delete the old directory only once the cluster
+/// is known to have its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Quarantine {

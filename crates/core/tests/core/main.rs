@@ -9,6 +9,7 @@ mod bootstrap;
 mod bounds;
 mod campaign;
 mod chosen_commands;
+mod copies;
 mod fetch;
 mod histories;
 mod inflight;

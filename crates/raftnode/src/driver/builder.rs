@@ -512,12 +512,18 @@ impl NodeParts {
     /// Starts the transport, and wires the node's parts together. The node does not run yet.
     fn assemble<R: Send + 'static, T: Transport>(
         self,
-        core: Core,
+        mut core: Core,
         log: Arc<dyn LogReader>,
         (writer, watcher, apply_done): (WriterHandle, Option<Watcher>, Option<Receiver<()>>),
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Assembled<R>, StartError> {
         let Self { shared, recovered, queries, applied } = self;
+        // A host recognizes older copies by its own record of starts, once for all its groups.
+        if !shared.is_hosted {
+            core.compare_logs(&recovered);
+            shared
+                .publish(|published| published.summary = core.log_summary().cloned().map(Box::new));
+        }
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
         waiters.epoch = shared.now();
         waiters.timing =

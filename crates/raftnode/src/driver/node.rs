@@ -9,7 +9,6 @@ use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
-use oarlock_core::driver::stall::ApplyWatch;
 use oarlock_core::driver::ticker::Ticker;
 use oarlock_core::{Busy, Config, Core, Held, NodeError, ProposeError, Role, Status};
 use oarlock_membership::Member;
@@ -46,12 +45,14 @@ mod peer_discovery;
 mod publish;
 mod ready_loop;
 mod sleep;
+mod slowness;
 mod stalls;
 mod stop;
 mod timers;
 mod wakeups;
 pub(super) use hosted::HostedLoop;
 use publish::Publisher;
+use slowness::ApplyWatch;
 use timers::EARLY_ELECTION;
 
 /// The other threads of the node.
@@ -164,6 +165,7 @@ impl Node {
         self.flow.awaits_tick = false;
         self.publish_counters();
         self.raise_levels();
+        self.reconnect_disputed_peers();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
         self.compaction.request();
         let peers = self.shared.connected(&self.out.peers.ids().collect());

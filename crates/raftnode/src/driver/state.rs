@@ -16,6 +16,7 @@ use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitEr
 use oarlock_logstore::{SnapshotId, SnapshotStore};
 use oarlock_membership::{Cluster, Profile, ProposalId, RescueProof};
 use oarlock_transport::Transport;
+use oarlock_wire::LogSummary;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
@@ -75,7 +76,8 @@ pub(crate) struct NodeState {
     pub(crate) handshake_seen: AtomicBool,
     /// See [`Status::handshake_skipped`].
     pub(crate) handshake_skipped: AtomicBool,
-    pub(crate) incarnation: u64,
+    /// The incarnation in new proposal ids. The writer raises it if the data directory is an older copy (O22).
+    pub(crate) incarnation: AtomicU64,
     pub(crate) birth: u64,
     /// A random number for each start: see
     /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
@@ -143,6 +145,8 @@ pub(crate) struct Published {
     /// Followers that answer this leader but accept no entries, and since when.
     pub(crate) stuck: BTreeMap<u64, Instant>,
     pub(crate) history: HistoryState,
+    /// The summary of the log for hellos; `None` on a host.
+    pub(crate) summary: Option<Box<LogSummary>>,
     /// The data directory ids in the whole log.
     pub(crate) births: BTreeMap<u64, u64>,
     rescue_proof: Option<Box<RescueProof>>,
@@ -204,7 +208,7 @@ impl NodeState {
             handshake_seen: AtomicBool::new(false),
             handshake_skipped: AtomicBool::new(false),
             config,
-            incarnation: recovered.incarnation,
+            incarnation: AtomicU64::new(recovered.incarnation),
             birth: recovered.birth,
             start_nonce,
             acknowledged_by_writer: AtomicU64::new(0),
@@ -239,6 +243,7 @@ impl NodeState {
                 matched_term: 0,
                 stuck: BTreeMap::new(),
                 history: recovered.history(),
+                summary: None,
                 births: recovered.known_births(),
                 rescue_proof: recovered.rescue_proof().map(Box::new),
                 cluster: Arc::new(recovered.cluster.clone()),
@@ -292,8 +297,17 @@ impl NodeState {
 
     /// An id that no other proposal has ever had (O22): each start has an incarnation, or a base, of its own.
     pub(crate) fn next_id(&self) -> ProposalId {
-        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        ProposalId { origin: self.id, incarnation: self.incarnation, sequence }
+        self.proposal_id(self.sequence.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// No proposal of this start has a higher id than this.
+    pub(crate) fn last_issued_id(&self) -> ProposalId {
+        self.proposal_id(self.sequence.load(Ordering::Relaxed))
+    }
+
+    fn proposal_id(&self, sequence: u64) -> ProposalId {
+        let incarnation = self.incarnation.load(Ordering::Relaxed);
+        ProposalId { origin: self.id, incarnation, sequence }
     }
 
     /// Whether the state machine still has to restore the snapshot that the core counts as applied. Until then no read

@@ -8,8 +8,8 @@ use oarlock_core::driver::Acknowledged;
 use oarlock_core::driver::admission::{self, KnownPeer, LocalNode};
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
-use oarlock_wire::Hello;
 use oarlock_wire::levels::Gate;
+use oarlock_wire::{Hello, LogSummary};
 
 pub struct Admission {
     /// The first release knows neither levels, nor reverse connections, nor what peers remember of each other.
@@ -63,6 +63,7 @@ impl Admission {
             start_nonce: self.start,
             vitals: core.vitals(),
             history: core.history(),
+            summary: core.log_summary(),
             durable: core.durable_index(),
             cluster: core.cluster(),
             matched: &self.matched,
@@ -103,8 +104,8 @@ impl Admission {
             })?;
         let is_member = core.cluster().member(peer.id).is_some();
         admission::check_levels(peer, is_member, gate)?;
-        if extension.acknowledged > core.durable_index() && !self.is_first_release {
-            core.handle_hello(hello.term, &extension);
+        if !self.is_first_release {
+            core.handle_hello(peer.id, hello.term, &extension, LogSummary::of(&peer.hello));
         }
         self.admitted.insert(peer.id, extension.start_nonce);
         Ok(())

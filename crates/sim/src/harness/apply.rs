@@ -70,6 +70,7 @@ impl<P: Process> Node<P> {
             }
             break None;
         };
+        self.check_incarnation()?;
         self.snapshot_if_due(cx)?;
         Ok(applied)
     }

@@ -114,8 +114,9 @@ impl<P: Process> Node<P> {
             record_own_data(&mut store)?;
         }
         *cx.model = LogModel::of(&store)?;
-        let core =
+        let mut core =
             Core::new(&config, recovered, recovered.view(store.reader(), options.cache_bytes)?)?;
+        core.compare_logs(recovered);
         if recovered.is_bare() && core.offered_snapshot().is_some() {
             cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
         }
@@ -151,6 +152,9 @@ impl<P: Process> Node<P> {
             reads: BTreeMap::new(),
             recipients: Recipients::default(),
         };
+        if !is_intact && recovered.incarnation > 1 {
+            node.begin_sequence_at(cx.witness.committed() * wire::Window::SPAN);
+        }
         node.start_machine(recovered.snapshot_id(), cx)?;
         P::notify(&mut node, cx, Activity::Started(recovered));
         Ok(node)

@@ -1,10 +1,11 @@
 //! Proposals and reads of a node's callers.
 
 use bytes::Bytes;
+use oarlock_core::bootstrap::raise_incarnation;
 use oarlock_membership::{ChangeRequest, EntryKind, ProposalId};
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
-use super::{Activity, Context, Node, Process};
+use super::{Activity, Context, Error, Node, Process};
 use crate::witness::Witness;
 
 pub enum Proposal {
@@ -26,6 +27,23 @@ impl<P: Process> Node<P> {
     pub const fn next_id(&mut self) -> ProposalId {
         self.sequence += 1;
         ProposalId { origin: self.id, incarnation: self.incarnation, sequence: self.sequence }
+    }
+
+    /// Sets the base of the sequence numbers, which the driver takes from the clock at a restart (O22).
+    pub const fn begin_sequence_at(&mut self, base: u64) {
+        self.sequence = base;
+    }
+
+    /// Raises the number of starts, if the applied proposals show that the disk is an older copy (O22).
+    pub(super) fn check_incarnation(&mut self) -> Result<(), Error> {
+        let Self { id: origin, incarnation, sequence, .. } = *self;
+        let needed =
+            self.applier().needed_incarnation(ProposalId { origin, incarnation, sequence });
+        if let Some(needed) = needed.filter(|_| self.core.is_driven()) {
+            raise_incarnation(&mut self.store, needed)?;
+            self.incarnation = needed;
+        }
+        Ok(())
     }
 
     /// Proposes a batch, and returns its ids.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use oarlock_membership::ProposalId;
 
+use crate::summary::LogSummary;
+
 /// Whether a proposal that was committed takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -39,6 +41,8 @@ pub enum Verdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
     origins: BTreeMap<u64, Origin>,
+    /// Only in the head of a snapshot, whose released type has no other place for a private field.
+    pub(crate) summary: Option<Box<LogSummary>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +98,7 @@ impl Window {
     /// A window without applied proposals.
     #[must_use]
     pub const fn new() -> Self {
-        Self { origins: BTreeMap::new() }
+        Self { origins: BTreeMap::new(), summary: None }
     }
 
     /// Decides whether a committed proposal takes effect, and remembers it. Call it once for each, in the order of the
@@ -117,6 +121,14 @@ impl Window {
             origin.seen = None;
             origin.highest = 0;
         }
+    }
+
+    /// The highest id of `origin` that was applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn highest(&self, origin: u64) -> Option<ProposalId> {
+        let known = self.origins.get(&origin)?;
+        Some(ProposalId { origin, incarnation: known.incarnation, sequence: known.highest })
     }
 
     /// How many origins are remembered.
@@ -215,7 +227,7 @@ impl TryFrom<WindowRecord> for Window {
             previous = Some(record.origin);
             origins.insert(record.origin, record.try_into()?);
         }
-        Ok(Self { origins })
+        Ok(Self { origins, summary: None })
     }
 }
 

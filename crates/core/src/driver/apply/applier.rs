@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use oarlock_logstore::SnapshotMark;
 use oarlock_membership::{Levels, ProposalId};
-use oarlock_wire::{AttributeUpdate, ComparisonStep, Payload, SnapshotHead, Verdict, Window};
+use oarlock_wire::{
+    AttributeUpdate, ComparisonStep, LogSummary, Payload, SnapshotHead, Verdict, Window,
+};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::Command;
@@ -19,6 +21,8 @@ pub struct Applier {
     /// The index up to which the state contained every command at the start.
     state_applied: u64,
     window: Window,
+    /// The summary of the entries that were taken, if the core compares logs.
+    summary: Option<Box<LogSummary>>,
     members: MembersApplied,
     /// The highest levels that this member reads.
     readable: Levels,
@@ -89,10 +93,12 @@ impl Applier {
     /// For a `core` that has just been made from `recovered`. The state contains the commands up to `state_applied`.
     #[must_use]
     pub fn new(core: &Core, recovered: &Recovered, state_applied: u64, readable: Levels) -> Self {
+        let summary = recovered.head.as_ref().and_then(SnapshotHead::summary);
         Self {
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
             state_applied,
             window: recovered.window.clone(),
+            summary: core.log_summary().map(|_| Box::new(summary.cloned().unwrap_or_default())),
             members: MembersApplied {
                 cluster: Arc::clone(core.cluster()),
                 conf_state: core.conf_state(),
@@ -127,6 +133,14 @@ impl Applier {
         &self.members
     }
 
+    /// The incarnation that this member needs, if a higher id than its `last_issued` one was applied. The member then
+    /// runs on an older copy of its directory, and the window would skip its proposals (O22).
+    #[must_use]
+    pub fn needed_incarnation(&self, last_issued: ProposalId) -> Option<u64> {
+        let highest = self.window.highest(last_issued.origin)?;
+        highest.incarnation.checked_add(1).filter(|_| highest > last_issued)
+    }
+
     /// Takes the next committed entry. `ask_core` must call [`apply_members`](crate::driver::ready_loop::apply_members)
     /// and return its result.
     ///
@@ -145,6 +159,9 @@ impl Applier {
         }
         if index != self.applied.0 + 1 {
             return Err(bad(format!("it follows entry {}", self.applied.0)).into());
+        }
+        if let Some(summary) = &mut self.summary {
+            summary.extend(self.applied.1, std::slice::from_ref(&entry));
         }
         let action = if entry.get_entry_type() == EntryType::EntryNormal {
             let payload = Payload::from_entry(entry).map_err(|error| bad(error.to_string()))?;
@@ -219,6 +236,9 @@ impl Applier {
     pub fn restored(&mut self, mark: &SnapshotMark, head: &SnapshotHead) {
         self.applied = (mark.index, mark.term);
         self.window = head.window.clone();
+        if let Some(summary) = &mut self.summary {
+            **summary = head.summary().cloned().unwrap_or_default();
+        }
         self.members = MembersApplied {
             cluster: Arc::new(head.cluster.clone()),
             conf_state: mark.conf_state.clone(),
@@ -239,11 +259,18 @@ impl Applier {
     #[must_use]
     pub fn head(&self) -> SnapshotHead {
         let (index, term) = self.applied;
+        // Without a history id, no peer would compare the summary.
+        let mut summary =
+            self.members.cluster.history().and_then(|_| self.summary.as_deref().cloned());
+        if let Some(summary) = &mut summary {
+            summary.commit = index;
+        }
         SnapshotHead {
             mark: SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
             cluster: (*self.members.cluster).clone(),
             window: self.window.clone(),
             births: self.members.births.clone(),
         }
+        .with_summary(summary)
     }
 }

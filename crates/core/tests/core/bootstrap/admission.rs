@@ -42,6 +42,14 @@ fn a_founder_waits_until_every_old_member_is_replaced() {
 }
 
 #[test]
+fn a_founder_waits_for_peers_that_each_run_alone() {
+    let alone = |name| Answer::Member(has_run(founders("default", name), 7));
+    let new = || Answer::Planned(founders("new", "abc"));
+    let script = [[alone("b"), alone("c")], [new(), alone("c")], [new(), new()]];
+    assert_eq!(rounds(&script), Ok(vec![false, false, true]), "M13");
+}
+
+#[test]
 fn a_founder_that_has_run_is_refused_also_while_it_waits() {
     let [old, new] = ["old", "new"].map(|token| Answer::Member(has_run(founders(token, "abc"), 7)));
     let refused = rounds(&[[old.clone(), old.clone()], [new, old]]);
@@ -91,6 +99,8 @@ fn only_the_own_history_or_the_loss_of_the_majority_ends_a_member() {
             [id("b"), id("c")].into_iter().zip(answers.iter().copied().cloned()).collect();
         member.check(&answers).map(|objectors| objectors.len())
     };
+    let refused = judge(&[&theirs, &theirs]).expect_err("it cannot have a majority");
+    assert!(refused.to_string().contains("keep this data directory"), "M14: {refused}");
     for outsider in [
         theirs.clone(),
         without_a(theirs.clone()),

@@ -94,8 +94,8 @@ fn report(shared: &NodeState, difference: &Difference) {
             id:%, index, members:? = ids;
             "after entry {index}, the state of {names} is not that of the majority: either the memory or the disk of \
              that machine is damaged, or the state machine is not deterministic, or has changed between versions. Back \
-             up each member and find the cause; then remove the member, and add it as a new one with an empty data \
-             directory"
+             up each member and find the cause; then remove the member, move its data directory aside, and add it as \
+             a new one"
         );
     }
     shared.observer.states_differ(difference);

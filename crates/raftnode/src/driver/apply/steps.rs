@@ -125,6 +125,12 @@ impl<R: Send + 'static> ApplyQueue<R> {
         Ok(())
     }
 
+    fn check_incarnation(&self) {
+        if let Some(needed) = self.applier.needed_incarnation(self.shared.last_issued_id()) {
+            self.shared.inbox.control(Control::LowIncarnation { needed });
+        }
+    }
+
     pub(super) fn finish(&mut self) -> Result<(), NodeError> {
         self.open = false;
         let work = std::mem::replace(&mut self.work, Work::Nothing);
@@ -136,6 +142,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.shared.counters.applied.add(count);
                 self.schedule.applied(bytes);
                 self.publish_urgency();
+                self.check_incarnation();
                 let index = self.applier.index();
                 let report = Control::Applied { index, bytes };
                 if self.commands == count {
@@ -150,6 +157,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             Work::Restored { mark, head, announcement } if self.upcoming.is_empty() => {
                 fail_point!("raftAfterApplySnap", self.shared.id);
                 self.applier.restored(&mark, &head);
+                self.check_incarnation();
                 self.schedule.restored(mark.index, &announcement);
                 self.forget_comparison();
                 self.shared.counters.snapshots_installed.add(1);

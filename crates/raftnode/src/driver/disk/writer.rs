@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Verdict, forget_promises, record_verdict};
+use oarlock_core::bootstrap::{Verdict, forget_promises, raise_incarnation, record_verdict};
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
@@ -62,6 +62,8 @@ pub(crate) enum WriteJob {
     Promised(Duration),
     /// Stores a verdict on this data directory (M19).
     Verdict(Verdict),
+    /// Raises the number of starts, first on disk and then in new proposal ids (O22).
+    Incarnation(u64),
     /// Entries below this index may be released.
     Release(u64),
     /// Dropped when all earlier jobs are done.
@@ -79,9 +81,11 @@ impl WriteJob {
         match self {
             Self::Write { urgency, .. } => *urgency,
             Self::Promised(_) => Urgency::Routine,
-            Self::Mark { .. } | Self::Verdict(_) | Self::Release(_) | Self::Barrier(_) => {
-                Urgency::Prompt
-            }
+            Self::Mark { .. }
+            | Self::Verdict(_)
+            | Self::Incarnation(_)
+            | Self::Release(_)
+            | Self::Barrier(_) => Urgency::Prompt,
         }
     }
 }
@@ -187,7 +191,10 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     forget_promises(&mut *self.store, longest)?;
                 }
-                WriteJob::Verdict(_) | WriteJob::Release(_) | WriteJob::Barrier(_) => {
+                WriteJob::Verdict(_)
+                | WriteJob::Incarnation(_)
+                | WriteJob::Release(_)
+                | WriteJob::Barrier(_) => {
                     after_sync.push(job);
                 }
             }
@@ -221,12 +228,28 @@ impl Writer {
                     fail_point!("raftAfterWALRelease", self.shared.id, Err(injected()));
                 }
                 WriteJob::Verdict(verdict) => record_verdict(&mut *self.store, verdict)?,
+                WriteJob::Incarnation(needed) => self.raise_incarnation(needed)?,
                 WriteJob::Barrier(done) => drop(done),
                 WriteJob::Write { .. } | WriteJob::Mark { .. } | WriteJob::Promised(_) => {}
             }
         }
         self.shared.log_bytes.store(self.store.size(), Ordering::Relaxed);
         Ok(reports)
+    }
+
+    fn raise_incarnation(&mut self, needed: u64) -> Result<(), LogError> {
+        raise_incarnation(&mut *self.store, needed)?;
+        let before = self.shared.incarnation.fetch_max(needed, Ordering::Relaxed);
+        if before < needed {
+            let me = self.shared.own_label();
+            log::log!(
+                self.shared.warn_unless_hosted(), id:% = Hex(self.shared.id);
+                "member {me} was started from an older copy of its data: it has raised its count of starts from \
+                 {before} to {needed}, so that its writes take effect. Next time replace the member instead, because \
+                 the vote of an older copy can lose acknowledged writes"
+            );
+        }
+        Ok(())
     }
 
     /// Appends the writes as one batch. If that exceeds the log's limit, splits it so that the log can boot after each
@@ -430,6 +453,7 @@ impl WriteGroup {
             WriteJob::Promised(_) => {}
             WriteJob::Mark { .. }
             | WriteJob::Verdict(_)
+            | WriteJob::Incarnation(_)
             | WriteJob::Release(_)
             | WriteJob::Barrier(_) => {
                 self.syncs |= matches!(job, WriteJob::Mark { .. });

@@ -13,7 +13,7 @@ use oarlock_core::{
 use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
-use oarlock_wire::{Forward, ForwardReply, HelloExtension, SnapshotHead};
+use oarlock_wire::{Forward, ForwardReply, HelloExtension, LogSummary, SnapshotHead};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use crate::driver::requests::backup::BackupRequest;
@@ -53,8 +53,10 @@ pub(crate) enum Control {
     SnapshotSent { to: u64, index: u64, ok: bool },
     /// A leader's snapshot is on disk, complete and verified.
     SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
-    /// The hello of the leader of `term` says what this node has acknowledged.
-    Acknowledged { term: u64, hello: Box<HelloExtension> },
+    /// The hello of `peer`, which is in `term`, was admitted.
+    Hello { peer: u64, term: u64, hello: Box<HelloExtension>, summary: Option<Box<LogSummary>> },
+    /// The cluster has applied proposals of a run that this data directory does not know.
+    LowIncarnation { needed: u64 },
     /// The fingerprint of this node's state at the entry `index` was computed (O30).
     Fingerprint { index: u64, value: u64 },
     /// The clusters that other members know, asked while no leader was known.

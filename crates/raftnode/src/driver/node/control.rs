@@ -103,7 +103,14 @@ impl Node {
                 }
             }
             Control::Failed(error) => self.ending.end(NodeEnd::Failed(error)),
-            Control::Acknowledged { term, hello } => self.core.handle_hello(term, &hello),
+            Control::Hello { peer, term, hello, summary } => {
+                self.core.handle_hello(peer, term, &hello, summary.map(|summary| *summary));
+            }
+            Control::LowIncarnation { needed } => {
+                if self.core.is_driven() {
+                    self.submit(WriteJob::Incarnation(needed))?; // O22
+                }
+            }
             Control::Stop { transfer_until } => self.on_stop(transfer_until),
         }
         Ok(())

@@ -72,7 +72,8 @@ impl Node {
             log::error!(
                 id:% = Hex(id), commit, last_index;
                 "the log of member {me} ends at entry {last_index}, and it had acknowledged entry {commit}: the member \
-                 takes no part any more; remove this member and add it as a new one, with an empty data directory"
+                 takes no part any more; remove this member and add it as a new one; move its data directory aside, \
+                 and delete that only once the cluster is known to have its data"
             );
         }
         self.core.refuse_waiting(&ProposeError::Quarantined);
@@ -82,6 +83,20 @@ impl Node {
             self.ending.end(NodeEnd::Failed(Arc::new(Unwelcome::by_verdict(id, verdict).into())));
         }
         self.submit(WriteJob::Verdict(verdict)) // M19
+    }
+
+    /// Warns of the peers whose logs have diverged from this one, and has them compared again (M20).
+    pub(super) fn reconnect_disputed_peers(&mut self) {
+        while let Some(peer) = self.core.poll_disputed_peer() {
+            let name = self.shared.member_label(peer);
+            log::warn!(
+                id:% = Hex(self.shared.id), peer:% = Hex(peer);
+                "member {name} and this one refuse each other's messages, because their logs differ: some members were \
+                 started from older copies of their data. Keep all data directories, and start the other members; the \
+                 side with a majority goes on. If neither has one, rescue the member whose data is wanted"
+            );
+            self.out.peers.reconnect(&**self.out.transport(), peer);
+        }
     }
 
     fn log_promise(&self, by: u64, promise: Duration, enough: bool) {

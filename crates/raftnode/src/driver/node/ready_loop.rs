@@ -100,7 +100,12 @@ impl Driver for Node {
         let current = (vitals, self.core.durable_index(), leads_alone, self.core.history());
         if self.last_published.update_progress(current) {
             self.waiters.note_progress(&vitals);
-            self.shared.publish(|it| (it.vitals, it.durable, it.leads_alone, it.history) = current);
+            self.shared.publish(|it| {
+                (it.vitals, it.durable, it.leads_alone, it.history) = current;
+                if let Some((summary, copy)) = self.core.log_summary().zip(it.summary.as_mut()) {
+                    summary.update_copy(copy);
+                }
+            });
         }
         if self.last_published.update_leadership(leadership) {
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41

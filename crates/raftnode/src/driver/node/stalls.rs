@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use oarlock_core::Stalled;
-use oarlock_core::driver::stall::{SLOWER_FACTOR, Trailing, WriteLatency, has_stalled};
+use oarlock_core::driver::stall::has_stalled;
 
 use super::Node;
+use super::slowness::{SLOWER_FACTOR, Trailing, WriteLatency};
 
 /// After a leader has handed over because of its slow disk, it is not preferred as a leader for this many election
 /// timeouts.

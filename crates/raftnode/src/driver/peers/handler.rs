@@ -11,7 +11,7 @@ use oarlock_core::driver::{Acknowledged, admission};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
 use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
-use oarlock_wire::{self as wire, Abilities, HelloExtension, Inbound};
+use oarlock_wire::{self as wire, Abilities, HelloExtension, Inbound, LogSummary};
 use parking_lot::Mutex;
 
 use super::readiness;
@@ -93,7 +93,7 @@ impl PeerHandler {
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
         self.shared.links.record_birth(peer.id, hello.birth);
-        self.check_for_lost_entries(hello.term, extension);
+        self.compare_logs(peer, hello.term, extension);
         Ok(extension)
     }
 
@@ -149,11 +149,12 @@ impl PeerHandler {
         }
     }
 
-    /// Asks the node to check that its log still has every entry that it acknowledged to this leader. Only the node
-    /// thread can tell, because the published values may be older than the last acknowledgement.
-    fn check_for_lost_entries(&self, term: u64, leader: HelloExtension) {
-        if leader.acknowledged > self.shared.read(|published| published.durable) {
-            self.shared.inbox.control(Control::Acknowledged { term, hello: Box::new(leader) });
+    /// Asks the node to compare the peer's log with its own, and to check that it still has every entry that it
+    /// acknowledged to this peer. Only the node thread can tell, because the published values may be outdated.
+    fn compare_logs(&self, peer: &PeerInfo, term: u64, hello: HelloExtension) {
+        if self.shared.read(|own| own.summary.is_some() || hello.acknowledged > own.durable) {
+            let (hello, summary) = (Box::new(hello), LogSummary::of(&peer.hello).map(Box::new));
+            self.shared.inbox.control(Control::Hello { peer: peer.id, term, hello, summary });
         }
     }
 }
@@ -169,6 +170,7 @@ impl Handler for PeerHandler {
                 start_nonce: shared.start_nonce,
                 vitals: published.vitals,
                 history: published.history,
+                summary: published.summary.as_deref(),
                 durable: published
                     .durable
                     .max(shared.acknowledged_by_writer.load(Ordering::SeqCst)),

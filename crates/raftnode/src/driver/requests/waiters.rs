@@ -1,6 +1,7 @@
 //! The callers that wait for proposals on this node.
 
 use std::cmp::Reverse;
+use std::collections::hash_map::Entry;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -26,10 +27,11 @@ const MAX_EXPIRED_AT_ONCE: usize = 4096;
 /// The waiting callers, by proposal. Callers register, the apply thread answers, and the node thread refuses and
 /// expires.
 ///
-/// All of them are this node's own proposals of this incarnation, so the sequence number identifies each.
+/// All of them are this node's own proposals of this start, so the sequence number identifies each.
 #[derive(Debug)]
 pub(crate) struct Waiters<R> {
     origin: u64,
+    /// The incarnation at the start. It may be raised later (O22).
     incarnation: u64,
     table: CachePadded<Mutex<ProposalTable<R>>>,
     /// Nanoseconds from `epoch` to the next deadline, or to an earlier time; `u64::MAX` for none. Written with the
@@ -52,6 +54,7 @@ struct ProposalTable<R> {
 
 #[derive(Debug)]
 struct PendingProposal<R> {
+    incarnation: u64,
     bytes: usize,
     /// When the proposal was made, if proposals are timed.
     proposed: Option<Instant>,
@@ -185,7 +188,9 @@ impl<R> Waiters<R> {
             } else {
                 table.await_until(deadline, id.sequence);
                 table.bytes += bytes;
-                table.waiting.insert(id.sequence, PendingProposal { bytes, proposed, waiter });
+                let incarnation = id.incarnation;
+                let pending = PendingProposal { incarnation, bytes, proposed, waiter };
+                table.waiting.insert(id.sequence, pending);
             }
         }
         let deadline = self.since_epoch(deadline);
@@ -226,15 +231,18 @@ impl<R> Waiters<R> {
             return false; // without taking the lock: all that a follower applies for others
         }
         let mut table = self.table.lock();
-        let awaited = table.waiting.get(&id.sequence).is_some_and(|it| it.waiter.is_awaited());
-        let abandoned = if awaited { None } else { table.take(id.sequence) };
+        let awaited = table
+            .waiting
+            .get(&id.sequence)
+            .is_some_and(|it| it.incarnation == id.incarnation && it.waiter.is_awaited());
+        let abandoned = if awaited { None } else { table.take(id) };
         drop(table);
         drop(abandoned);
         awaited
     }
 
-    fn is_own(&self, id: ProposalId) -> bool {
-        (id.origin, id.incarnation) == (self.origin, self.incarnation)
+    const fn is_own(&self, id: ProposalId) -> bool {
+        id.origin == self.origin && id.incarnation >= self.incarnation
     }
 
     pub(crate) fn take(&self, id: ProposalId) -> Option<Waiter<R>> {
@@ -242,7 +250,7 @@ impl<R> Waiters<R> {
     }
 
     fn take_pending(&self, id: ProposalId) -> Option<PendingProposal<R>> {
-        if self.is_own(id) { self.table.lock().take(id.sequence) } else { None }
+        if self.is_own(id) { self.table.lock().take(id) } else { None }
     }
 
     fn since_epoch(&self, time: Instant) -> u64 {
@@ -260,8 +268,14 @@ impl<R> ProposalTable<R> {
         self.deadlines.push(Reverse((deadline, sequence)));
     }
 
-    fn take(&mut self, sequence: u64) -> Option<PendingProposal<R>> {
-        self.waiting.remove(&sequence).inspect(|pending| self.bytes -= pending.bytes)
+    fn take(&mut self, id: ProposalId) -> Option<PendingProposal<R>> {
+        match self.waiting.entry(id.sequence) {
+            Entry::Occupied(found) if found.get().incarnation == id.incarnation => {
+                self.bytes -= found.get().bytes;
+                Some(found.remove())
+            }
+            _ => None,
+        }
     }
 }
 
@@ -280,20 +294,19 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         if self.earliest.load(Ordering::Relaxed) > self.since_epoch(now) {
             return Vec::new();
         }
-        let Self { origin, incarnation, .. } = *self;
         let mut expired = Vec::new();
         let mut table = self.table.lock();
         for _ in 0..MAX_EXPIRED_AT_ONCE {
             let Some(Reverse((deadline, sequence))) = table.deadlines.peek().copied() else {
                 break;
             };
-            let waits = table.waiting.contains_key(&sequence);
-            if waits && deadline > now {
+            let incarnation = table.waiting.get(&sequence).map(|pending| pending.incarnation);
+            if incarnation.is_some() && deadline > now {
                 break;
             }
             table.deadlines.pop();
-            if waits {
-                expired.push(ProposalId { origin, incarnation, sequence });
+            if let Some(incarnation) = incarnation {
+                expired.push(ProposalId { origin: self.origin, incarnation, sequence });
             }
         }
         let next = table.deadlines.peek().map(|Reverse((deadline, _))| self.since_epoch(*deadline));

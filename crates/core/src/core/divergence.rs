@@ -1,0 +1,243 @@
+//! Keeps members of one history apart if their logs have diverged, and ends the side without a majority (M20).
+//!
+//! Each hello has a [`LogSummary`]. A member refuses the messages of a peer whose summary conflicts with its own log.
+//! That stores nothing, because neither of the two knows which side goes on. A leader does know, once a majority has
+//! answered it. It then *rejects* the peer's log in its heartbeats, and the peer goes into quarantine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oarlock_logstore::LogError;
+use oarlock_membership::History;
+use oarlock_wire::{HelloExtension, LogSummary, Refused, SnapshotHead};
+use raft::StateRole;
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::Core;
+use crate::bootstrap::Recovered;
+use crate::effects::Restore;
+
+/// The election timeouts after which a refused peer has to send a new hello, since its log may have been replaced.
+const HELLO_TIMEOUTS: usize = 5;
+
+/// The first id of a summary is below this limit, so that all its ids pass for an index in a message.
+const ID_LIMIT: u64 = 1 << 61;
+
+pub(super) const DISPUTED: Refused = Refused::NotNow("the sender's log has diverged from this one");
+
+/// The summaries of this log, as of the last Ready, and of the peers' logs, as of their last hellos.
+#[derive(Debug)]
+pub(super) struct Summaries {
+    own: LogSummary,
+    peers: BTreeMap<u64, PeerLog>,
+    /// The highest commit index in a peer's summary.
+    peer_commit: u64,
+    /// The peers whose summaries conflict with this log. Empty in a healthy cluster.
+    disputes: BTreeMap<u64, Dispute>,
+}
+
+#[derive(Debug)]
+struct PeerLog {
+    summary: LogSummary,
+    history: History,
+    /// The peer's term.
+    term: u64,
+}
+
+#[derive(Debug, Default)]
+struct Dispute {
+    /// The term in which this node leads, and has committed an entry.
+    led_term: Option<u64>,
+    /// The members that have answered it in that term, since it found the conflict.
+    followers: BTreeSet<u64>,
+    /// The ticks since the first message of the peer was refused.
+    refused_ticks: Option<usize>,
+}
+
+impl Core {
+    /// Makes a new core keep a summary of its log, and compare it with those of its peers.
+    #[doc(hidden)]
+    pub fn compare_logs(&mut self, recovered: &Recovered) {
+        let mut own = recovered.summary.clone();
+        (own.id, own.commit) = (self.nonce % ID_LIMIT, self.pipeline.commit);
+        let (peers, disputes) = (BTreeMap::new(), BTreeMap::new());
+        self.summaries = Some(Box::new(Summaries { own, peers, peer_commit: 0, disputes }));
+    }
+
+    /// The summary for this node's hellos.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_summary(&self) -> Option<&LogSummary> {
+        self.summaries.as_ref().map(|summaries| &summaries.own)
+    }
+
+    /// Replaces what is known about the log of `peer` by the summary in its hello from `term`.
+    pub(super) fn note_summary(
+        &mut self,
+        peer: u64,
+        term: u64,
+        hello: &HelloExtension,
+        summary: Option<LogSummary>,
+    ) {
+        let Some(Summaries { peers, peer_commit, disputes, .. }) = self.summaries.as_deref_mut()
+        else {
+            return;
+        };
+        match peers.get(&peer).zip(summary.as_ref()) {
+            Some((known, new)) if known.summary.id == new.id => {
+                if known.summary.commit > new.commit {
+                    return; // handshakes run in parallel
+                }
+            }
+            _ => drop(disputes.remove(&peer)),
+        }
+        peers.retain(|id, _| *id != peer && !self.removed_members.contains(id));
+        if let Some((summary, history)) = summary.zip(hello.history).filter(|_| hello.is_settled) {
+            peers.insert(peer, PeerLog { summary, history, term });
+        }
+        disputes.retain(|id, _| peers.contains_key(id));
+        *peer_commit = peers.values().map(|peer| peer.summary.commit).max().unwrap_or(0);
+        self.find_disputes();
+    }
+
+    /// Follows a Ready, after the log view has done so.
+    pub(super) fn summarize(
+        &mut self,
+        restore: Option<&Restore>,
+        entries: &[Entry],
+        has_new_role: bool,
+    ) -> Result<(), LogError> {
+        let Some(Summaries { own, peer_commit, .. }) = self.summaries.as_deref_mut() else {
+            return Ok(());
+        };
+        let (id, commit) = (own.id, own.commit);
+        if let Some(restore) = restore {
+            let head = SnapshotHead::parse_announcement(restore.head.clone()).ok();
+            *own = head.and_then(|(head, _)| head.summary().cloned()).unwrap_or_default();
+            own.id = id + 1;
+        }
+        if let Some(first) = entries.first() {
+            if first.index <= own.last_named() {
+                own.truncate(first.index);
+                own.id = id + 1;
+            }
+            let previous_term = match own.last_term() {
+                Some(term) => term,
+                None => self.raw.store().term_at(first.index - 1)?,
+            };
+            own.extend(previous_term, entries);
+        }
+        own.commit = self.pipeline.commit;
+        // Beyond all indexes that the summaries name, a commit cannot change the result.
+        if has_new_role || own.id != id || commit < own.last_named().max(*peer_commit) {
+            self.find_disputes();
+        }
+        Ok(())
+    }
+
+    fn find_disputes(&mut self) {
+        let led_term = self.leads_in().filter(|_| self.raw.raft.commit_to_current_term());
+        let last_index = self.raw.raft.raft_log.last_index();
+        let Some(Summaries { own, peers, disputes, .. }) = self.summaries.as_deref_mut() else {
+            return;
+        };
+        for (id, peer) in &*peers {
+            if led_term.is_some()
+                && disputes.get(id).is_some_and(|known| known.led_term == led_term)
+            {
+                continue; // a leader only appends, which mends no conflict
+            }
+            // Such a leader has every entry of its own and of earlier terms that is ever committed.
+            let is_ahead = led_term >= Some(peer.term) && peer.summary.commit > last_index;
+            if self.ids.history() == Some(peer.history)
+                && (is_ahead || own.conflicts_with(&peer.summary))
+            {
+                let dispute = disputes.entry(*id).or_default();
+                (dispute.led_term, dispute.followers) = (led_term, BTreeSet::new());
+            } else {
+                disputes.remove(id);
+            }
+        }
+    }
+
+    pub(super) fn is_disputed(&self, peer: u64) -> bool {
+        self.summaries.as_ref().is_some_and(|summaries| summaries.disputes.contains_key(&peer))
+    }
+
+    /// Whether this node is on the side of a leader that does not depend on `peer`. Only a voter with check-quorum can
+    /// tell, because others never forget their leader.
+    pub(super) fn has_majority_without(&self, peer: u64) -> bool {
+        let raft = &self.raw.raft;
+        raft.check_quorum && raft.promotable() && ![0, peer].contains(&raft.leader_id)
+    }
+
+    /// Returns whether the messages of `peer` have to be refused, and then begins the wait for its next hello.
+    pub(super) fn note_if_disputed(&mut self, peer: u64) -> bool {
+        let dispute =
+            self.summaries.as_mut().and_then(|summaries| summaries.disputes.get_mut(&peer));
+        let Some(dispute) = dispute else { return false };
+        dispute.refused_ticks.get_or_insert(0);
+        true
+    }
+
+    /// Counts the sender of an accepted answer towards this leader's majority.
+    pub(super) fn note_follower(&mut self, answer: &Message) {
+        if answer.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && let Some(summaries) = &mut self.summaries
+        {
+            for dispute in summaries.disputes.values_mut() {
+                if dispute.led_term == Some(answer.term) {
+                    dispute.followers.insert(answer.from);
+                }
+            }
+        }
+    }
+
+    /// Marks the heartbeats to the peers whose logs this leader rejects. They name the summary, so that a late one
+    /// cannot end a member that has come back with other data.
+    pub(super) fn reject_logs(&self, messages: &mut [Message]) {
+        let raft = &self.raw.raft;
+        let Some(Summaries { peers, disputes, .. }) = self.summaries.as_deref() else { return };
+        for (id, dispute) in disputes {
+            let followers = dispute.followers.iter().filter(|id| !disputes.contains_key(id));
+            let has_majority = raft.state == StateRole::Leader
+                && dispute.led_term == Some(raft.term)
+                && raft.prs().has_quorum(&followers.copied().chain([raft.id]).collect());
+            let Some(peer) = peers.get(id).filter(|_| has_majority) else { continue };
+            for message in &mut *messages {
+                if message.to == *id && message.get_msg_type() == MessageType::MsgHeartbeat {
+                    (message.reject, message.index) = (true, peer.summary.id);
+                }
+            }
+        }
+    }
+
+    /// Whether a leader rejects this log, as it is now.
+    pub(super) fn is_rejected_by(&self, message: &Message) -> bool {
+        message.reject
+            && message.get_msg_type() == MessageType::MsgHeartbeat
+            && self.log_summary().is_some_and(|own| own.id == message.index)
+            && !self.installing()
+    }
+
+    pub(super) fn tick_disputes(&mut self) {
+        for dispute in
+            self.summaries.iter_mut().flat_map(|summaries| summaries.disputes.values_mut())
+        {
+            if let Some(ticks) = &mut dispute.refused_ticks {
+                *ticks = ticks.saturating_add(1);
+            }
+        }
+    }
+
+    /// The next peer that has been refused for a while, because its log has diverged from this one. Close its
+    /// connections, so that both sides send new hellos.
+    #[doc(hidden)]
+    pub fn poll_disputed_peer(&mut self) -> Option<u64> {
+        let due = Some(HELLO_TIMEOUTS * self.raw.raft.election_timeout());
+        let disputes = &mut self.summaries.as_mut()?.disputes;
+        let (peer, dispute) =
+            disputes.iter_mut().find(|(_, dispute)| dispute.refused_ticks >= due)?;
+        dispute.refused_ticks = None;
+        Some(*peer)
+    }
+}

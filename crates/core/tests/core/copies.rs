@@ -1,0 +1,235 @@
+//! Members that go back to older copies of their disks (M20, O22).
+
+use oarlock_core::bootstrap::{Boot, Verdict, stored_verdict};
+use oarlock_logstore::{LogStore, MemSnapshots};
+use oarlock_membership::Levels;
+use oarlock_sim::harness::{Loss, MemDisk, Member};
+use oarlock_wire::{HelloExtension, Window};
+
+use crate::support::sim::{Sim, elected};
+
+/// Members that share a settled history, and copies of their disks.
+fn copied(count: u64) -> (Sim, Vec<MemDisk>) {
+    let mut sim = elected(count);
+    assert!(sim.core(1).handle_rise(Levels::new(5, 0)));
+    write(&mut sim, 1, "a");
+    let copies = sim.cluster.members.values().map(|member| copy(&member.host)).collect();
+    (sim, copies)
+}
+
+/// Copies a disk without snapshots. Its member has to restart before it can write again.
+fn copy(disk: &MemDisk) -> MemDisk {
+    MemDisk { store: disk.store.crash(), snapshots: MemSnapshots::new() }
+}
+
+fn write(sim: &mut Sim, at: u64, letters: &str) {
+    for letter in letters.chars() {
+        sim.propose(at, &letter.to_string());
+    }
+    sim.settle();
+    sim.run_heartbeats();
+}
+
+/// Starts a member on `disk`, and exchanges hellos with those that run.
+fn start(sim: &mut Sim, id: u64, disk: MemDisk) {
+    *sim.member(id) = Member { loss: Some(Loss::Older), is_intact: false, ..Member::new(disk) };
+    sim.boot(id, &Boot::Restart);
+    sim.work(id);
+    for peer in sim.cluster.running().into_iter().filter(|peer| *peer != id) {
+        greet(sim, id, peer, 0);
+        greet(sim, peer, id, 0);
+    }
+}
+
+fn greet(sim: &mut Sim, from: u64, to: u64, acknowledged: u64) {
+    let core = sim.core(from);
+    let (state, term, summary) = (core.history(), core.vitals().term, core.log_summary().cloned());
+    let (history, is_settled, commit) = (state.history, state.is_settled, state.commit);
+    let hello =
+        HelloExtension { acknowledged, commit, history, is_settled, ..HelloExtension::default() };
+    sim.core(to).handle_hello(from, term, &hello, summary);
+}
+
+fn restart(sim: &mut Sim, id: u64) {
+    let disk = sim.member(id).host.clone();
+    start(sim, id, disk);
+}
+
+/// Stops all members, and starts the first ones from `copies`. Member 1 leads them, in term 3.
+fn revert(sim: &mut Sim, copies: &[MemDisk]) {
+    for member in sim.cluster.members.values_mut() {
+        member.crash(0);
+    }
+    for (id, disk) in (1..).zip(copies) {
+        start(sim, id, copy(disk));
+    }
+    sim.elect(1);
+    assert_eq!(sim.core(1).vitals().term, 3);
+}
+
+/// Lets six election timeouts pass.
+fn run(sim: &mut Sim) {
+    for _ in 0..60 {
+        for id in sim.cluster.running() {
+            sim.tick(id);
+        }
+        sim.settle();
+    }
+}
+
+/// The members that have stored a verdict. The witness knows only one line of history, so its findings are dropped.
+fn diverged(sim: &mut Sim) -> Vec<u64> {
+    sim.cluster.witness.take_violations();
+    let mut ids = Vec::new();
+    for (id, member) in &sim.cluster.members {
+        if let Some(verdict) = stored_verdict(&member.host.store.state().expect("in memory")) {
+            assert!(matches!(verdict, Verdict::Diverged { .. }), "M20: member {id} {verdict}");
+            ids.push(*id);
+        }
+    }
+    ids
+}
+
+/// Three members. The third is down and has "axxx", and the others were reverted and have "a" and `letters`.
+fn parted(letters: &str) -> (Sim, Vec<MemDisk>) {
+    let (mut sim, copies) = copied(3);
+    revert(&mut sim, &copies);
+    write(&mut sim, 1, "xxx");
+    revert(&mut sim, &copies[..2]);
+    write(&mut sim, 1, letters);
+    (sim, copies)
+}
+
+#[test]
+fn only_the_minority_ends_wherever_the_logs_have_parted() {
+    for (count, old) in [(3, "x"), (5, "x23"), (3, "xxxxxxxx")] {
+        for variant in 0..16 {
+            let [old_elects, new_elects, compacts, all_restart] =
+                [1, 2, 4, 8].map(|bit| variant & bit != 0);
+            let (mut sim, copies) = copied(count);
+            let majority = &copies[..=copies.len() / 2];
+            for (disks, letters, elects) in
+                [(&copies[..], old, old_elects), (majority, "123", new_elects)]
+            {
+                revert(&mut sim, disks);
+                write(&mut sim, 1, letters);
+                if elects {
+                    sim.elect(2);
+                }
+                for id in sim.cluster.running().into_iter().filter(|_| compacts) {
+                    sim.snapshot(id);
+                }
+            }
+            let minority: Vec<_> = (count / 2 + 2..=count).collect();
+            for id in (1..=count).rev().filter(|id| all_restart || minority.contains(id)) {
+                restart(&mut sim, id);
+            }
+            sim.core(count).handle_campaign();
+            sim.core(count).handle_read(1);
+            run(&mut sim);
+            let case = format!("M20: {count} members, {old}, variant {variant}");
+            assert_eq!(diverged(&mut sim), minority, "{case}");
+            assert_eq!(sim.reports(count).reads, [], "{case}");
+            assert_eq!(sim.lines(1).concat(), "a123", "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_commit_beyond_the_log_of_the_leader_is_proof() {
+    for later in ["", "123456"] {
+        let (mut sim, _) = parted("");
+        restart(&mut sim, 3);
+        write(&mut sim, 1, later);
+        assert_eq!(diverged(&mut sim), [3], "M20");
+    }
+}
+
+#[test]
+fn without_a_majority_neither_side_stores_a_verdict() {
+    let (mut sim, _) = parted("123");
+    sim.member(2).crash(0);
+    restart(&mut sim, 3);
+    run(&mut sim);
+    assert_eq!((diverged(&mut sim), sim.leader()), (vec![], None), "M20");
+    run(&mut sim);
+    assert_eq!(sim.core(1).poll_disputed_peer(), Some(3));
+    restart(&mut sim, 2);
+    run(&mut sim);
+    assert_eq!(diverged(&mut sim), [3]);
+}
+
+#[test]
+fn a_late_heartbeat_does_not_end_a_member_that_is_back_with_other_data() {
+    let (mut sim, copies) = parted("123");
+    restart(&mut sim, 3);
+    sim.member(3).crash(0);
+    sim.run_heartbeats();
+    sim.tick(1);
+    start(&mut sim, 3, copy(&copies[2]));
+    run(&mut sim);
+    assert_eq!(diverged(&mut sim), [0; 0], "M20");
+    assert_eq!(sim.lines(3).concat(), "a123");
+}
+
+#[test]
+fn a_paused_leader_does_not_end_the_majority_that_serves() {
+    let (mut sim, copies) = copied(3);
+    revert(&mut sim, &copies);
+    sim.elect(3);
+    write(&mut sim, 3, "xxxxxx");
+    let paused = sim.cluster.members.remove(&3).expect("a member");
+    revert(&mut sim, &copies[..2]);
+    write(&mut sim, 1, "1");
+    sim.cluster.members.insert(3, paused);
+    for (id, acknowledged) in sim.core(3).matched_peers() {
+        greet(&mut sim, 3, id, acknowledged);
+        greet(&mut sim, id, 3, 0);
+    }
+    run(&mut sim);
+    assert_eq!(diverged(&mut sim), [3], "M20");
+}
+
+#[test]
+fn a_deposed_leader_whose_entries_were_replaced_has_not_diverged() {
+    let (mut sim, copies) = copied(3);
+    revert(&mut sim, &copies);
+    sim.cut.push(1);
+    write(&mut sim, 1, "x");
+    run(&mut sim);
+    write(&mut sim, 2, "123");
+    sim.cut.clear();
+    run(&mut sim);
+    for id in [2, 3] {
+        greet(&mut sim, 1, id, 0);
+    }
+    run(&mut sim);
+    assert_eq!(diverged(&mut sim), [0; 0], "M20");
+    assert_eq!(sim.lines(1), sim.lines(2));
+}
+
+#[test]
+fn an_older_copy_raises_its_count_of_starts_and_writes() {
+    for (starts, compacts) in [(1, false), (3, false), (3, true)] {
+        let (mut sim, copies) = copied(3);
+        sim.crash(1, 0);
+        sim.crash(2, 0);
+        for _ in 0..starts {
+            sim.crash(3, 0);
+        }
+        sim.elect(1);
+        sim.node_mut(3).begin_sequence_at(1000 * Window::SPAN); // the clock goes back afterwards
+        write(&mut sim, 3, "bcd");
+        sim.member(3).crash(0);
+        sim.elect(2);
+        if compacts {
+            sim.snapshot(2);
+        }
+        start(&mut sim, 3, copy(&copies[2]));
+        run(&mut sim);
+        write(&mut sim, 3, "e");
+        assert_eq!(sim.lines(1).concat(), "abcde", "O22");
+        sim.crash(3, 0);
+        assert_eq!(sim.node(3).incarnation, starts + 3, "O22: the count is durable");
+    }
+}
