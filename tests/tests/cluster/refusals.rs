@@ -126,25 +126,38 @@ fn an_old_copy_serves_nothing_and_does_not_start_again() {
 /// M20.
 #[test]
 fn a_member_that_is_ahead_of_a_reverted_majority_serves_nothing() {
-    scenario("reverted majority", |scratch| {
+    revert_majority("reverted majority", 0);
+}
+
+/// M20.
+#[test]
+fn a_member_of_a_later_term_does_not_end_a_reverted_majority() {
+    revert_majority("reverted majority in an earlier term", 2);
+}
+
+/// Two members go back to their copies. The third has seen so many `more_elections` than they hold afterwards.
+fn revert_majority(name: &str, more_elections: usize) {
+    scenario(name, |scratch| {
         let mut cluster = settled(scratch, &[])?;
         let old = |member: &Member| member.flags.data_dir.with_extension("old");
         cluster.members.iter_mut().try_for_each(|member| member.stop(SOON))?;
         cluster.members.iter().try_for_each(|member| copy(&member.flags.data_dir, &old(member)))?;
+        for _ in 0..more_elections {
+            cluster.start_all()?;
+            cluster.members.iter_mut().for_each(Member::kill);
+        }
         cluster.start_all()?;
         let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
         let newest = c.client()?;
         write_through(&newest)?;
         put_eventually(&newest, "newer", "x", SOON)?;
-        let term = newest.status()?.term;
         c.stop(SOON)?;
         put_back(&old(a), a)?;
         put_back(&old(b), b)?;
         b.spawn()?;
-        // In an earlier term, the two would elect the third.
-        while a.start().and_then(|()| Ok(a.client()?.status()?.term <= term))? {
-            b.start()?;
-        }
+        a.start()?;
+        put_eventually(&a.client()?, "reverted", "x", SOON)?;
+        has_applied(&b.client()?, "reverted", "x")?;
         c.spawn()?;
         eventually("the quarantine", SOON, || {
             assert_eq!(
@@ -156,6 +169,7 @@ fn a_member_that_is_ahead_of_a_reverted_majority_serves_nothing() {
         })?;
         c.stop(SOON)?;
         is_refused(c, EX_CONFIG, "has diverged")?;
+        put_eventually(&b.client()?, "afterwards", "x", SOON)?;
 
         a.kill();
         b.kill();

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// A generous bound for a repair, which waits for elections, and for the members to count as connected.
-const BOUND: Duration = Duration::from_secs(120);
+pub(crate) const BOUND: Duration = Duration::from_secs(120);
 
 const REPAIRS: &str = "repairs itself";
 
@@ -40,7 +40,7 @@ fn plan(round: usize) -> (Fault, Option<Kill>) {
     (fault, (round % 2 == 1).then_some(kill))
 }
 
-fn start(scratch: &Scratch) -> Outcome<Cluster> {
+pub(crate) fn start(scratch: &Scratch) -> Outcome<Cluster> {
     let cluster = Cluster::start_with(scratch, 3, &["--self-repair"])?;
     await_history(&cluster)?;
     Ok(cluster)
@@ -53,15 +53,15 @@ pub(crate) fn await_history(cluster: &Cluster) -> Outcome {
     })
 }
 
-fn set_aside(member: &Member) -> PathBuf {
+pub(crate) fn set_aside(member: &Member) -> PathBuf {
     member.flags.data_dir.join("set-aside")
 }
 
-fn voters(members: &[ListedMember]) -> BTreeSet<u64> {
+pub(crate) fn voters(members: &[ListedMember]) -> BTreeSet<u64> {
     members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
 }
 
-fn answer<T, E>(what: &str, mut call: impl FnMut() -> Result<T, E>) -> Outcome<T> {
+pub(crate) fn answer<T, E>(what: &str, mut call: impl FnMut() -> Result<T, E>) -> Outcome<T> {
     eventually(what, BOUND, || call().ok())
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn put_back(copy: &Path, member: &mut Member) -> Outcome {
 }
 
 /// Flips bytes in the middle of each segment's frames. The log must be closed, or they might pass for a torn write.
-fn damage(member: &Member) -> Outcome {
+pub(crate) fn damage(member: &Member) -> Outcome {
     let mut is_damaged = false;
     for segment in segments(&member.flags.data_dir)? {
         let bytes = fs::read(&segment)?;
@@ -210,8 +210,7 @@ fn a_wiped_damaged_or_reverted_member_repairs_itself_under_writes() {
         for round in 0..rounds {
             let (fault, kill) = plan(usize::try_from(round)?);
             let leader = cluster.leader(BOUND)?;
-            // Only a leader that keeps running notices an old copy.
-            let at = (leader + rng.usize(usize::from(fault == Fault::Revert)..3)) % 3;
+            let at = rng.usize(0..3);
             eprintln!("seed {seed}, round {round}: {fault:?} of m{}, kill: {kill:?}", at + 1);
 
             let writers = Writers::start(&cluster, 3, round, Duration::from_secs(8), &mut rng);
@@ -230,6 +229,37 @@ fn a_wiped_damaged_or_reverted_member_repairs_itself_under_writes() {
             must_hold(&cluster, &mut ledger, &Writers::prefix(round))?;
         }
         (0..rounds).try_for_each(|round| must_hold(&cluster, &mut ledger, &Writers::prefix(round)))
+    });
+}
+
+/// O22. The next leader does not know what the member had acknowledged.
+#[test]
+fn an_old_copy_of_a_leader_catches_up_and_writes() {
+    scenario("old copy of a leader", |scratch| {
+        let mut cluster = start(scratch)?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        let (own, others) = (c.client()?, [a.client()?, b.client()?]);
+        let id = answer("the member's id", || own.status())?.id;
+        let old_copy = c.flags.data_dir.with_extension("copy");
+        c.stop(BOUND)?;
+        copy(&c.flags.data_dir, &old_copy)?;
+        c.start()?;
+        c.stop(BOUND)?;
+        c.start()?;
+        put_eventually(&own, "earlier", "x", BOUND)?;
+        eventually("the member leads", BOUND, || {
+            for other in &others {
+                let _ = other.move_leader(id); // only a leader does it
+            }
+            (own.status().ok()?.leader == id).then_some(())
+        })?;
+        put_back(&old_copy, c)?;
+        put_eventually(&others[0], "without", "x", BOUND)?;
+
+        c.spawn()?.wait_for_log("has raised its count of starts", BOUND)?;
+        put_eventually(&own, "later", "x", BOUND)?;
+        assert_eq!(answer("the member's id", || own.status())?.id, id, "it needs no repair");
+        Ok(())
     });
 }
 
