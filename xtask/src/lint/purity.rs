@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Crates that must stay pure.
-const PURE: &[&str] = &["membership", "auth", "kv", "wire", "core", "sessions", "host-core"];
+const PURE: &[&str] =
+    &["membership", "auth", "kv", "wire", "core", "admission", "sessions", "host-core"];
 
 /// Files of the pure crates, each with the one forbidden path that it may name, or `None` for all.
 const EXCEPTIONS: &[(&str, Option<&str>)] = &[
@@ -20,6 +21,10 @@ const EXCEPTIONS: &[(&str, Option<&str>)] = &[
     ("crates/kv/src/shared/hub/index.rs", None),
     // The id of a new data directory has to differ from that of every earlier one.
     ("crates/core/src/util/ids.rs", None),
+    // The real network of a start, and the one marker that a running node writes. A simulator replaces both.
+    ("crates/admission/src/ask.rs", Some("std::thread")),
+    ("crates/admission/src/tcp.rs", None),
+    ("crates/admission/src/markers/mod.rs", None),
     // Only with the feature `failpoints`.
     ("crates/core/src/util/failpoint.rs", Some("std::process::abort")),
 ];

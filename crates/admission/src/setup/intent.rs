@@ -136,6 +136,14 @@ impl Intent {
         }
     }
 
+    /// Takes a list that was looked up. It may spell this member's URLs in another way.
+    pub(super) fn set_members(&mut self, members: MemberList) {
+        if let Some((_, urls)) = members.iter().find(|(name, _)| *name == self.name) {
+            self.urls.clone_from(urls);
+        }
+        self.members = members;
+    }
+
     pub(super) fn url(&self) -> String {
         self.urls.first().cloned().unwrap_or_default()
     }

@@ -26,6 +26,9 @@ pub(super) struct LogEnd {
     /// Whether it has committed another entry in the place of the asker's last committed one.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) contradicts: bool,
+    /// Whether its log lacks the asker's last committed entry.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) lacks: bool,
     /// Why it takes no part in its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) out: Option<Exclusion>,
@@ -73,8 +76,15 @@ impl LogEnd {
 
     /// The answer to the query with this `payload`.
     pub(super) fn answer(self, payload: &[u8], log: &dyn LogReader, commit: u64) -> Self {
-        let theirs = serde_json::from_slice::<Committed>(payload);
-        Self { contradicts: theirs.is_ok_and(|theirs| theirs.contradicts(log, commit)), ..self }
+        let Ok(theirs) = serde_json::from_slice::<Committed>(payload) else { return self };
+        let lacks = theirs.is_in(log) == Some(false);
+        Self { contradicts: theirs.contradicts(log, commit), lacks, ..self }
+    }
+
+    /// Whether both logs end at the same entry, and have committed the same one last.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        (self.term, self.index, self.committed) == (other.term, other.index, other.committed)
+            && self.committed.is_some()
     }
 
     /// Of two equal logs that are both to be rescued, that of the lower id is.
@@ -92,8 +102,7 @@ mod tests {
     #[test]
     fn the_end_of_a_log_keeps_its_bytes() {
         let released = r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true"#;
-        let added =
-            r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"out":"behind""#;
+        let added = r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"lacks":true,"out":"behind""#;
         for text in [format!("{released}}}"), format!("{released}{added}}}")] {
             let end: LogEnd = serde_json::from_str(&text).expect("an answer");
             assert_eq!(json(&end), text);

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use oarlock_core::bootstrap::Boot;
 
 use super::directory::{Directory, Log};
+use super::repair::Confirmed;
 use super::rescue::RescueNeed;
 use super::{Goal, Intent, Recheck, Rescue, RescueGuard};
 use crate::markers::Confirmation;
@@ -69,7 +70,7 @@ pub(super) enum Marker {
     RescueOrdered,
     /// The rescue is about to be made, and removes the members at these URLs.
     RescueBegins(Vec<String>),
-    /// The member is about to ask for its own removal.
+    /// The member is about to ask for its own removal, or to move its data.
     RepairBegins(Confirmation),
     /// The member has booted.
     Booted,
@@ -111,7 +112,7 @@ pub(super) struct Progress {
     pub(super) booted: Option<Booted>,
     pub(super) belongs: bool,
     pub(super) fault: Option<DataFault>,
-    pub(super) confirmation: Option<Confirmation>,
+    pub(super) confirmed: Option<Confirmed>,
     pub(super) is_replaced: bool,
     /// Whether this start has set data aside.
     pub(super) is_repaired: bool,
@@ -239,12 +240,13 @@ fn repair(intent: &Intent, directory: &Directory, progress: &Progress) -> Step {
     if intent.others().is_empty() {
         return Step::Refuse(Obstacle::Alone);
     }
-    match progress.confirmation {
-        None => Step::Ask(Question::ConfirmOwner),
-        Some(confirmed) if progress.marked.is_none() => Step::Mark(Marker::RepairBegins(confirmed)),
-        Some(_) if !progress.is_replaced => Step::Ask(Question::Replace),
-        Some(_) => Step::SetAside,
+    let Some(confirmed) = progress.confirmed else { return Step::Ask(Question::ConfirmOwner) };
+    // The marker lets a member go on after its own request has removed it. A member that others have removed gets no
+    // such right, and needs the marker only for the move.
+    if progress.marked.is_none() && (progress.is_replaced || !confirmed.has_successor) {
+        return Step::Mark(Marker::RepairBegins(confirmed.by));
     }
+    if progress.is_replaced { Step::SetAside } else { Step::Ask(Question::Replace) }
 }
 
 /// Every kind of start ends here.

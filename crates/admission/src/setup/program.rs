@@ -40,6 +40,9 @@ pub trait Program {
         Ok(())
     }
 
+    /// The order to rescue follows another one, so the member is not rescued.
+    fn rescue_is_repeated(&mut self) {}
+
     /// The state with which a new cluster begins, if it is restored.
     fn backup(&mut self) -> Option<&mut dyn SnapshotView> {
         None

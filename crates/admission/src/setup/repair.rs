@@ -1,6 +1,6 @@
 //! The questions of a member that has itself replaced, because it cannot use its data (M22).
 
-use oarlock_core::bootstrap::inspect;
+use oarlock_core::bootstrap::{has_run, inspect};
 use oarlock_logstore::{LogReader, LogStore, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,9 @@ use crate::markers::{Confirmation, Owner};
 
 /// Asks whether the cluster has a [`Committed`] entry. A member answers after a read index.
 pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
+
+/// Why a member is not repaired if the cluster lacks that entry.
+pub(super) const HAS_ONLY_COPY: &str = "it has committed entries that the others lack: save them";
 
 /// A committed entry. After the revert of a majority, another one may have its index and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,6 +72,14 @@ pub(super) struct Claim {
     intact: Option<(History, Vec<String>)>,
 }
 
+/// A peer's confirmation of a [`Claim`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmed {
+    pub(super) by: Confirmation,
+    /// Whether the owner was removed without its own request, so that its successor is the member to replace.
+    pub(super) has_successor: bool,
+}
+
 /// Whether a peer's report confirms a [`Claim`].
 #[derive(Debug, PartialEq)]
 enum Fit {
@@ -80,7 +91,7 @@ enum Fit {
 
 impl StartingMember<'_> {
     /// Waits until a member with a majority confirms the claim. The cluster does not change.
-    pub(super) async fn confirm_owner(&self, claim: &Claim) -> Result<Confirmation, SetupError> {
+    pub(super) async fn confirm_owner(&self, claim: &Claim) -> Result<Confirmed, SetupError> {
         let deadline = match claim.fault {
             DataFault::Damaged => {
                 let (damage, id) = (&claim.damage, claim.owner.member);
@@ -99,12 +110,22 @@ impl StartingMember<'_> {
     }
 
     /// Waits until a member that confirms the claim has added a new member in the owner's place.
-    pub(super) async fn replace_owner(&self, claim: &Claim) -> Result<(), SetupError> {
+    pub(super) async fn replace_owner(
+        &self,
+        claim: Claim,
+        confirmed: Confirmed,
+    ) -> Result<(), SetupError> {
+        let claim = &Claim { confirmed: Some(confirmed.by), ..claim };
+        let deadline = if confirmed.has_successor {
+            self.short_deadline()
+        } else {
+            self.deadline(DEFAULT_TIMEOUT)
+        };
         let replace = async |url: &str, theirs: &Cluster| {
             self.confirm(claim, url, theirs).await?;
             self.request_join(url, true).await.map(drop)
         };
-        let rounds = Rounds::begin(self, None, self.deadline(DEFAULT_TIMEOUT))?;
+        let rounds = Rounds::begin(self, None, deadline)?;
         rounds.until_granted(replace).await.map_err(|error| claim.explain(error))
     }
 
@@ -114,9 +135,12 @@ impl StartingMember<'_> {
         claim: &Claim,
         url: &str,
         theirs: &Cluster,
-    ) -> Result<Confirmation, SetupError> {
+    ) -> Result<Confirmed, SetupError> {
         let check = |theirs: &Cluster| match claim.fit(theirs, &self.intent.url()) {
-            Fit::Yes => Ok(Confirmation { cluster: theirs.id(), epoch: theirs.epoch() }),
+            Fit::Yes => Ok(Confirmed {
+                by: Confirmation { cluster: theirs.id(), epoch: theirs.epoch() },
+                has_successor: claim.confirmed.is_none() && theirs.is_removed(claim.owner.member),
+            }),
             Fit::NotYet => Err(later(url, &"it does not know this data directory yet")),
             Fit::No => Err(SetupError::InUse { url: self.intent.url() }),
         };
@@ -125,10 +149,7 @@ impl StartingMember<'_> {
         match as_json(self.asker.patient().ask(url, QUERY_HOLDS, json(&committed)).await) {
             // The member has made a read index for its answer, so its list is current now.
             Ok(Some(true)) => check(&self.members_of(url).await?),
-            Ok(Some(false)) => Err(refusal(
-                &claim.damage,
-                "it has committed entries that the others lack: save them",
-            )),
+            Ok(Some(false)) => Err(refusal(&claim.damage, HAS_ONLY_COPY)),
             _ => Err(later(url, &"no majority confirms that it has this member's entries")),
         }
     }
@@ -156,10 +177,6 @@ impl Claim {
             committed: log.as_ref().and_then(committed),
             intact: log.as_ref().and_then(intact),
         })
-    }
-
-    pub(super) fn confirmed_by(self, confirmed: Option<Confirmation>) -> Self {
-        Self { confirmed, ..self }
     }
 
     /// Whether a peer's report shows that this is the directory of the member at `url`, or was so at the confirmation,
@@ -194,7 +211,10 @@ impl Claim {
         self.committed.is_some()
             && theirs.history() == Some(*history)
             && urls.iter().any(|own| same_url(own, url))
-            && theirs.member_by_peer_url(url).is_some()
+            // A member that an operator has added, and that has not run yet, may be meant for another machine.
+            && theirs
+                .member_by_peer_url(url)
+                .is_some_and(|listed| has_run(theirs, listed.id) || theirs.awaits_promotion(listed.id))
     }
 
     /// Words the refusal by all members as that of a repair.
@@ -237,7 +257,7 @@ mod tests {
         let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0 });
         assert_eq!(claim(own).fit(&known, URL), Fit::Yes);
-        let interrupted = claim(own).confirmed_by(confirmed);
+        let interrupted = Claim { confirmed, ..claim(own) };
         assert_eq!(interrupted.fit(&removed, URL), Fit::Yes, "its own request has removed it");
         assert_eq!(claim(own).fit(&cluster, URL), Fit::NotYet);
         let rescued = claim(Owner { rescues: 1, ..own });

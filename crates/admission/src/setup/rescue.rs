@@ -100,10 +100,17 @@ impl Survivor {
     fn may_differ_from(&self, theirs: &LogEnd, is_out: bool) -> bool {
         let is_contradicted =
             theirs.committed.is_some_and(|entry| entry.contradicts(&*self.log, self.commit));
-        let has_verdict = [self.end.out, theirs.out].contains(&Some(Exclusion::Diverged));
+        let has_verdict = [self.end.out, theirs.out].contains(&Some(Exclusion::Diverged))
+            && !theirs.is_same_as(&self.end);
+        // A later term makes a log the newer one, even if it lacks what the other has committed.
+        let newer_lacks_commit = if theirs.goes_before(&self.end) {
+            theirs.lacks
+        } else {
+            theirs.committed.is_some_and(|entry| entry.is_in(&*self.log) == Some(false))
+        };
         // An earlier release does not say why it is in quarantine, so its log is not recommended.
         let is_unexplained = is_out && theirs.out.is_none() && theirs.goes_before(&self.end);
-        theirs.contradicts || is_contradicted || has_verdict || is_unexplained
+        theirs.contradicts || is_contradicted || newer_lacks_commit || has_verdict || is_unexplained
     }
 
     /// The levels at the end of the log.

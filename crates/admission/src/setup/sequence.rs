@@ -4,17 +4,17 @@ use std::cell::Cell;
 use std::fmt;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{Boot, BootError, Recovered, boot, found_from_backup};
+use oarlock_core::bootstrap::{Boot, BootError, Recovered, boot, found_from_backup, inspect};
 use oarlock_logstore::{LogStore, WalStore};
 
 use super::directory::{Directory, Log};
 use super::peers::{Asker, StartingMember};
 use super::plan::{self, Booted, Marker, Obstacle, Progress, Question, Step};
-use super::repair::Claim;
+use super::repair::{Claim, HAS_ONLY_COPY};
 use super::rescue::{RescueNeed, Survivor};
 use super::{
-    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, Program, Refused, RescueGuard,
-    SetupError, Started,
+    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, Program, Refused, Rescue,
+    RescueGuard, SetupError, Started,
 };
 use crate::markers::{self, FileError};
 use crate::network::{Network, PeerPort};
@@ -131,6 +131,9 @@ impl<'a, P: Program> Start<'a, P> {
             self.program.find_import(holds_member).map_err(Cause::Program)?;
         if holds_member && self.member.intent.goal.is_rescue() {
             self.directory.follows_rescue = self.follows_rescue()?;
+            if self.directory.follows_rescue {
+                self.program.rescue_is_repeated();
+            }
         }
         Ok(())
     }
@@ -146,10 +149,10 @@ impl<'a, P: Program> Start<'a, P> {
 
     fn check_locally(&mut self) -> Result<(), Cause<P::Error>> {
         if let Some(members) = self.program.check(self.damage.is_some()).map_err(Cause::Program)? {
-            self.member.intent.members = members;
+            self.member.intent.set_members(members);
         }
         match self.member.intent.goal {
-            Goal::Rescue(rescue) if rescue.asks => self.read_survivor()?,
+            Goal::Rescue(rescue) => self.check_survivor(rescue)?,
             Goal::Restore => self.member.check_reads(self.member.intent.founding_levels)?,
             Goal::Enter { .. } | Goal::Join => self.check_joiner()?,
             _ if self.damage.is_some() => self.check_joiner()?,
@@ -159,8 +162,15 @@ impl<'a, P: Program> Start<'a, P> {
         Ok(())
     }
 
-    fn read_survivor(&mut self) -> Result<(), SetupError> {
-        let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
+    fn check_survivor(&mut self, rescue: Rescue) -> Result<(), SetupError> {
+        let log = self.log.as_ref().expect(IN_ORDER);
+        if !rescue.asks {
+            // Data that cannot be rescued must stay fit for a repair.
+            return inspect(log, &*log.snapshots())
+                .map(drop)
+                .map_err(|error| self.disk.not_booted(error));
+        }
+        let survivor = Survivor::read(log, &self.disk)?;
         // With the other guard, the program lets a member run above its cap, as at any restart.
         if self.member.intent.rescue_guard == RescueGuard::AwaitMajority {
             self.member.check_reads(survivor.levels())?;
@@ -214,12 +224,12 @@ impl<'a, P: Program> Start<'a, P> {
             Question::ConfirmOwner => {
                 let damage = self.damage.as_ref().expect(IN_ORDER);
                 let claim = Claim::read(disk, damage.fault, &damage.text)?;
-                progress.confirmation = Some(member.confirm_owner(&claim).await?);
+                progress.confirmed = Some(member.confirm_owner(&claim).await?);
                 self.claim = Some(claim);
             }
             Question::Replace => {
                 let claim = self.claim.take().expect(IN_ORDER);
-                member.replace_owner(&claim.confirmed_by(progress.confirmation)).await?;
+                member.replace_owner(claim, progress.confirmed.expect(IN_ORDER)).await?;
                 progress.is_replaced = true;
             }
         }
@@ -343,7 +353,9 @@ impl<'a, P: Program> Start<'a, P> {
     fn unrepaired(&mut self, mut reason: Option<String>) -> Refused<P::Error> {
         let Damage { fault, cause, .. } = self.damage.take().expect(IN_ORDER);
         // Most removals are meant, so their error is the same with and without repairs.
-        if let Some(reason) = reason.take_if(|_| fault == DataFault::Removed) {
+        if let Some(reason) =
+            reason.take_if(|reason| fault == DataFault::Removed && reason.as_str() != HAS_ONLY_COPY)
+        {
             log::info!(target: LOG_TARGET, "the removed member does not join again, because {reason}");
         }
         Refused { cause, not_repaired: reason }

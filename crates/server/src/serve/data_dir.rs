@@ -102,6 +102,15 @@ impl Program for ServerProgram<'_> {
         Ok(self.import.is_some())
     }
 
+    fn rescue_is_repeated(&mut self) {
+        log::warn!(
+            target: "oarlock_server::start",
+            "--force-new-cluster is ignored: this member was rescued before, or its rescue was refused, and it has not \
+             started without the flag since. Take the flag out; if the majority is lost, stop the member, and run \
+             `oarlock rescue`"
+        );
+    }
+
     fn import(&mut self, log: &mut WalStore) -> Result<(), Failure> {
         self.import.take().map_or(Ok(()), |import| import.write(self.config, log))
     }

@@ -64,14 +64,6 @@ pub(crate) fn start(
         block_on(start.run()).map_err(|refused| intent::failure(config, intent.goal, refused))?
     };
     let Started { log: store, recovered, is_replacement, .. } = started;
-    if config.force_new.is_some() && recovered.rescued.is_none() {
-        log::warn!(
-            target: "oarlock_server::start",
-            "--force-new-cluster is ignored: this member was rescued before, or its rescue was refused, and it has not \
-             started without the flag since. Take the flag out; if the majority is lost, stop the member, and run \
-             `oarlock rescue`"
-        );
-    }
     if is_replacement {
         log::warn!(target: "oarlock_server::start", "the member is repaired, and joins with the id {:x}", recovered.id);
         metrics.count_repair();

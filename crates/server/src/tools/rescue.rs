@@ -1,6 +1,7 @@
 //! `oarlock rescue`, and the plan behind `--force-new-cluster`.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use oarlock_admission::setup::{Disk, SetupError};
 use oarlock_etcd_config::{Config, ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
@@ -37,9 +38,14 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
         return show_plan(&WalView::open(&dir).map_err(failed)?, order);
     }
     let mut store = WalOptions::new(&dir).open().map_err(failed)?;
-    // With `--wal-dir`, this is a link to the disk of the log.
-    let log_dir = dir.join("wal").read_link().ok();
-    let markers = repair::disk(&flags.data_dir, log_dir.as_deref()).markers();
+    // Data that cannot be rescued must stay fit for a repair.
+    plan_standalone(&store, &*store.snapshots(), order).map_err(|error| fault::boot(&error))?;
+    // With `--wal-dir`, this is a link into that directory.
+    let log_dir = dir.join("wal").read_link().unwrap_or_default();
+    let is_wal_dir =
+        |given: &&Path| given.is_absolute() && wal_dir::log_dir(&flags.data_dir, given) == log_dir;
+    let given = log_dir.ancestors().filter(is_wal_dir).last();
+    let markers = repair::disk(&flags.data_dir, given).markers();
     markers.suspend_repairs().map_err(SetupError::from)?;
     let snapshots = store.snapshots();
     let recovered = boot(&mut store, &*snapshots, &Boot::Standalone(order))
