@@ -198,15 +198,18 @@ fn io_failure(error: &(dyn std::error::Error + 'static), source: &io::Error) -> 
     }
 }
 
+fn as_wal_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a WalError> {
+    // All later errors of a log share its first failure.
+    error.downcast_ref().or_else(|| error.downcast_ref::<Arc<WalError>>().map(|first| &**first))
+}
+
 /// The file that an error, or one of its sources, names.
 fn file_of<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Path> {
-    // All later errors of a log share its first failure.
-    let first = || error.downcast_ref::<Arc<WalError>>().map(|first| &**first);
     if let Some(
         WalError::NoSpace { path, .. }
         | WalError::NotPrepared { path, .. }
         | WalError::Io { path, .. },
-    ) = error.downcast_ref().or_else(first)
+    ) = as_wal_error(error)
     {
         return Some(path);
     }
@@ -237,7 +240,7 @@ pub(crate) fn boot(error: &BootError) -> Failure {
                 .help("check --initial-cluster and --initial-advertise-peer-urls")
         }
         BootError::Unfinished(_) => Failure::from_error(Kind::Damaged, error)
-            .help("delete the data directory, and run `oarlock snapshot restore` again"),
+            .help("move the data directory aside, and run `oarlock snapshot restore` again"),
         other => match other.remedy() {
             Some(Remedy::Replace) => damage(other),
             Some(remedy) => Failure::from_error(Kind::Damaged, other).remedy(remedy),
@@ -290,10 +293,10 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
 
 /// This member was removed from its cluster. The words are etcd's, for which scripts wait.
 pub(crate) fn removed() -> Failure {
-    let help = "move its data directory aside, and delete it only once the cluster is known to have its data. If the \
-                cluster has no majority without the members that have run at such URLs since, start those from their \
-                own directories, or run `oarlock rescue` on a survivor. Otherwise, if another member has run at its \
-                URL since, remove that one (etcdctl member remove)";
+    let help = "keep this data directory. If other members have taken the places of removed ones, and the cluster has \
+                no majority without them, start them from their own directories, or run `oarlock rescue` on a \
+                survivor. Otherwise, if another member has run at its URL since, remove that one (etcdctl member \
+                remove)";
     let mut failure =
         Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster");
     failure.fault = Some(DataFault::Removed);
@@ -322,15 +325,15 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
             "check --initial-cluster, --initial-cluster-token and --data-dir. Members that were restored from \
              different backups are strangers, too: restore all of them from the same file, with the same options. So \
              is a founder that began at other levels while it could not reach the others: if it has never served, \
-             delete its data and start it while they run"
+             move its data directory aside, and start it while they run"
         }
         Unwelcome::NotItsPlace { .. } => {
             "if the member has moved, tell the cluster first (etcdctl member update), or name it in --moved-members"
         }
         Unwelcome::OtherCluster { .. } => {
             "to be a member of that cluster, add this one (etcdctl member add), and start it with \
-             --initial-cluster-state existing; to replace it, give all its machines an empty directory and the same \
-             new --initial-cluster-token"
+             --initial-cluster-state existing; to replace it, move the data directories of all its machines aside, \
+             and give them the same new --initial-cluster-token"
         }
         _ => return failure.remedy(error.remedy()),
     };
@@ -351,6 +354,14 @@ fn node(error: &NodeError) -> Failure {
 }
 
 fn log_error(error: &LogError) -> Failure {
+    if let LogError::Other(cause) | LogError::Poisoned { cause: Some(cause) } = error
+        && let Some(displaced @ WalError::Displaced { path }) = as_wal_error(&**cause)
+    {
+        return Failure::from_error(Kind::Io, displaced).at(path, None).help(
+            "if a volume was mounted over the directory, the latest writes are beneath it: keep both copies, and let \
+             the service wait for its mounts (RequiresMountsFor= in a systemd unit)",
+        );
+    }
     match error {
         LogError::Corrupt { place, .. } => {
             let failure = damage(error);
@@ -399,7 +410,9 @@ mod tests {
         let poisoned = || NodeError::Log(LogError::Poisoned { cause: None });
         let poisoned = || NodeEnd::Failed(Arc::new(poisoned()));
         let panicked = NodeError::Panicked { thread: "oarlock-node", message: String::new() };
+        let displaced = LogError::Other(Box::new(WalError::Displaced { path: dir.into() }));
         let cases = [
+            (node(&NodeError::Log(displaced)), Kind::Io),
             (log(&WalError::Locked { path: "LOCK".into(), holder: Some(1) }, dir), Kind::InUse),
             (log(&WalError::NotFound { dir: dir.into() }, dir), Kind::Usage),
             (
