@@ -17,6 +17,7 @@ pub(crate) const FRAMES_OFFSET: usize = 12288;
 // The server's exit codes, from BSD's `sysexits.h`.
 pub(crate) const EX_USAGE: i32 = 64;
 pub(crate) const EX_DATAERR: i32 = 65;
+pub(crate) const EX_IOERR: i32 = 74;
 pub(crate) const EX_TEMPFAIL: i32 = 75;
 pub(crate) const EX_CONFIG: i32 = 78;
 
