@@ -159,7 +159,8 @@ impl Claim {
     pub(super) fn read(disk: &Disk, fault: DataFault, damage: &str) -> Result<Self, SetupError> {
         let markers = disk.markers();
         let Some(owner) = markers.owner()? else {
-            let reason = "nothing shows whose the data is: it has not run with self-repair, not since its rescue, or is mixed";
+            let reason = "nothing shows whose the data is: it has not run with self-repair, not since its \
+                          rescue, or is mixed";
             return Err(refusal(damage, reason));
         };
         let log = disk.log.clone().open_read_only().ok();
@@ -219,7 +220,8 @@ impl Claim {
 
     /// Words the refusal by all members as that of a repair.
     fn explain(&self, error: SetupError) -> SetupError {
-        let reason = "it was removed or left out of a rescue, the data is another member's, or the others replace nobody";
+        let reason = "it was removed or left out of a rescue, the data is another member's, or the others \
+                      replace nobody";
         match error {
             SetupError::InUse { .. } => refusal(&self.damage, reason),
             other => other,

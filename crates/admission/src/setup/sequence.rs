@@ -345,7 +345,13 @@ impl<'a, P: Program> Start<'a, P> {
                 self.unrepaired(Some(format!("of this error: {error}")))
             }
             Cause::Program(_) if is_removed => self.unrepaired(None),
-            cause => Refused { cause, not_repaired: None },
+            cause => {
+                // The questions log the damage, and none has been asked yet.
+                if is_local_check && let Some(damage) = &self.damage {
+                    log::error!(target: LOG_TARGET, "{}", damage.text);
+                }
+                Refused { cause, not_repaired: None }
+            }
         }
     }
 

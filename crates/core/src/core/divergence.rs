@@ -164,10 +164,13 @@ impl Core {
     }
 
     /// Whether this node is on the side of a leader that does not depend on `peer`. Only a voter with check-quorum can
-    /// tell, because others never forget their leader.
+    /// tell, because others never forget their leader. A sole voter may be a copy from before its cluster grew.
     pub(super) fn has_majority_without(&self, peer: u64) -> bool {
         let raft = &self.raw.raft;
-        raft.check_quorum && raft.promotable() && ![0, peer].contains(&raft.leader_id)
+        raft.check_quorum
+            && raft.promotable()
+            && !self.is_sole_voter()
+            && ![0, peer].contains(&raft.leader_id)
     }
 
     /// Returns whether the messages of `peer` have to be refused, and then begins the wait for its next hello.
@@ -206,16 +209,18 @@ impl Core {
             for message in &mut *messages {
                 if message.to == *id && message.get_msg_type() == MessageType::MsgHeartbeat {
                     (message.reject, message.index) = (true, peer.summary.id);
+                    message.log_term = u64::from(self.is_sole_voter());
                 }
             }
         }
     }
 
-    /// Whether a leader rejects this log, as it is now.
+    /// Whether a leader rejects this log, as it is now. No majority has confirmed a sole voter, so it ends no voter.
     pub(super) fn is_rejected_by(&self, message: &Message) -> bool {
         message.reject
             && message.get_msg_type() == MessageType::MsgHeartbeat
             && self.log_summary().is_some_and(|own| own.id == message.index)
+            && (message.log_term == 0 || !self.raw.raft.promotable())
             && !self.installing()
     }
 

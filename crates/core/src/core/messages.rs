@@ -165,7 +165,7 @@ impl Core {
         };
         if let Err(refused) = validate(from, message, &view) {
             if let Refused::LogLost { commit, last } = refused {
-                self.note_lost_entries(commit, last, has_same_history);
+                self.note_lost_entries(commit, last, has_same_history.then_some(from));
             }
             return Err(refused.into());
         }

@@ -35,7 +35,7 @@ impl Core {
     /// earlier term than this node's, only its commit index counts. While a snapshot is being installed, the log ends
     /// earlier because the snapshot replaces it; the sender of the snapshot was compared before.
     pub fn handle_acknowledged(&mut self, term: u64, index: u64, commit: u64) {
-        self.check_acknowledged(Acknowledged { term, index, commit }, false);
+        self.check_acknowledged(Acknowledged { term, index, commit }, None);
     }
 
     /// The admitted hello of `peer` from `term`, before any message of its connection. It shows whether the two logs
@@ -53,32 +53,34 @@ impl Core {
             return; // a leader of the other side has not stepped down yet
         }
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
-        self.check_acknowledged(
-            remembered,
-            hello.is_settled && hello.history == self.ids.history(),
-        );
+        let has_same_history = hello.is_settled && hello.history == self.ids.history();
+        self.check_acknowledged(remembered, has_same_history.then_some(peer));
     }
 
-    fn check_acknowledged(&mut self, remembered: Acknowledged, has_same_history: bool) {
+    fn check_acknowledged(&mut self, remembered: Acknowledged, fellow: Option<u64>) {
         if self.installing() {
             return;
         }
         let (certain, last_index) =
             (remembered.must_reach(self.raw.raft.term), self.pipeline.synced_index());
         if self.is_driven() && last_index < certain {
-            self.note_lost_entries(certain, last_index, has_same_history);
+            self.note_lost_entries(certain, last_index, fellow);
         }
     }
 
     /// Puts the node into quarantine. A member of another cluster must not make that permanent, so a verdict needs a
-    /// shared, settled history (M19).
+    /// shared, settled history (M19). `fellow` is the leader, if it has the same history id.
     pub(super) fn note_lost_entries(
         &mut self,
         acknowledged: u64,
         last_index: u64,
-        has_same_history: bool,
+        fellow: Option<u64>,
     ) {
-        let is_proven = has_same_history && self.history().is_settled;
+        let is_proven = fellow.is_some() && self.history().is_settled;
+        // A repair would take a log that is too short for one that holds nothing of its own (M22).
+        if is_proven && fellow.is_some_and(|leader| self.is_disputed(leader)) {
+            return self.note_divergence();
+        }
         let verdict = is_proven.then_some(Verdict::LostEntries { acknowledged, last_index });
         self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
     }

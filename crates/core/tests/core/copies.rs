@@ -2,10 +2,11 @@
 
 use oarlock_core::bootstrap::{Boot, Verdict, stored_verdict};
 use oarlock_logstore::{LogStore, MemSnapshots};
-use oarlock_membership::Levels;
+use oarlock_membership::{Change, ChangeEntry, Levels};
 use oarlock_sim::harness::{Loss, MemDisk, Member};
 use oarlock_wire::{HelloExtension, Window};
 
+use crate::support::member;
 use crate::support::sim::{Sim, elected};
 
 /// Members that share a settled history, and copies of their disks.
@@ -188,6 +189,47 @@ fn a_paused_leader_does_not_end_the_majority_that_serves() {
     }
     run(&mut sim);
     assert_eq!(diverged(&mut sim), [3], "M20");
+}
+
+#[test]
+fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
+    for is_remembered in [false, true] {
+        let (mut sim, mut old) = (elected(1), None);
+        assert!(sim.core(1).handle_rise(Levels::new(5, 0)));
+        write(&mut sim, 1, "a");
+        for id in [2, 3] {
+            sim.change(1, ChangeEntry::new(Change::AddLearner(member(id))));
+            sim.settle();
+            sim.join(id, 1);
+            run(&mut sim);
+            if id == 2 {
+                old = Some(copy(&sim.member(1).host));
+                sim.crash(1, 0);
+                run(&mut sim);
+            }
+            sim.change(1, ChangeEntry::new(Change::Promote(id)));
+            run(&mut sim);
+        }
+        sim.elect(2);
+        write(&mut sim, 2, "123456");
+        let acknowledged = sim.core(2).vitals().commit;
+        let real = [2, 3].map(|id| (id, sim.cluster.members.remove(&id).expect("a member")));
+        start(&mut sim, 1, old.expect("a copy"));
+        run(&mut sim);
+        write(&mut sim, 1, "x");
+        sim.cluster.members.extend(real);
+        if is_remembered {
+            greet(&mut sim, 2, 1, acknowledged);
+        } else {
+            sim.member(3).crash(0);
+            sim.member(2).crash(0);
+            restart(&mut sim, 2);
+            run(&mut sim);
+            restart(&mut sim, 3);
+        }
+        run(&mut sim);
+        assert_eq!(diverged(&mut sim), [1], "M20: remembered: {is_remembered}");
+    }
 }
 
 #[test]

@@ -38,11 +38,18 @@ pub enum Verdict {
 /// assert_eq!(window.accept(ProposalId { sequence: 6, ..id }), Verdict::First, "order does not matter");
 /// ```
 #[doc(alias = "deduplication")]
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub struct Window {
     origins: BTreeMap<u64, Origin>,
     /// Only in the head of a snapshot, whose released type has no other place for a private field.
     pub(crate) summary: Option<Box<LogSummary>>,
+}
+
+/// The summary is no part of a window's value, nor of its encoding.
+impl PartialEq for Window {
+    fn eq(&self, other: &Self) -> bool {
+        self.origins == other.origins
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
