@@ -15,14 +15,10 @@ pub use peer::{
 mod proposal;
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};
 #[doc(hidden)]
-pub use {peer::Framer, proposal::APPLICATION};
+pub use {peer::Framer, proposal::APPLICATION, proposal::LogSummary};
 
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
-
-mod summary;
-#[doc(hidden)]
-pub use summary::LogSummary;
 
 pub mod levels;
 

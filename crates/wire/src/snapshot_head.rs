@@ -18,8 +18,7 @@ use oarlock_logstore::{SnapshotId, SnapshotMark, convert};
 use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
 use prost::Message;
 
-use crate::proposal::{Window, WindowError};
-use crate::summary::LogSummary;
+use crate::proposal::{LogSummary, Window, WindowError};
 use crate::{levels, peer};
 
 const MAGIC: [u8; 8] = *b"OARSNAP1";

@@ -6,5 +6,8 @@ pub(crate) use header::{is_attributes, is_levels};
 
 pub(crate) mod levels;
 
+mod summary;
+pub use summary::LogSummary;
+
 mod window;
 pub use window::{Verdict, Window, WindowError};

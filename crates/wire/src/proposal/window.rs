@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oarlock_membership::ProposalId;
 
-use crate::summary::LogSummary;
+use super::summary::LogSummary;
 
 /// Whether a proposal that was committed takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

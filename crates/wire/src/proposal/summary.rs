@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::Entry;
 
-use crate::levels::Rises;
+use super::header::is_levels;
 
 /// The number of terms that are remembered. They fill little more than half of a hello.
 const MAX_TERMS: usize = 64;
@@ -76,7 +76,7 @@ impl LogSummary {
             if let Some(start) = self.starts.last_mut()
                 && start.proposal.is_none()
                 && !entry.data.is_empty()
-                && Rises::of(entry).is_none()
+                && !is_levels(&entry.data)
             {
                 start.proposal = Some(FirstProposal { index, crc: crc32fast::hash(&entry.data) });
             }
