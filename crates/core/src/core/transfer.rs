@@ -83,9 +83,9 @@ impl Core {
         self.priorities.transfer_begins(to);
         if self.is_transferring() {
             // raft-rs restarts this counter for each new target, which would also put off check-quorum.
-            let elapsed = raft.election_elapsed;
+            let passed_ticks = raft.election_elapsed;
             self.raw.transfer_leader(to);
-            self.raw.raft.election_elapsed = elapsed;
+            self.raw.raft.election_elapsed = passed_ticks;
         } else {
             let peers = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
             self.transfer.begin(raft.term, peers.collect());
