@@ -3,6 +3,7 @@
 mod backups;
 mod commands;
 mod comparison;
+mod directories;
 mod first_program;
 mod members;
 mod nesting;

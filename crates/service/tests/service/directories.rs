@@ -1,0 +1,114 @@
+//! Starts from a directory that is not what it seems: an older copy, another member's, or one that was rescued.
+
+use std::fs;
+use std::path::Path;
+
+use oarlock_service::Node;
+
+use crate::start::{start_all, until_voters};
+use crate::support::{Sites, Tally, fails, started, total, until};
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
+        let entry = entry.expect("an entry");
+        if entry.path().is_dir() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            fs::copy(entry.path(), to.join(entry.file_name())).expect("a copy");
+        }
+    }
+}
+
+/// Adds `amount` twice. The second entry carries the commit of the first to every disk.
+fn add_twice(nodes: &[Node<Tally>], amount: u64) {
+    for _ in 0..2 {
+        nodes[0].propose(amount).wait().expect("it is applied");
+        for node in nodes {
+            total(node);
+        }
+    }
+}
+
+/// M18.
+#[test]
+fn of_two_diverged_survivors_neither_is_recommended_and_either_can_be_chosen() {
+    let sites = Sites::new(2);
+    let run = || start_all(&sites, 2, |site| sites.at(site));
+    let shelf = |name: &str, site: usize| sites.root.path().join(format!("{name}-{site}"));
+    add_twice(&run(), 1);
+    for site in 0..2 {
+        copy(&sites.dir(site), &shelf("old", site));
+    }
+    add_twice(&run(), 10);
+    for site in 0..2 {
+        fs::rename(sites.dir(site), shelf("first", site)).expect("moved");
+        fs::rename(shelf("old", site), sites.dir(site)).expect("moved");
+    }
+    add_twice(&run(), 100);
+    sites.wipe(0);
+    fs::rename(shelf("first", 0), sites.dir(0)).expect("moved");
+
+    for (own, other) in [(0, 1), (1, 0)] {
+        let running = started(sites.at::<Tally>(other).start(&sites.urls));
+        let handle = running.handle();
+        until("its replay", || {
+            let vitals = handle.vitals();
+            (vitals.commit > 0 && vitals.applied == vitals.commit).then_some(())
+        });
+        let (own_url, other_url) = (&sites.urls[own], &sites.urls[other]);
+        let both = format!("at {own_url}, and the survivor at {other_url} have diverged");
+        fails(sites.at::<Tally>(own).rescue().wait(), &both);
+        fs::remove_file(sites.dir(own).join("rescued")).expect("the refusal has left it");
+    }
+    for (site, expected) in [(0, 22), (1, 202)] {
+        assert_eq!(total(&started(sites.at(site).rescue())), expected);
+    }
+}
+
+/// M22.
+#[test]
+fn the_old_majority_does_not_repair_a_rescued_member() {
+    let sites = Sites::new(3);
+    let repairing = |site| sites.at::<Tally>(site).repair_if_damaged();
+    add_twice(&start_all(&sites, 3, repairing), 1);
+    add_twice(&[started(sites.at(2).rescue())], 10);
+    fs::write(sites.dir(2).join("wal/00000001.wal"), vec![7; 64 << 10]).expect("written");
+
+    let old = [0, 1].map(|site| started(repairing(site).start(&sites.urls)));
+    assert_eq!(total(&old[0]), 2);
+    fails(repairing(2).start(&sites.urls).wait(), "does not repair itself");
+    assert!(!sites.dir(2).join("set-aside").exists());
+}
+
+/// M22.
+#[test]
+fn a_volume_that_was_missing_for_one_start_is_repaired() {
+    let sites = Sites::new(3);
+    let repairing = |site| sites.at::<Tally>(site).repair_if_damaged();
+    let mut nodes = start_all(&sites, 3, repairing);
+    add_twice(&nodes, 1);
+    nodes.truncate(2);
+    let volume = sites.root.path().join("volume");
+    fs::rename(sites.dir(2), &volume).expect("moved");
+    until_voters(&started(repairing(2).start(&sites.urls)), 3);
+    add_twice(&nodes, 10);
+    sites.wipe(2);
+    fs::rename(&volume, sites.dir(2)).expect("moved");
+
+    assert_eq!(total(&started(repairing(2).start(&sites.urls))), 22);
+    assert!(sites.dir(2).join("set-aside/wal").exists());
+}
+
+#[test]
+fn the_start_call_itself_refuses_another_members_directory() {
+    let sites = Sites::new(3);
+    let mut nodes = start_all(&sites, 3, |site| sites.at(site));
+    add_twice(&nodes, 1);
+    nodes.truncate(1);
+    sites.wipe(2);
+    fs::rename(sites.dir(1), sites.dir(2)).expect("moved");
+    // The time for the peers' answers follows the election timeout.
+    let patient = sites.at::<Tally>(2).config(|config| config.election_ticks(1000));
+    fails(patient.start(&sites.urls).wait(), "claims the peer URLs of member");
+}
