@@ -140,7 +140,7 @@ impl Markers {
     }
 
     /// Forbids repairs until the next boot. Call it before a rescue: the old majority would confirm the old owner, and
-    /// the repair would undo the rescue (M22).
+    /// the repair would undo the rescue.
     pub fn suspend_repairs(&self) -> Result<(), FileError> {
         self.overwrite_owners(Owner::default())?;
         self.end_repair()

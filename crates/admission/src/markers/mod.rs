@@ -2,10 +2,10 @@
 //!
 //! | file | exists if | holds |
 //! |---|---|---|
-//! | `duplicate` | a sole founder has found its real cluster running (M9) | nothing |
-//! | `rescued` | the last start was asked to rescue (M18) | nothing, or the URLs of the removed members |
+//! | `duplicate` | a sole founder has found its real cluster running | nothing |
+//! | `rescued` | the last start was asked to rescue | nothing, or the URLs of the removed members |
 //! | `restarted` | a rescued server has started as usual | its number of rescues at that time |
-//! | `owner` | the member has run with self-repair (M22) | its ids, which a damaged log cannot tell |
+//! | `owner` | the member has run with self-repair | its ids, which a damaged log cannot tell |
 //! | `repairing` | a repair may have removed the member | the cluster that has confirmed the owner |
 
 use std::fs::File;

@@ -27,21 +27,21 @@ pub struct Intent {
     pub token: String,
     /// The levels at which a new cluster begins.
     pub founding_levels: Levels,
-    /// The levels, ascending, that a founder takes instead if other founders have begun at them (L11).
+    /// The levels, ascending, that a founder takes instead if other founders have begun at them.
     pub adoptable_levels: Vec<Levels>,
     /// The highest levels that the program reads, and may use.
     pub reads: Levels,
-    /// The program's application, if it has a name (M17).
+    /// The program's application, if it has a name.
     pub application: Option<Application>,
-    /// Whether a member without data replaces the one that has run at its URL (M16).
+    /// Whether a member without data replaces the one that has run at its URL.
     pub replaces: bool,
-    /// Whether a member with unusable data has itself replaced (M22).
+    /// Whether a member with unusable data has itself replaced.
     pub repairs: bool,
     /// Whether the log is created, and so locked, before the peers are asked. Otherwise a refusal leaves no log.
     pub creates_log_first: bool,
-    /// Which members ask their list whether their directory belongs to that cluster, when they restart (M13).
+    /// Which members ask their list whether their directory belongs to that cluster, when they restart.
     pub recheck: Recheck,
-    /// How a forgotten order is kept from rescuing a member again (M18).
+    /// How a forgotten order is kept from rescuing a member again.
     pub rescue_guard: RescueGuard,
     /// How long the member listens before it founds a cluster, or is rescued.
     pub founding_delay: Duration,
@@ -54,20 +54,20 @@ pub struct Intent {
 /// How a member enters its cluster. With all goals but the last two, a directory that holds a member is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Asks the listed members for admission, and waits while they cannot decide (M15).
+    /// Asks the listed members for admission, and waits while they cannot decide.
     Enter {
         /// Whether it founds the cluster if all of them are fellow founders.
         may_found: bool,
     },
-    /// Founds the cluster, unless a peer objects (M13).
+    /// Founds the cluster, unless a peer objects.
     Found,
-    /// Asks any of the listed members for admission (M10).
+    /// Asks any of the listed members for admission.
     Join,
     /// Joins as etcd does: the cluster must have exactly the listed members, and is not asked to change.
     JoinAsListed,
-    /// Founds a cluster from the program's backup (M3).
+    /// Founds a cluster from the program's backup.
     Restore,
-    /// Goes on as the only member (M18).
+    /// Goes on as the only member.
     Rescue(Rescue),
 }
 

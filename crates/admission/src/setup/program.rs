@@ -58,7 +58,7 @@ pub struct Started {
     pub recovered: Recovered,
     /// Whether it takes the place of a member that has lost its data.
     pub is_replacement: bool,
-    /// Whether the peers list another member at its URL. Only the node can tell whether the two have moved (M8).
+    /// Whether the peers list another member at its URL. Only the node can tell whether the two have moved.
     pub may_be_misplaced: bool,
 }
 

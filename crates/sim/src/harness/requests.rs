@@ -29,7 +29,7 @@ impl<P: Process> Node<P> {
         ProposalId { origin: self.id, incarnation: self.incarnation, sequence: self.sequence }
     }
 
-    /// Sets the base of the sequence numbers, which the driver takes from the clock at a restart (O22).
+    /// Sets the base of the sequence numbers, which the driver takes from the clock at a restart.
     pub const fn begin_sequence_at(&mut self, base: u64) {
         self.sequence = base;
     }

@@ -134,7 +134,7 @@ impl Applier {
     }
 
     /// The incarnation that this member needs, if a higher id than its `last_issued` one was applied. The member then
-    /// runs on an older copy of its directory, and the window would skip its proposals (O22).
+    /// runs on an older copy of its directory, and the window would skip its proposals.
     #[must_use]
     pub fn needed_incarnation(&self, last_issued: ProposalId) -> Option<u64> {
         let highest = self.window.highest(last_issued.origin)?;
