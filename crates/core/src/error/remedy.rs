@@ -52,7 +52,7 @@ impl fmt::Display for Remedy {
             Self::JoinSurvivor => "rescue that one unless it is done, and join it with an empty directory",
             Self::Rescue => "if the majority is lost for good, rescue a survivor",
         })?;
-        if matches!(self, Self::Join | Self::Replace | Self::JoinSurvivor) {
+        if matches!(self, Self::Join | Self::Replace | Self::PutBack | Self::JoinSurvivor) {
             f.write_str(
                 "; move an old directory aside, and delete it only once the cluster is known to have its data",
             )?;
