@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_transport::{Identity, QueryError, TcpError};
+use oarlock_transport::{Identity, PeerInfo, QueryError, TcpError};
+use oarlock_wire::LogSummary;
 
 /// How many peers a member without a node keeps track of.
 pub(crate) const MAX_PEERS: usize = 256;
@@ -89,11 +90,21 @@ pub trait Listener {
 pub struct Diallers {
     /// The URLs of those that expect the listener's identity, by their ids.
     pub fellows: BTreeMap<u64, Vec<String>>,
+    /// The summaries of their logs, from their last hellos.
+    pub summaries: BTreeMap<u64, LogSummary>,
     /// The cluster id and the member id that the last of the others has expected at this address.
     pub misdirected: Option<(u64, u64)>,
 }
 
 impl Diallers {
+    /// Takes note of a member that expects the listener's identity.
+    pub fn add_fellow(&mut self, peer: &PeerInfo) {
+        if self.fellows.len() < MAX_PEERS {
+            self.fellows.insert(peer.id, peer.urls.clone());
+            self.summaries.extend(LogSummary::of(&peer.hello).map(|summary| (peer.id, summary)));
+        }
+    }
+
     /// Whether no member of any cluster has dialled.
     #[must_use]
     pub fn is_empty(&self) -> bool {

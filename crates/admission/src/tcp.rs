@@ -16,9 +16,7 @@ use oarlock_transport::{
 use parking_lot::Mutex;
 
 use crate::ask::in_parallel;
-use crate::network::{
-    BoxFuture, Diallers, Listener, MAX_PEERS, Network, PeerPort, Query, Responder,
-};
+use crate::network::{BoxFuture, Diallers, Listener, Network, PeerPort, Query, Responder};
 
 /// Runs a future on this thread. One that waits only for a [`TcpNetwork`] is ready when it is first polled.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -119,10 +117,7 @@ impl Handler for NoNode {
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        let fellows = &mut self.diallers.lock().fellows;
-        if fellows.len() < MAX_PEERS {
-            fellows.insert(peer.id, peer.urls.clone());
-        }
+        self.diallers.lock().add_fellow(peer);
         Err(Refusal::Busy)
     }
 

@@ -244,7 +244,7 @@ pub enum SetupError {
         /// Why the process cannot be queried.
         reason: String,
     },
-    /// The member was not rescued, because processes at its peers' URLs run a cluster with its id and another history.
+    /// The member was not rescued, because processes at its peers' URLs run a cluster of another history.
     /// They would go on beside it.
     #[error(
         "the members at {} are of another history, because the cluster was bootstrapped, restored or rescued twice: \

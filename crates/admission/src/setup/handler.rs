@@ -75,6 +75,7 @@ pub struct JoinHandler {
     answer_timeout: Duration,
     cluster_id: u64,
     id: u64,
+    birth: u64,
     log: Arc<dyn LogReader>,
     is_replacing: AtomicBool,
 }
@@ -100,6 +101,7 @@ impl JoinHandler {
             answer_timeout: intent.answer_timeout,
             cluster_id: recovered.cluster.id(),
             id: recovered.id,
+            birth: recovered.birth,
             log,
             is_replacing: AtomicBool::new(false),
         }
@@ -134,6 +136,8 @@ impl JoinHandler {
                 // An applied entry is on the disk, where a committed one may have yet to replace another.
                 let applied = status.as_ref().map_or(0, |status| status.applied);
                 let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
+                end.birth = Some(self.birth);
+                end.replays = status.as_ref().is_none_or(|status| applied < status.commit);
                 let quarantine = status.and_then(|status| status.quarantined);
                 end.out = quarantine.map(|quarantine| Exclusion::of(quarantine.verdict));
                 Some(json(&end.answer(payload, &*self.log, applied)))

@@ -1,12 +1,15 @@
 //! What survivors tell each other about their logs before a rescue (M18).
 
 use std::ops::Not;
+use std::sync::Arc;
 
 use oarlock_core::bootstrap::Verdict;
 use oarlock_logstore::LogReader;
 use serde::{Deserialize, Serialize};
 
+use super::peers::json;
 use super::repair::Committed;
+use crate::network::Responder;
 
 /// Asks for a [`LogEnd`]. The payload is the asker's last [`Committed`] entry; earlier releases send none.
 pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
@@ -29,6 +32,12 @@ pub(super) struct LogEnd {
     /// Whether its log lacks the asker's last committed entry.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) lacks: bool,
+    /// The id of its data directory, if it runs a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) birth: Option<u64>,
+    /// Whether it knows later entries to be committed, and has yet to apply them.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) replays: bool,
     /// Why it takes no part in its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) out: Option<Exclusion>,
@@ -74,6 +83,13 @@ impl LogEnd {
         Self { cluster, member, term, index, committed, ..Self::default() }
     }
 
+    /// Answers the query for a member without a node.
+    pub(super) fn responder(self, log: Arc<dyn LogReader>, commit: u64) -> Responder {
+        Arc::new(move |kind, payload| {
+            (kind == QUERY_LOG_END).then(|| json(&self.answer(payload, &*log, commit)))
+        })
+    }
+
     /// The answer to the query with this `payload`.
     pub(super) fn answer(self, payload: &[u8], log: &dyn LogReader, commit: u64) -> Self {
         let Ok(theirs) = serde_json::from_slice::<Committed>(payload) else { return self };
@@ -96,13 +112,15 @@ impl LogEnd {
 
 #[cfg(test)]
 mod tests {
-    use super::super::peers::json;
     use super::*;
 
     #[test]
     fn the_end_of_a_log_keeps_its_bytes() {
         let released = r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true"#;
-        let added = r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"lacks":true,"out":"behind""#;
+        let added = concat!(
+            r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"lacks":true"#,
+            r#","birth":5,"replays":true,"out":"behind""#
+        );
         for text in [format!("{released}}}"), format!("{released}{added}}}")] {
             let end: LogEnd = serde_json::from_str(&text).expect("an answer");
             assert_eq!(json(&end), text);

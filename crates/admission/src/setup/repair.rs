@@ -6,10 +6,12 @@ use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
 use super::join::later;
+use super::log_end::{Exclusion, LogEnd};
 use super::peers::{StartingMember, as_json, json};
 use super::rounds::{DEFAULT_TIMEOUT, Rounds};
 use super::{DataFault, Disk, LOG_TARGET, SetupError};
 use crate::markers::{Confirmation, Owner};
+use crate::network::Responder;
 
 /// Asks whether the cluster has a [`Committed`] entry. A member answers after a read index.
 pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
@@ -20,7 +22,7 @@ pub(super) const HAS_ONLY_COPY: &str = "it has committed entries that the others
 /// A committed entry. After the revert of a majority, another one may have its index and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Committed {
-    index: u64,
+    pub(super) index: u64,
     term: u64,
     /// The CRC-32 of its data; `None` if the log has been compacted.
     crc: Option<u32>,
@@ -58,7 +60,6 @@ impl Committed {
 }
 
 /// What a directory says about its member, for the peers to confirm.
-#[derive(Clone, Debug)]
 pub(super) struct Claim {
     fault: DataFault,
     /// The message of the error that has led to the repair.
@@ -70,6 +71,8 @@ pub(super) struct Claim {
     committed: Option<Committed>,
     /// The history id and the member's peer URLs, if the data is intact.
     intact: Option<(History, Vec<String>)>,
+    /// Tells survivors where an intact log ends. If the majority is lost, it may be the one to rescue (M18).
+    log_end: Option<Responder>,
 }
 
 /// A peer's confirmation of a [`Claim`].
@@ -105,7 +108,9 @@ impl StartingMember<'_> {
             DataFault::Removed => self.short_deadline(),
         };
         let confirm = async |url: &str, theirs: &Cluster| self.confirm(claim, url, theirs).await;
-        let confirmed = Rounds::begin(self, None, deadline)?.until_granted(confirm).await;
+        let confirmed = Rounds::begin_with(self, None, claim.log_end.clone(), deadline)?
+            .until_granted(confirm)
+            .await;
         confirmed.map_err(|error| claim.explain(error))
     }
 
@@ -125,7 +130,7 @@ impl StartingMember<'_> {
             self.confirm(claim, url, theirs).await?;
             self.request_join(url, true).await.map(drop)
         };
-        let rounds = Rounds::begin(self, None, deadline)?;
+        let rounds = Rounds::begin_with(self, None, claim.log_end.clone(), deadline)?;
         rounds.until_granted(replace).await.map_err(|error| claim.explain(error))
     }
 
@@ -170,6 +175,12 @@ impl Claim {
             let recovered = inspect(log, &*log.snapshots()).ok()?;
             Some((recovered.history().history?, recovered.identity().urls))
         };
+        let log_end = |log: &WalView| {
+            let commit = inspect(log, &*log.snapshots()).ok()?.hard_state.commit;
+            let mut end = LogEnd::of(owner.cluster, owner.member, &*log.reader(), commit)?;
+            end.out = Some(Exclusion::Behind);
+            Some(end.responder(log.reader(), commit))
+        };
         Ok(Self {
             fault,
             damage: damage.to_owned(),
@@ -177,6 +188,7 @@ impl Claim {
             confirmed: markers.confirmation()?,
             committed: log.as_ref().and_then(committed),
             intact: log.as_ref().and_then(intact),
+            log_end: log.as_ref().and_then(log_end),
         })
     }
 
@@ -244,7 +256,15 @@ mod tests {
 
     fn claim(owner: Owner) -> Claim {
         let (fault, damage) = (DataFault::Damaged, String::new());
-        Claim { fault, damage, owner, confirmed: None, committed: None, intact: None }
+        Claim {
+            fault,
+            damage,
+            owner,
+            confirmed: None,
+            committed: None,
+            intact: None,
+            log_end: None,
+        }
     }
 
     /// M22.

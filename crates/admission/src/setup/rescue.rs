@@ -6,18 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{RunningMember, inspect, stored_verdict};
+use oarlock_core::bootstrap::{RunningMember, Unwelcome, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
+use oarlock_wire::LogSummary;
 
 use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
 use super::peers::{Reply, StartingMember, as_cluster, as_json, json};
 use super::replay::Members;
 use super::{Disk, LOG_TARGET, SetupError};
 use crate::Fitness;
-use crate::network::{MAX_PEERS, Responder};
+use crate::network::MAX_PEERS;
 
 /// How long a repeated rescue waits for a majority.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,9 +31,11 @@ struct Survivors {
     /// The URLs at which a process runs that the last round could not ask, with the reasons.
     unasked: BTreeMap<String, String>,
     fellows: BTreeMap<String, Option<LogEnd>>,
+    /// The applied members of those that run a node.
+    lists: BTreeMap<String, Cluster>,
     /// One that has been rescued since this member stopped.
     rescued: Option<String>,
-    /// Those with this member's cluster id and another history.
+    /// Those of another history, with this member's cluster id or with the id of one of its peers.
     impostors: BTreeSet<String>,
     /// Those in quarantine. They count for no majority, but one of them may have the newest log.
     quarantined: BTreeMap<String, Option<LogEnd>>,
@@ -47,6 +50,9 @@ pub(super) struct Survivor {
     committed: Members,
     last: Members,
     running: RunningMember,
+    /// The ids of the members' data directories.
+    births: BTreeMap<u64, u64>,
+    summary: LogSummary,
     log: Arc<dyn LogReader>,
     commit: u64,
 }
@@ -86,14 +92,32 @@ impl Survivor {
         let mut end = LogEnd::at(recovered.cluster.id(), whole.id, last_entry, &*log, commit);
         end.rescues = true;
         end.out = verdict.is_some().then(|| Exclusion::of(verdict));
-        Ok(Self { end, committed, last, running: RunningMember::booted(&recovered), log, commit })
+        let (running, births) = (RunningMember::booted(&recovered), recovered.known_births());
+        Ok(Self {
+            end,
+            committed,
+            last,
+            running,
+            births,
+            summary: recovered.log_summary(),
+            log,
+            commit,
+        })
     }
 
-    fn responder(&self) -> Responder {
-        let (end, log, commit) = (self.end, Arc::clone(&self.log), self.commit);
-        Arc::new(move |kind, payload| {
-            (kind == QUERY_LOG_END).then(|| json(&end.answer(payload, &*log, commit)))
-        })
+    /// Whether a peer was wiped, and has bootstrapped again. Without a leader, its list of members does not show that.
+    fn knows_other_directory(&self, end: &LogEnd) -> bool {
+        self.births.get(&end.member).zip(end.birth).is_some_and(|(was, is)| *was != is)
+    }
+
+    /// Whether a peer that answers for another cluster shows that no rescue from this history has led there. It may be
+    /// the cluster that this one was rescued or restored from.
+    fn is_no_source_of(&self, end: &LogEnd, theirs: Option<&Cluster>) -> bool {
+        let Some(theirs) = theirs else { return end.out.is_some() };
+        let checked = self.running.check(&[(end.member, theirs.clone())].into());
+        self.last.cluster.history().is_some()
+            && theirs.epoch() <= self.last.cluster.epoch()
+            && !matches!(checked, Err(Unwelcome::Verdict { .. }))
     }
 
     /// Whether this log and that of a peer may each hold acknowledged writes that the other lacks.
@@ -129,14 +153,16 @@ impl StartingMember<'_> {
     ) -> Result<RescueNeed, SetupError> {
         let (members, voter) =
             ([&own.committed, &own.last], if own.end.out.is_some() { 0 } else { own.end.member });
-        let has_majority = |survivors: &Survivors| survivors.are_majority(voter, members);
+        let has_majority = |survivors: &Survivors| {
+            survivors.are_majority(voter, members) && !survivors.disprove_majority(voter, own)
+        };
         let mut survivors = Survivors::default();
         if has_majority(&survivors) {
             return Ok(RescueNeed::Alone);
         }
         let is_repeated = earlier.is_some();
         // Survivors that are all told to rescue have to find each other.
-        let answers = own.responder();
+        let answers = own.end.responder(Arc::clone(&own.log), own.commit);
         let listener = self.port.listen(Identity::new(own.end.member, own.end.cluster), answers)?;
         survivors.learn(members.into_iter().flat_map(Members::urls).chain(&self.intent.others()));
         let deadline = match is_repeated {
@@ -147,6 +173,7 @@ impl StartingMember<'_> {
             let known = survivors.urls.len();
             survivors.ask(self, own).await;
             survivors.hear(&listener.diallers().fellows);
+            survivors.compare(own, &listener.diallers().summaries);
             if is_repeated && has_majority(&survivors) {
                 log::warn!(
                     target: LOG_TARGET,
@@ -193,6 +220,39 @@ impl Survivors {
         let runs =
             |voter: &Member| voter.id == own || self.has_answered(voter.id, &voter.peer_urls);
         whole.have_majority(runs) && (committed.have_majority(runs) || !self.fellows.is_empty())
+    }
+
+    /// Whether the details of the answers show that an ordinary start would find no majority after all. The member
+    /// itself counts as the voter `id`.
+    fn disprove_majority(&self, id: u64, own: &Survivor) -> bool {
+        let removes =
+            |list: &Cluster| list.is_removed(id) && list.epoch() >= own.last.cluster.epoch();
+        let is_removed = self.lists.values().any(removes);
+        // An older copy may run at the URL of its successor.
+        let runs = |voter: &Member| {
+            voter.id == id && !is_removed
+                || self.fellows.iter().any(|(url, end)| match end {
+                    Some(end) => end.member == voter.id,
+                    None => voter.peer_urls.iter().any(|it| same_url(it, url)),
+                })
+        };
+        let lacks_majority = |url: &String| {
+            self.lists.get(url).is_some_and(|list| {
+                2 * list.voters().filter(|voter| runs(voter)).count() <= list.voters().count()
+            })
+        };
+        // A newer log may have other voters. The rescue is refused either way, and only the advice depends on this.
+        if let Some(newest) = self.newest_before(&own.end) {
+            return lacks_majority(&newest)
+                || !self.lists.contains_key(&newest) && !own.last.have_majority(runs);
+        }
+        // A change in the tail helps only if a survivor knows that it is committed.
+        let is_stuck = |(url, end): (&String, &Option<LogEnd>)| {
+            let applied = end.filter(|end| !end.replays).and_then(|end| end.committed);
+            applied.is_some_and(|applied| applied.index <= own.commit || lacks_majority(url))
+        };
+        !own.last.have_majority(runs)
+            || !own.committed.have_majority(runs) && self.fellows.iter().all(is_stuck)
     }
 
     fn fellows_agree(&self) -> bool {
@@ -251,6 +311,16 @@ impl Survivors {
         }
     }
 
+    /// Compares the summaries of the fellows that have dialled. They reach back beyond a compaction (M20).
+    fn compare(&mut self, own: &Survivor, summaries: &BTreeMap<u64, LogSummary>) {
+        for (url, end) in self.fellows.iter().chain(&self.quarantined) {
+            let theirs = end.and_then(|end| summaries.get(&end.member));
+            if theirs.is_some_and(|theirs| own.summary.conflicts_with(theirs)) {
+                self.diverged.insert(url.clone());
+            }
+        }
+    }
+
     async fn ask(&mut self, member: &StartingMember<'_>, own: &Survivor) {
         let (asker, cluster, ours) = (member.asker, own.end.cluster, &own.last);
         let others: Vec<_> =
@@ -290,9 +360,15 @@ impl Survivors {
                     true => self.rescued = Some(url.clone()),
                     false => _ = self.impostors.insert(url.clone()),
                 }
+            } else if is_same_cluster && end.is_some_and(|end| own.knows_other_directory(&end)) {
+                self.impostors.insert(url.clone());
             } else if is_same_cluster {
                 self.add(own, url, end, fitness);
                 self.learn(theirs.iter().flat_map(Cluster::members).flat_map(|it| &it.peer_urls));
+                self.lists.extend(theirs.map(|list| (url.clone(), list)));
+            } else if has_left && end.is_some_and(|end| own.is_no_source_of(&end, theirs.as_ref()))
+            {
+                self.impostors.insert(url.clone());
             } else if has_left || theirs.is_some_and(|it| it.epoch() > ours.cluster.epoch()) {
                 self.rescued = Some(url.clone());
             }

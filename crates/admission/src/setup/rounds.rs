@@ -1,5 +1,6 @@
 //! The rounds in which a member without a node asks all listed peers, and answers them meanwhile.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 
 use super::peers::{QUERY_APPLICATION, Reply, StartingMember, as_cluster, json};
 use super::{LOG_TARGET, SetupError};
-use crate::network::{Listener, fixed_answers};
+use crate::network::{Listener, Responder, fixed_answers};
 use crate::survey::QUERY_PLAN;
 
 /// Longer than a join's, because all founders have to run at the same time.
@@ -34,6 +35,16 @@ impl<'a> Rounds<'a> {
         plan: Option<(u64, Cluster)>,
         deadline: Duration,
     ) -> Result<Self, SetupError> {
+        Self::begin_with(member, plan, None, deadline)
+    }
+
+    /// As [`begin`](Self::begin), with a responder for `further` kinds of queries.
+    pub(super) fn begin_with(
+        member: &'a StartingMember<'a>,
+        plan: Option<(u64, Cluster)>,
+        further: Option<Responder>,
+        deadline: Duration,
+    ) -> Result<Self, SetupError> {
         let others = member.intent.others();
         if others.is_empty() && plan.is_none() {
             return Err(SetupError::NoMembers);
@@ -44,8 +55,11 @@ impl<'a> Rounds<'a> {
         if let Some(application) = &member.intent.application {
             answers.push((QUERY_APPLICATION, json(application)));
         }
-        let listener =
-            member.port.listen(Identity::new(id, cluster.id()), fixed_answers(answers))?;
+        let fixed = fixed_answers(answers);
+        let responder: Responder = Arc::new(move |kind, payload| {
+            fixed(kind, payload).or_else(|| further.as_ref()?(kind, payload))
+        });
+        let listener = member.port.listen(Identity::new(id, cluster.id()), responder)?;
         Ok(Self { member, others, planned: cluster.id(), listener, deadline, logged: Vec::new() })
     }
 

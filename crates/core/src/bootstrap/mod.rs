@@ -222,6 +222,15 @@ impl Recovered {
         HistoryState { history: self.ids.history(), is_settled, commit }
     }
 
+    /// The summary of the log, as a hello would have it (M20).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_summary(&self) -> LogSummary {
+        let mut summary = self.summary.clone();
+        summary.commit = self.hard_state.commit;
+        summary
+    }
+
     /// The proof of this member's rescues, for its reports (M14).
     #[doc(hidden)]
     #[must_use]
