@@ -46,8 +46,8 @@ usage: cargo xtask <task>
   test --rest        the second tier: all other tests, the other seeds, raft-rs's prost codec, the example projects
   test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
-  prove [part ...]   what takes longer: planted features long schedules hosts states crashes upgrade programs requests
-                     etcd backups procedures patroni kubernetes prometheus delays
+  prove [part ...]   what takes longer: planted features long schedules mistakes hosts states crashes upgrade programs
+                     requests etcd backups procedures patroni kubernetes prometheus delays
   prove delays [--rounds N] [--seed S] [-- FILTER ...]
                      the tests with threads, or those that a filter names, while their threads are delayed at random
   crash [options]    kill -9 a real server under load, count what was lost

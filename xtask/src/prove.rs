@@ -18,6 +18,7 @@ const PARTS: &[Part] = &[
     ("long", long_forms),
     ("delays", delayed_threads),
     ("schedules", long_schedules),
+    ("mistakes", operators_mistakes),
     ("hosts", many_groups),
     ("states", crash_states),
     ("crashes", crash_rounds),
@@ -34,6 +35,12 @@ const PARTS: &[Part] = &[
 
 /// Schedules under which cores are compared with raft-rs; the tests try 16.
 const SCHEDULES: &str = "2000";
+
+/// Seconds for which sequences of an operator's mistakes are enumerated; the tests take a small sample.
+const MISTAKE_SECONDS: &str = "1800";
+
+/// Seeds of each kind in the simulation of mistakes; the tests try a few dozen.
+const MISTAKE_SEEDS: &str = "10000";
 
 /// Seeds of the simulated hosts; the tests try 100.
 const HOST_SEEDS: &str = "5000";
@@ -117,6 +124,15 @@ fn long_schedules(root: &Path, steps: &mut Steps) {
     command.args(["test", "-p", "oarlock-tests", "--profile", "checked", "--test", "scenarios"]);
     command.args(["--", "cores_agree_with_raft_rs", "--nocapture"]);
     steps.run("long schedules", command.env("OARLOCK_SEEDS", SCHEDULES));
+}
+
+/// Each of these tests uses all cores, so they run in turn.
+fn operators_mistakes(root: &Path, steps: &mut Steps) {
+    let mut command = sh::cargo(root);
+    command.args(["test", "-p", "oarlock-sim", "--profile", "checked", "--test", "sim"]);
+    command.args(["--", "mistakes::", "--skip=regressions", "--nocapture", "--test-threads=1"]);
+    command.env("OARLOCK_SECONDS", MISTAKE_SECONDS).env("OARLOCK_SEEDS", MISTAKE_SEEDS);
+    steps.run("an operator's mistakes", &mut command);
 }
 
 /// The simulation, `kill -9` with 1,000 groups, and the example whose ranges split and move.

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use oarlock_core::bootstrap::{Place, RunningMember, Unwelcome, check_welcome};
+use oarlock_admission::setup::DataFault;
+use oarlock_core::bootstrap::{
+    Place, RunningMember, Unwelcome, Verdict, check_welcome, record_verdict,
+};
 use oarlock_membership::{Cluster, Member};
 
 use super::history::{Directory, History, Origin};
 use super::process::{Node, is_replaying, known_members};
-use super::start::{Call, RESTART_DELAY};
+use super::program::{Call, Kind};
 use super::world::{MACHINES, Refusal, World, url};
 
 /// The rounds within which a history that has its disks back must write again: 60 election timeouts.
@@ -45,6 +48,9 @@ impl World {
 
     pub(super) fn check_membership(&mut self, at: usize) {
         let Some(node) = self.node(at).filter(|node| !is_replaying(node)) else { return };
+        if node.core.is_removed() {
+            return self.give_way(at, Unwelcome::Removed { id: node.id }, self.label(at));
+        }
         let mut answers = self.answers(at, node.id, &known_members(node));
         let checked = running_member(node).check(&answers).and_then(|objectors| {
             answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(node.id));
@@ -76,7 +82,9 @@ impl World {
                     has_proof,
                     "machine {at} is ended by a member that was not rescued from its history (M14)"
                 );
-                self.verdicts.insert(own, verdict);
+                self.bar(at, own);
+                record_verdict(&mut self.node_mut(at).expect("it runs").store, verdict)
+                    .expect("a working disk");
                 self.note(at, "is left out by a rescue");
                 self.stop(at);
             }
@@ -87,13 +95,41 @@ impl World {
                 let peer =
                     self.answers(at, node.id, &known_members(node)).into_iter().find(decides);
                 let source = peer.and_then(|(peer, _)| self.label(self.homes[&peer]));
-                self.machines[at].refusal = Some(Refusal::unwelcome(&reason, source));
-                self.end(at, &reason);
+                self.give_way(at, reason, source);
             }
             Ok(()) => assert!(
                 !has_proof || !is_settled,
                 "machine {at} goes on beside a rescued member (M14)"
             ),
+        }
+    }
+
+    /// Keeps a directory as it is, before its member makes every later start fail.
+    fn bar(&mut self, at: usize, own: Directory) {
+        self.barred.insert(own, self.machines[at].volume.copy());
+        self.yielded.insert(at);
+    }
+
+    /// Ends a member for an objection from the history `source`. The server goes on to repair a removal.
+    pub(super) fn give_way(&mut self, at: usize, reason: Unwelcome, source: Option<usize>) {
+        self.end(at, &reason);
+        let (machine, refusal) = (&mut self.machines[at], Refusal::unwelcome(&reason, source));
+        if refusal.is_removal && self.is_repairing && self.kind == Kind::Server {
+            (machine.fault, machine.starts_at) = (Some((DataFault::Removed, reason)), 0);
+        }
+        machine.refusal = Some(refusal);
+    }
+
+    /// With self-repair, a member that has lost entries ends, and its next start finds the verdict.
+    pub(super) fn end_for_repair(&mut self, at: usize) {
+        if let Some(node) = self.node(at).filter(|node| node.is_in_quarantine())
+            && node.process.handler.rules.repairs
+            && let Some(quarantine) = node.core.status().quarantined
+            && matches!(quarantine.verdict, Some(Verdict::LostEntries { .. }))
+        {
+            self.act(at, |_, _| Ok(()));
+            self.note(at, "has lost entries");
+            self.stop(at);
         }
     }
 
@@ -104,13 +140,14 @@ impl World {
         let has_majority = is_majority(&known_members(node), |id| {
             id == own.id || self.at_home(at, Directory { id, ..own }).is_some()
         });
-        let is_rejected = history.cluster.witness.was_removed(own.id) || self.homes[&own.id] != at;
+        let is_rejected = history.was_removed(own.id) || self.homes[&own.id] != at;
         // Until a repeated founding has its history id, a survivor can still refuse its founders (M13).
         let objects = |to| {
             self.label(to) != self.label(at)
                 && self.answering(at, to).is_some()
                 && (self.remembers(at, to, own.id)
-                    || self.history(to).cluster.witness.was_removed(own.id))
+                    || self.history(to).is_reverted && self.history(to).has_directory(own.id)
+                    || self.history(to).was_removed(own.id))
         };
         let is_refused_late = self.predecessors(own.history, &history.founders).next().is_some()
             && history.founders.member(own.id).is_some()
@@ -123,8 +160,8 @@ impl World {
             "an outsider ends machine {at}, which has a majority (M14): {reason}"
         );
         self.note(at, "gives way");
-        self.stop(at);
-        self.machines[at].starts_at += RESTART_DELAY;
+        self.yielded.insert(at);
+        self.exit(at);
     }
 
     /// A member that is alone asks the cluster of the machine that has dialled it.
@@ -152,7 +189,8 @@ impl World {
             self.history(at).is_sole_founder(node.core.applied()),
             "machine {at} is no duplicate (M14)"
         );
-        self.duplicates.extend(self.machines[at].directory);
+        self.bar(at, self.machines[at].directory?);
+        self.machines[at].volume.mark_duplicate();
         self.note(at, "ends as a duplicate");
         self.stop(at);
         Some(())
@@ -209,8 +247,14 @@ impl World {
     /// or they were rescued from it.
     fn reassemble(&mut self, history: usize) {
         self.partition(&[]);
-        self.duplicates.retain(|directory| directory.history != history);
-        self.verdicts.retain(|directory, _| directory.history != history);
+        let barred: Vec<_> =
+            self.barred.keys().copied().filter(|it| it.history == history).collect();
+        for directory in barred {
+            if let Some(at) = self.machine_of(directory) {
+                self.mount(at, None);
+            }
+            self.shelf.extend(self.barred.remove_entry(&directory));
+        }
         let keeps_others = history == 0 && !self.histories[history].is_sole_founder(u64::MAX);
         let strangers: Vec<_> =
             (1..self.histories.len()).filter(|it| keeps_others && !self.descends(*it, 0)).collect();
@@ -224,7 +268,10 @@ impl World {
             let machine = &mut self.machines[at];
             let wanted = own.or(machine.directory.filter(|it| strangers.contains(&it.history)));
             machine.call = Call::Restart;
-            if std::mem::take(&mut machine.is_capped) || machine.directory != wanted {
+            if std::mem::take(&mut machine.is_capped)
+                || machine.attempt.is_some()
+                || machine.directory != wanted
+            {
                 self.mount(at, wanted);
             }
             self.machines[at].starts_at = 0;
@@ -239,10 +286,13 @@ impl World {
                 (self.any_machine(), &self.histories[history], self.homes[&id]);
             if own.invited.contains(&id)
                 && !own.has_directory(id)
+                && contact != at
                 && self.label(contact) == Some(history)
+                && (self.machines[at].attempt.is_none() || self.round.is_multiple_of(10))
             {
                 self.mount(at, None);
-                (self.machines[at].call, self.machines[at].starts_at) = (Call::Join(contact), 0);
+                (self.machines[at].call, self.machines[at].starts_at) =
+                    (self.join_call(contact), 0);
             }
         }
     }

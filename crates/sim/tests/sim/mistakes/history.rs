@@ -31,12 +31,43 @@ pub(super) struct History {
     pub(super) outputs: Outputs,
     /// The members whose addition was proposed.
     pub(super) invited: Vec<u64>,
+    /// Whether an older copy of a directory has come back. Raft's invariants assume that none does, so the witness and
+    /// its ledger end there, and the clients' checks go on alone.
+    pub(super) is_reverted: bool,
+    /// Whether older copies have given a majority that lacks an acknowledged write.
+    pub(super) has_gone_back: bool,
 }
 
 impl History {
     pub(super) fn new(origin: Origin, founders: Cluster) -> Self {
         let (cluster, outputs, invited) = Default::default();
-        Self { origin, rescued_from: None, founders, cluster, outputs, invited }
+        Self {
+            origin,
+            rescued_from: None,
+            founders,
+            cluster,
+            outputs,
+            invited,
+            is_reverted: false,
+            has_gone_back: false,
+        }
+    }
+
+    pub(super) fn add(&mut self, id: u64) {
+        let member = harness::Member { is_intact: !self.is_reverted, ..harness::Member::new(()) };
+        self.cluster.members.insert(id, member);
+    }
+
+    pub(super) fn note_revert(&mut self) {
+        self.is_reverted = true;
+        for member in self.cluster.members.values_mut() {
+            member.is_intact = false;
+        }
+    }
+
+    pub(super) fn was_removed(&self, id: u64) -> bool {
+        self.cluster.witness.was_removed(id)
+            || self.is_reverted && self.outputs.removed.contains(&id)
     }
 
     /// The committed members.
@@ -52,12 +83,13 @@ impl History {
         self.cluster.members.contains_key(&id)
     }
 
-    /// Whether the directory of `holder` has synced this committed entry.
+    /// Whether the directory of `holder` is known to have synced this committed entry.
     fn holds(&self, holder: u64, entry: Option<&Entry>) -> bool {
         let log = &self.cluster.members[&holder].model.durable;
-        entry.is_some_and(|it| {
-            it.index < log.first_index() || log.term(it.index).ok() == Some(it.term)
-        })
+        !self.is_reverted
+            && entry.is_some_and(|it| {
+                it.index < log.first_index() || log.term(it.index).ok() == Some(it.term)
+            })
     }
 
     /// Whether the directory of `holder` shows that the member `id` has run.
@@ -78,15 +110,17 @@ impl History {
 
     /// Whether all founders that remain have run, and every directory knows each founder that has.
     pub(super) fn knows_founders(&self) -> bool {
-        self.members().into_iter().all(|id| self.has_directory(id))
-            && self.founders.members().filter(|it| self.has_directory(it.id)).all(|founder| {
-                self.cluster.members.keys().all(|holder| self.knows(*holder, founder.id))
-            })
+        self.is_reverted
+            || self.members().into_iter().all(|id| self.has_directory(id))
+                && self.founders.members().filter(|it| self.has_directory(it.id)).all(|founder| {
+                    self.cluster.members.keys().all(|holder| self.knows(*holder, founder.id))
+                })
     }
 
-    /// Whether every directory has joined, and is at library level 5 for good.
+    /// Whether every directory has joined, and is at library level 5 for good. Only such directories are copied.
     pub(super) fn is_settled(&self) -> bool {
-        self.cluster.members.keys().all(|id| self.has_id(*id) && self.knows(*id, *id))
+        self.is_reverted
+            || self.cluster.members.keys().all(|id| self.has_id(*id) && self.knows(*id, *id))
     }
 
     /// Whether the history has had a leader, and is below library level 5.

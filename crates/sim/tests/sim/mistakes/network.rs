@@ -3,6 +3,7 @@
 use std::iter::successors;
 use std::mem::take;
 
+use oarlock_core::bootstrap::Unwelcome;
 use oarlock_core::driver::admission::must_stop;
 use oarlock_sim::harness::{Packet, Transmission, is_accepted};
 use oarlock_transport::Refusal;
@@ -47,6 +48,9 @@ impl World {
     }
 
     pub(super) fn dial_peers(&mut self, at: usize) {
+        while let Some(peer) = self.node_mut(at).and_then(|node| node.core.poll_disputed_peer()) {
+            self.disconnect(at, self.homes[&peer]);
+        }
         let Some(Node { process, .. }) = self.node(at) else { return };
         let apart = process.peers.iter().filter(|peer| !process.links.contains_key(peer));
         let apart: Vec<_> = apart.copied().collect();
@@ -62,10 +66,16 @@ impl World {
 
     fn dial(&mut self, from: usize, peer: u64) -> Option<()> {
         let to = self.homes[&peer];
-        if let Some(survey) = &mut self.machines[to].survey {
-            survey.is_dialled = true;
+        let history = self.label(from);
+        if let Some(attempt) = &mut self.machines[to].attempt {
+            attempt.dialled_by = history;
         }
         let dialler = &self.node(from)?.process.admission.identity;
+        if self.machines[to].sockets.is_listening() {
+            let Node { process, core, gate, .. } = self.node(from)?;
+            let hello = process.admission.introduce(core, gate, peer).expect("a hello");
+            self.machines[to].sockets.dial(&hello, peer);
+        }
         self.node(to)?
             .process
             .admission
@@ -77,7 +87,8 @@ impl World {
                 self.node_mut(from)?.process.links.insert(peer, to);
             }
             Err(refusal) if must_stop(&refusal, peer, &self.node(from)?.core, &self.config) => {
-                self.end(from, &refusal);
+                let id = self.node(from)?.id;
+                self.give_way(from, Unwelcome::Removed { id }, self.label(to));
             }
             _ => {}
         }
@@ -93,7 +104,7 @@ impl World {
             .introduce(&sender.core, &sender.gate, receiver.id)
             .expect("a hello");
         let is_outdated = !sender.gate.own().covers(receiver.core.rises().in_log());
-        let is_removed = self.history(to).cluster.witness.was_removed(sender.id);
+        let is_removed = self.history(to).was_removed(sender.id);
         // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.
         let mut line = successors(self.label(to), |it| self.histories[*it].rescued_from);
         assert!(
@@ -102,14 +113,19 @@ impl World {
                 || !self.history(to).knows(receiver.id, sender.id),
             "machine {to} does not check the directory id that its disk has for {from} (M1)"
         );
+        let was_in_quarantine = receiver.is_in_quarantine();
         if is_replaying(receiver) {
             self.note(to, "is greeted during its replay");
         }
         let Node { process, core, gate, .. } = self.node_mut(to)?;
         let verdict =
             process.admission.admit(core, gate, &hello, process.links.contains_key(&hello.id));
+        process.greeted.insert(from);
         process.peers.extend(verdict.is_ok().then_some(hello.id));
-        if self.label(from) != self.label(to) && self.node(to)?.is_in_quarantine() {
+        if self.label(from) != self.label(to)
+            && !was_in_quarantine
+            && self.node(to)?.is_in_quarantine()
+        {
             self.end(to, &"a leader remembers entries of another directory");
             return None;
         }
@@ -117,7 +133,7 @@ impl World {
             self.trace(to, format_args!("refuses machine {from}: {refusal}"));
             if self.label(from) == self.label(to) {
                 assert!(
-                    is_removed || is_outdated,
+                    is_removed || is_outdated || self.history(to).is_reverted,
                     "machine {to} refuses {from} of its own history: {refusal}"
                 );
             } else {

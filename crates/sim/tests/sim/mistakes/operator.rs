@@ -1,16 +1,13 @@
 //! The operator's work and mistakes, and the preconditions that keep them within what a member can notice.
 
-use std::io;
-
-use oarlock_core::bootstrap::{Boot, Standalone, boot};
-use oarlock_logstore::{LogReader, SnapshotStore};
+use oarlock_admission::setup::{Goal, Rescue};
+use oarlock_core::bootstrap::{Standalone, has_run};
 use oarlock_membership::{Change, Cluster, Levels, Member, UncommittedTail};
-use oarlock_sim::harness::MemDisk;
 use oarlock_wire::levels::HISTORY;
 
 use super::history::{Directory, History, Origin};
 use super::process::Node;
-use super::start::{Call, Plan};
+use super::program::Call;
 use super::world::{MACHINES, World, url};
 
 /// The rounds that the first cluster gets before the mistakes begin.
@@ -19,7 +16,7 @@ const CAREFUL_ROUNDS: u64 = 40;
 impl World {
     pub(super) fn install(&mut self) {
         let (plan, has_caps) = (self.new_plan(), self.random.one_in(4));
-        for at in self.machines_of(plan) {
+        for at in self.plans[plan].machines.clone() {
             let machine = &mut self.machines[at];
             (machine.call, machine.is_capped) = (Call::Found(plan), has_caps && self.random.coin());
             machine.starts_at =
@@ -59,8 +56,48 @@ impl World {
                 self.note(at, "is wiped");
                 self.mount(at, None);
             }
+            72..76 => self.machines[at].killed_after = Some(self.random.below(6)),
+            76..120 => self.empty_refused_joiner(at),
             _ => {}
         }
+    }
+
+    /// Takes the directory away that a joiner was told not to use.
+    fn empty_refused_joiner(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        if matches!(machine.call, Call::Join(_))
+            && machine.refusal.take().is_some()
+            && self.node(at).is_none()
+        {
+            self.mount(at, None);
+        }
+    }
+
+    /// Whether a start with an empty directory could pass for a member that has run, because a peer lacks an id.
+    pub(super) fn would_go_unnoticed(&self, at: usize, goal: Goal) -> bool {
+        let founds = matches!(goal, Goal::Found | Goal::Restore | Goal::Enter { may_found: true });
+        let objects = |contact: usize| {
+            self.answering(at, contact).zip(self.plan(at)).is_some_and(|(node, plan)| {
+                let (known, id) = (node.reported_members(), plan.id_at(at));
+                known.is_removed(id) || known.id() == plan.founders.id() && has_run(&known, id)
+            })
+        };
+        let is_unaware = |contact: usize| {
+            let Some(known) = self.answering(at, contact).map(Node::reported_members) else {
+                return false;
+            };
+            known.member_by_peer_url(&url(at)).is_some_and(|listed| {
+                self.history(contact).has_directory(listed.id) && !has_run(&known, listed.id)
+            })
+        };
+        self.label(at).is_none()
+            && (founds && !self.may_found(at) && !self.contacts(at).into_iter().any(objects)
+                || goal.may_join() && self.contacts(at).into_iter().any(is_unaware))
+    }
+
+    pub(super) fn may_found(&self, at: usize) -> bool {
+        self.plan(at)
+            .is_some_and(|plan| self.history_to_found(plan.id_at(at), &plan.founders).is_some())
     }
 
     /// The history of a directory that the founder `id` makes now, which may be a new one. `None` if the members of an
@@ -74,12 +111,14 @@ impl World {
             .filter(|it| awaits(&self.histories[*it]));
         let started = 1 + open.map_or(0, |it| self.histories[it].cluster.members.len());
         // Below library level 5 only directory ids protect. That is enough against a minority, or a sole founder
-        // that stays alone.
+        // that stays alone, if the earlier history knows a directory of that founder.
         let count = founders.members().len();
         let needs_id = count > 1 && 2 * started > count;
         let history = open.unwrap_or(self.histories.len());
         let mut earlier = self.predecessors(history, founders);
-        earlier.all(|it| it.knows_founders() && (!needs_id || it.is_settled())).then_some(history)
+        earlier
+            .all(|it| it.knows_founders() && (!needs_id && it.has_directory(id) || it.is_settled()))
+            .then_some(history)
     }
 
     /// The histories before `history` that were founded by the same call.
@@ -107,25 +146,15 @@ impl World {
         let random = &mut self.random;
         let (first, count) =
             (usize::from(random.one_in(4)), random.choice(&[1, 1, 1, 2, 3, 3, 3, 5]).unwrap_or(1));
-        let listed: Vec<_> = (first..first + count).map(|at| (at.to_string(), [url(at)])).collect();
         let token = if random.one_in(4) { "other" } else { "token" };
         let levels = Levels::new(random.choice(&[0, 0, HISTORY - 1, HISTORY]).unwrap_or(0), 0);
-        let founders = Cluster::from_initial(token, &listed).expect("valid founders");
         let origin = if random.one_in(4) { Origin::Restored } else { Origin::Founded };
-        self.homes.extend(
-            founders.members().map(|it| (it.id, it.name.parse().expect("a machine's number"))),
-        );
-        self.plans.push(Plan { founders: founders.founded_at(levels), origin });
-        self.plans.len() - 1
-    }
-
-    fn machines_of(&self, plan: usize) -> Vec<usize> {
-        self.plans[plan].founders.members().map(|founder| self.homes[&founder.id]).collect()
+        self.add_plan((first..first + count).collect(), token, levels, origin)
     }
 
     /// Wipes most founders of a plan and repeats its call, often while they reach no survivor.
     fn wipe_founders(&mut self, plan: usize) {
-        let mut wiped = self.machines_of(plan);
+        let mut wiped = self.plans[plan].machines.clone();
         wiped.retain(|_| !self.random.one_in(4));
         for at in &wiped {
             self.note(*at, "is wiped");
@@ -194,7 +223,7 @@ impl World {
             // The operator may forget to empty the directory.
             let kept = self.machines[at].directory.filter(|_| self.random.coin());
             self.mount(at, kept);
-            self.machines[at].call = Call::Join(leader);
+            self.machines[at].call = self.join_call(leader);
             self.invite(history, at)
         };
         self.propose_change(leader, change)
@@ -217,37 +246,11 @@ impl World {
             && self.random.coin();
         let tail =
             if self.random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
-        let mut new = History::new(Origin::Rescued, old.founders.clone());
-        (new.rescued_from, new.cluster.witness) = (Some(history), old.cluster.witness.clone());
-
-        let at = self.homes[&id];
+        let (at, options) = (self.homes[&id], Standalone { tail, keep_cluster_id, again: true });
         self.mount(at, Some(source));
-        let mut disk = copy(&mut self.histories[history].cluster.members.get_mut(&id)?.host);
-        let commit = disk.store.extent().hard_state.commit;
-        let how = Boot::Standalone(Standalone { tail, keep_cluster_id, again: true });
-        self.trace(at, format_args!("boots {how:?}"));
-        let recovered = boot(&mut disk.store, &disk.snapshots, &how).expect("a rescue");
-        let log = disk
-            .store
-            .entries(recovered.first_index, recovered.last_index + 1, u64::MAX)
-            .expect("its log");
-        new.cluster.witness.rescued(id, recovered.cluster.id(), &log, Some(commit));
-        self.histories.push(new);
-        self.launch_new(at, self.histories.len() - 1, disk, &recovered);
-        self.note(at, "is rescued");
-        Some(())
+        self.restart(at);
+        self.machines[at].rescue = Some(Rescue { options, applied: None, asks: false });
+        self.start(at);
+        (self.label(at) != Some(history)).then_some(())
     }
-}
-
-/// A copy of the disk of a member that is down.
-fn copy(disk: &mut MemDisk) -> MemDisk {
-    let copy = MemDisk { store: disk.store.crash(), ..MemDisk::default() };
-    disk.store = disk.store.crash();
-    for id in disk.snapshots.ids() {
-        let mut sink = copy.snapshots.create(id).expect("memory");
-        io::copy(&mut disk.snapshots.open(id).expect("a listed snapshot").content, &mut sink)
-            .expect("memory");
-        sink.commit().expect("memory");
-    }
-    copy
 }

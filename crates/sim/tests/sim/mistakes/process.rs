@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::rc::Rc;
 
+use oarlock_admission::setup::JoinHandler;
 use oarlock_core::Event;
 use oarlock_core::bootstrap::{Recovered, RunningMember};
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::snapshot::SnapshotNotice;
-use oarlock_logstore::MemStore;
+use oarlock_logstore::WalStore;
 use oarlock_membership::{Member, ProposalId};
-use oarlock_sim::harness::{
-    self, Activity, Admission, Error, Job, MemDisk, Proposal, Transmission, Words,
-};
+use oarlock_sim::harness::{self, Activity, Admission, Error, Job, Proposal, Transmission, Words};
+
+use super::queries::{Changed, Slot};
 
 pub(super) type Node = harness::Node<Process>;
 pub(super) type Context<'a> = harness::Context<'a, Process>;
@@ -29,6 +31,15 @@ pub(super) struct Process {
     pub(super) peers: BTreeSet<u64>,
     /// The machine at the other end of each outgoing connection, by member id.
     pub(super) links: BTreeMap<u64, usize>,
+    /// The machines whose present processes have exchanged hellos with this one, whatever came of it.
+    pub(super) greeted: BTreeSet<usize>,
+    pub(super) handler: Rc<JoinHandler>,
+    /// The words, reads and changes for which callers wait.
+    pub(super) proposed: BTreeSet<String>,
+    pub(super) reads: BTreeMap<u64, Slot<()>>,
+    pub(super) changes: BTreeMap<ProposalId, Slot<Changed>>,
+    /// Whether it has acknowledged a write since the operator's last action.
+    pub(super) has_written: bool,
     publishes_in: u64,
 }
 
@@ -36,11 +47,13 @@ pub(super) struct Process {
 #[derive(Default)]
 pub(super) struct Outputs {
     pub(super) sent: Vec<Transmission>,
-    pub(super) acknowledged: Vec<String>,
+    pub(super) acknowledged: BTreeSet<String>,
+    /// The members whose removal any member has applied.
+    pub(super) removed: BTreeSet<u64>,
 }
 
 impl Process {
-    pub(super) fn new(recovered: &Recovered) -> Self {
+    pub(super) fn new(recovered: &Recovered, handler: JoinHandler) -> Self {
         Self {
             admission: Admission::new(recovered, false),
             booted: RunningMember::booted(recovered),
@@ -48,6 +61,12 @@ impl Process {
             contacts: recovered.contacts.clone(),
             peers: recovered.others().map(|member| member.id).collect(),
             links: BTreeMap::new(),
+            greeted: BTreeSet::new(),
+            handler: Rc::new(handler),
+            proposed: BTreeSet::new(),
+            reads: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            has_written: false,
             publishes_in: 0,
         }
     }
@@ -55,16 +74,37 @@ impl Process {
 
 impl harness::Process for Process {
     type Machine = Words;
-    type Store = MemStore;
-    type Host = MemDisk;
+    type Store = WalStore;
+    type Host = ();
     type Env = Outputs;
 
     fn notify(node: &mut Node, cx: &mut Context<'_>, activity: Activity<'_, Self>) {
         match activity {
             Activity::Sent(packet) => cx.env.sent.push(packet),
             Activity::Answered(command, ()) => {
-                cx.env.acknowledged.push(String::from_utf8_lossy(&command.data).into());
+                if let Some(word) =
+                    node.process.proposed.take(&*String::from_utf8_lossy(&command.data))
+                {
+                    node.process.has_written = true;
+                    cx.env.acknowledged.insert(word);
+                }
             }
+            Activity::ReadServed { token, .. } => {
+                if let Some(slot) = node.process.reads.remove(&token) {
+                    slot.replace(Some(()));
+                }
+            }
+            Activity::Event(Event::Members { id, result }) => {
+                if let Some(slot) = node.process.changes.remove(&id) {
+                    slot.replace(Some(result.map_err(|error| error.to_string())));
+                }
+            }
+            Activity::Event(Event::Refused { id, error }) => {
+                if let Some(slot) = node.process.changes.remove(&id) {
+                    slot.replace(Some(Err(error.to_string())));
+                }
+            }
+            Activity::Event(Event::MembersChanged) => cx.env.removed.extend(node.core.gone()),
             Activity::Event(Event::SnapshotWanted(_)) => {
                 node.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));
             }
@@ -79,11 +119,10 @@ impl harness::Process for Process {
     fn defers_fetches(_: &Outputs) -> bool {
         false
     }
+}
 
-    fn awaits(&self, proposal: &ProposalId) -> bool {
-        let own = &self.admission.identity;
-        (proposal.origin, proposal.incarnation) == (own.id, own.incarnation)
-    }
+pub(super) fn voters(node: &Node) -> Vec<u64> {
+    node.core.cluster().voters().map(|voter| voter.id).collect()
 }
 
 pub(super) fn is_replaying(node: &Node) -> bool {
@@ -113,6 +152,10 @@ pub(super) fn tick(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
     {
         process.publishes_in = PUBLISH_INTERVAL;
         node.propose([Proposal::Attributes(update)]);
+    }
+    if node.core.cluster().awaits_promotion(node.id) {
+        let id = node.next_id();
+        node.core.propose_awaited_promotion(|| id);
     }
     node.send_last_words(cx);
     let links = take(&mut node.process.links);

@@ -7,11 +7,16 @@ use oarlock_membership::{Change, Cluster, Levels};
 use oarlock_sim::harness::{MemDisk, Packet};
 use oarlock_wire::history::stamp;
 
+use super::Tally;
 use super::history::Origin;
 use super::process;
+use super::program::Kind;
 use super::remedies::STEP_ROUNDS;
-use super::start::{Call, Plan};
-use super::world::{World, url};
+use super::sequence::Action::{
+    self, Copy, Damage, Elect, Hide, Kill, Protect, Rescue, Revert, Start, Stop, Wipe,
+};
+use super::sequence::{Age, Past, Sequence};
+use super::world::{MACHINES, World, url};
 
 fn founders(count: usize) -> Cluster {
     let listed: Vec<_> = (0..count).map(|at| (at.to_string(), [url(at)])).collect();
@@ -21,14 +26,13 @@ fn founders(count: usize) -> Cluster {
 /// A cluster that has run for a while on the first `count` machines, without self-repair.
 fn founded(count: usize) -> World {
     fastrand::seed(0);
-    let (mut world, founders) = (World::new(0, false), founders(count));
-    (world.config, world.is_repairing) = (Config::new(), false);
-    for at in 0..count {
-        world.homes.insert(founders.member_by_peer_url(&url(at)).expect("listed").id, at);
-        world.machines[at].call = Call::Found(0);
+    let mut world = World::new(0, false);
+    world.config = Config::new();
+    world.install_program(Kind::Library, false);
+    for at in count..MACHINES {
+        world.switch_off(at);
     }
-    world.plans.push(Plan { founders, origin: Origin::Founded });
-    world.wait(200, |_| false);
+    world.found(count, Origin::Founded);
     world
 }
 
@@ -48,7 +52,7 @@ fn without_the_history_id_only_a_member_gets_a_read_index() {
     let mut world = founded(2);
     let leader =
         (0..2).find(|at| world.node(*at).is_some_and(|node| node.leads())).expect("a leader");
-    world.act(1 - leader, |node, _| Ok(node.read(1, 0)));
+    world.act(1 - leader, |node, _| Ok(node.read(u64::MAX, 0)));
     let (_, sent) = world.machines[leader].inbox.pop_back().expect("the read request");
     let Packet::Raft(mut request) = sent.packet else { panic!("no Raft message") };
     stamp(&mut request, None);
@@ -70,7 +74,7 @@ fn a_wiped_founder_that_its_own_cluster_refuses_is_told_to_be_replaced() {
         world.write(1);
         world.mount(0, None);
         world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
-        let refusal = world.machines[0].refusal.expect("it is refused");
+        let refusal = world.machines[0].refusal.clone().expect("it is refused");
         assert_eq!((refusal.remedy, refusal.source), (Remedy::Replace, Some(0)), "(M21)");
         world.follow_remedies();
         assert_eq!(world.counts.get("is replaced"), Some(&1));
@@ -92,14 +96,17 @@ fn a_removed_member_that_was_rescued_goes_on_while_a_joiner_replays_the_removal(
         world.partition(&[RESCUED, JOINER]);
         world.rescue(directory).expect("it has its history id");
         let added = world.invite(1, JOINER);
-        world.change(1, &added, |world| {
+        world.change(RESCUED, &added, |world| {
             world.node(RESCUED).is_some_and(|node| node.core.cluster().member(added.id()).is_some())
         });
-        world.machines[JOINER].call = Call::Join(RESCUED);
+        world.machines[JOINER].call = world.join_call(RESCUED);
+        world.restart(JOINER);
         world.start(JOINER);
 
         // The joiner applies one entry at a time, and stops at the removal.
         for at in [RESCUED, JOINER].into_iter().cycle().take(STEP_ROUNDS as usize) {
+            world.start(at);
+            world.poll_answers(at);
             world.act(at, process::tick);
             world.dial_peers(at);
             world.deliver(at);
@@ -113,4 +120,130 @@ fn a_removed_member_that_was_rescued_goes_on_while_a_joiner_replays_the_removal(
         world.check_membership(RESCUED);
         assert!(world.node(RESCUED).is_some(), "a removal that was undone ends it (M14)");
     });
+}
+
+/// Runs the actions on a new cluster of three, with both programs. Each run has to meet the `expected` situations.
+fn play(is_repairing: bool, actions: &[Action], expected: &[&str]) {
+    play_after(Past::New, is_repairing, actions, expected);
+}
+
+fn play_after(past: Past, is_repairing: bool, actions: &[Action], expected: &[&str]) {
+    for kind in [Kind::Server, Kind::Library] {
+        let sequence = Sequence { past, kind, is_repairing, members: 3, actions: actions.into() };
+        Tally::of(0, &format!("{sequence:?}"), |world| sequence.run(world)).conclude(expected);
+    }
+}
+
+#[test]
+fn a_member_that_a_reverted_majority_has_left_in_the_same_term_answers_no_reads() {
+    play(false, &[Stop(2), Revert(0b011, Age::Recent), Start(2)], &["is told to keep its data"]);
+}
+
+#[test]
+fn a_member_from_a_later_term_does_not_end_a_reverted_majority() {
+    let actions = [Elect(1), Elect(2), Stop(2), Revert(0b011, Age::Recent), Start(2)];
+    play(false, &actions, &["is told to keep its data"]);
+}
+
+#[test]
+fn an_old_copy_that_has_caught_up_can_write() {
+    play(true, &[Stop(0), Revert(0b001, Age::Old)], &["is reverted"]);
+}
+
+#[test]
+fn a_repair_does_not_undo_a_rescue() {
+    let actions = [Stop(1), Stop(2), Rescue(0), Damage(0), Start(1), Start(2)];
+    play(true, &actions, &["is rescued", "is told to keep its data"]);
+}
+
+#[test]
+fn a_rescue_yields_to_a_newer_survivor_that_has_lost_entries() {
+    for is_repairing in [false, true] {
+        let actions = [Stop(2), Copy, Revert(0b010, Age::Recent), Stop(0), Rescue(2)];
+        play(is_repairing, &actions, &["is told to rescue another survivor"]);
+    }
+}
+
+#[test]
+fn a_start_that_cannot_write_its_directory_leaves_the_cluster_alone() {
+    play(true, &[Protect(1), Wipe(1)], &["fails locally", "repairs itself"]);
+}
+
+#[test]
+fn a_volume_that_returns_after_one_start_without_it_is_repaired() {
+    play(true, &[Hide(1)], &["sets its data aside"]);
+}
+
+#[test]
+fn a_repair_can_be_killed_after_each_step() {
+    for steps in 0..12 {
+        play(
+            true,
+            &[Kill(1, steps), Damage(1)],
+            &["is killed between two steps", "sets its data aside"],
+        );
+    }
+}
+
+#[test]
+fn survivors_from_before_and_after_a_restore_do_not_refer_to_each_other() {
+    play_after(Past::Restored, false, &[Wipe(2), Revert(0b001, Age::Old)], &["is rescued"]);
+}
+
+#[test]
+fn the_copy_of_a_replaced_member_counts_for_no_majority() {
+    play_after(Past::Repaired, false, &[Wipe(2), Revert(0b001, Age::Old)], &["is rescued"]);
+}
+
+#[test]
+fn a_removal_that_cannot_be_committed_prevents_no_rescue() {
+    with_seeded_ids(|| {
+        let mut world = founded(4);
+        let lost = world.machines[3].directory.expect("it has run").id;
+        world.mount(2, None);
+        world.mount(3, None);
+        world.propose_change(0, Change::Remove(lost));
+        world.serving = world.settle();
+        world.follow_remedies();
+        assert_eq!(world.counts.get("is rescued"), Some(&1));
+    });
+}
+
+#[test]
+fn a_founder_that_has_bootstrapped_again_counts_for_no_majority() {
+    with_seeded_ids(|| {
+        let mut world = founded(3);
+        world.wait(20, |_| false);
+        world.switch_off(2);
+        world.partition(&[1]);
+        world.mount(1, None);
+        world.wait(30, |_| false);
+        world.order_rescue(0);
+        world.partition(&[]);
+        world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
+        let refusal = world.machines[0].refusal.take().expect("it is refused");
+        assert_eq!(refusal.remedy, Remedy::StopOthers, "(M21) {}", refusal.text);
+    });
+}
+
+#[test]
+fn a_copy_from_before_the_cluster_grew_does_not_serve_beside_it() {
+    let actions = [Stop(1), Stop(2), Revert(0b001, Age::Old), Start(1), Start(2)];
+    play_after(Past::Grown, false, &actions, &["is told to keep its data"]);
+}
+
+/// In some schedules, machine 1 loses its last commit index, and the others elect a leader in its term again.
+#[test]
+fn logs_that_have_diverged_beyond_the_stored_commit_form_no_majority() {
+    let actions = vec![Stop(1), Revert(0b101, Age::Recent), Damage(2)];
+    let sequence = Sequence {
+        past: Past::Grown,
+        kind: Kind::Server,
+        is_repairing: false,
+        members: 3,
+        actions,
+    };
+    for seed in 0..12 {
+        Tally::of(seed, &format!("seed {seed}"), |world| sequence.run(world)).conclude(&[]);
+    }
 }

@@ -1,215 +1,233 @@
-//! After the mistakes, the operator does what the refusals say, until one cluster is healthy (M21). With self-repair,
-//! an empty machine has its member replaced by itself (M16).
+//! After the mistakes, the operator does what the refusals say, until one cluster is healthy (M21).
 
-use oarlock_admission::setup::Replacement;
-use oarlock_core::bootstrap::{Boot, Remedy, boot, has_run};
-use oarlock_membership::{Change, ChangeEntry, Member};
-use oarlock_sim::harness::{MemDisk, Proposal};
+use oarlock_core::bootstrap::{Remedy, has_run};
+use oarlock_membership::{Change, ChangeEntry, Cluster, Member};
+use oarlock_sim::harness::Proposal;
 
 use super::history::Directory;
-use super::process::Node;
-use super::start::Call;
+use super::limits::Limit;
+use super::process::{Node, voters};
+use super::program::Call;
 use super::world::{MACHINES, Refusal, World, url};
 
 /// The rounds in which a start is refused, if it is: ten election timeouts.
-const REFUSAL_ROUNDS: u64 = 100;
+pub(super) const REFUSAL_ROUNDS: u64 = 100;
 /// The rounds within which each step of a remedy must work.
 pub(super) const STEP_ROUNDS: u64 = 600;
 
 impl World {
+    /// The faults have stopped, and the machines have settled. The *anchor* is a member of the cluster that is kept.
     pub(super) fn follow_remedies(&mut self) {
-        self.partition(&[]);
-        for at in 0..MACHINES {
-            if self.machines[at].is_capped {
-                self.set_cap(at, false);
-            }
-        }
-        self.wait(REFUSAL_ROUNDS, |_| false);
-        (0..MACHINES).for_each(|at| self.check_membership(at));
-        self.wait(REFUSAL_ROUNDS / 2, |_| false);
-        let Some((history, wanted)) = self.choose_cluster() else {
+        let wanted = self.switched_on();
+        let Some(anchor) = self.choose_cluster() else {
             return self.note(0, "has nothing to rescue");
         };
+        let history = self.label(anchor).expect("it serves");
+        let kept = self.node(anchor).expect("it serves").machine.state.words.clone();
+        for machine in &mut self.machines {
+            machine.refusal = None;
+        }
+        self.wait(REFUSAL_ROUNDS, |world| {
+            let is_clear = |at| world.follows(anchor, at) || world.refusal(at).is_some();
+            world.switched_on().into_iter().all(is_clear)
+        });
+        let mut missing = Vec::new();
+        for &at in &wanted {
+            let is_in_place = self.machines[at].directory.is_some()
+                && self.machines[at].directory == self.listed(anchor, at);
+            let (refusal, is_on) = (self.refusal(at), self.switched_on().contains(&at));
+            if is_in_place && self.is_sound(at) {
+                assert_eq!(refusal, None, "machine {at} is refused without a reason");
+            } else if !(is_in_place && self.follows(anchor, at)) {
+                assert!(
+                    !is_in_place || !is_on || refusal.is_some(),
+                    "machine {at} does not serve, and names no remedy (M21)"
+                );
+                missing.push((at, refusal.filter(|it| self.is_advice(history, at, it))));
+            }
+        }
         self.is_repairing = false; // from here on, nothing else changes the members
-        for at in (0..MACHINES).filter(|at| !wanted.contains(at)) {
-            self.stop(at);
-            self.machines[at].starts_at = u64::MAX;
+        for (at, _) in &missing {
+            self.switch_off(*at);
         }
-        for at in &wanted {
-            self.bring_back(history, *at);
+        if !missing.is_empty() {
+            self.settle();
         }
-        let is_whole = |world: &mut Self| wanted.iter().all(|at| world.serves(history, *at));
-        assert!(
-            self.wait(STEP_ROUNDS, is_whole),
-            "history {history} does not become healthy (M21)"
-        );
+        // The listed members come first, because a cluster that lacks one may lose its majority by an addition.
+        missing.sort_by_key(|(at, _)| self.listed(anchor, *at).is_none());
+        for (at, refusal) in missing {
+            self.bring_back(anchor, at, refusal);
+        }
+        assert_eq!(self.settle(), wanted, "history {history} does not become healthy (M21)");
         for node in wanted.iter().filter_map(|at| self.node(*at)) {
-            let mut acknowledged = self.histories[history].outputs.acknowledged.iter();
-            assert_eq!(
-                acknowledged.find(|it| !node.machine.state.words.contains(it)),
-                None,
-                "a remedy loses a write"
-            );
+            assert!(node.machine.state.words.starts_with(&kept), "a remedy loses a write (M21)");
         }
         self.note(0, "is healthy after the remedies");
     }
 
-    /// The largest cluster that has a leader, or else that of a rescue, and the machines that it is to have: first its
-    /// members, and then those that it has lost.
-    fn choose_cluster(&mut self) -> Option<(usize, Vec<usize>)> {
-        let leads_at_home =
-            |at: &usize| self.node(*at).is_some_and(|it| it.leads() && self.homes[&it.id] == *at);
-        let leaders = (0..MACHINES).filter(leads_at_home);
-        let history = match leaders.max_by_key(|at| self.history(*at).members().len()) {
-            Some(leader) => self.label(leader)?,
-            None => {
-                let mut survivors: Vec<_> =
-                    self.machines.iter().filter_map(|it| it.directory).collect();
-                survivors.retain(|it| self.histories[it.history].members().contains(&it.id));
-                survivors.into_iter().find_map(|it| self.rescue(it))?;
-                self.histories.len() - 1
-            }
-        };
-        let own = &self.histories[history];
-        let before = own.rescued_from.map(|it| self.histories[it].members()).unwrap_or_default();
-        let former = self.directories.iter().filter(|it| it.history == history).map(|it| it.id);
-        let mut wanted = Vec::new();
-        for at in own.members().into_iter().chain(before).chain(former).map(|id| self.homes[&id]) {
-            wanted.extend((!wanted.contains(&at)).then_some(at));
+    /// The leader of the largest cluster that serves, or else a rescued survivor.
+    fn choose_cluster(&mut self) -> Option<usize> {
+        // A member that has to give way may not have asked its peers yet.
+        self.yielded.clear();
+        for at in 0..MACHINES {
+            self.check_membership(at);
         }
-        Some((history, wanted))
+        if !self.yielded.is_empty() || self.serving.is_empty() {
+            self.serving = self.settle();
+        }
+        let leaders = self.serving.iter().filter_map(|at| self.leader_of(*at));
+        let at_home = |at: &usize| self.node(*at).is_some_and(|it| self.homes[&it.id] == *at);
+        let largest =
+            leaders.filter(at_home).max_by_key(|at| self.node(*at).map(|it| voters(it).len()));
+        largest.or_else(|| self.switched_on().into_iter().find_map(|at| self.rescue_as_told(at)))
+    }
+
+    /// Orders the rescue of a machine, and follows the refusals. Returns the machine that serves in the end.
+    fn rescue_as_told(&mut self, mut at: usize) -> Option<usize> {
+        for _ in 0..2 * MACHINES {
+            let own = self.machines[at].directory?;
+            let recovered = self.machines[at].volume.contents()?.recovered;
+            let has_joined = recovered.known_births().contains_key(&own.id);
+            if !has_joined || self.homes[&own.id] != at || !self.order_rescue(at) {
+                return None;
+            }
+            self.wait(REFUSAL_ROUNDS, |world| world.machines[at].attempt.is_none());
+            match self.machines[at].refusal.take() {
+                Some(Refusal { survivor: Some(survivor), .. }) => at = survivor,
+                Some(Refusal { remedy: Remedy::StopOthers, .. }) => {
+                    for other in (0..MACHINES).filter(|other| *other != at) {
+                        self.switch_off(other);
+                    }
+                }
+                Some(Refusal { remedy: Remedy::StartAsUsual, .. }) => {
+                    self.start_as_usual(own.history)
+                }
+                Some(Refusal { remedy: Remedy::SaveAndReplace, .. })
+                    if self.machines[at].volume.is_duplicate() =>
+                {
+                    return None;
+                }
+                _ => {}
+            }
+            if let Some(serving) =
+                self.settle().into_iter().find(|it| self.label(*it) == self.label(at))
+            {
+                return Some(serving);
+            }
+            // The next order counts only after an ordinary start.
+            self.restart(at);
+            self.start(at);
+            self.machines[at].volume.delete_rescue_marker();
+        }
+        panic!("no cluster serves, and machine {at} cannot be rescued (M21)");
+    }
+
+    /// Runs the members of a history only at their own addresses, and without a call that names another cluster.
+    fn start_as_usual(&mut self, history: usize) {
+        for at in self.switched_on() {
+            match self.machines[at].directory.filter(|own| own.history == history) {
+                Some(own) if self.homes[&own.id] != at => self.switch_off(at),
+                Some(_) => self.machines[at].call = Call::Restart,
+                None => {}
+            }
+        }
+    }
+
+    /// What a machine's program has last told the operator.
+    fn refusal(&self, at: usize) -> Option<Refusal> {
+        let quarantined = self.node(at).filter(|node| node.is_in_quarantine());
+        let Some(quarantine) = quarantined.and_then(|node| node.core.status().quarantined) else {
+            return self.machines[at].refusal.clone();
+        };
+        let remedy = quarantine.verdict.map_or(Remedy::Replace, |verdict| verdict.remedy());
+        Some(Refusal::new(remedy, &"it is in quarantine", self.label(at)))
+    }
+
+    /// Whether a refusal is about the cluster that is kept. If the machine's list is of another or an earlier one, the
+    /// operator corrects that first.
+    fn is_advice(&self, history: usize, at: usize, refusal: &Refusal) -> bool {
+        let is_empty = self.label(at).is_none();
+        let is_own_plan =
+            self.plan(at).is_some_and(|it| self.histories[history].is_founded_by(&it.founders));
+        assert!(
+            refusal.remedy != Remedy::Wait || self.is_repairing || is_empty && !is_own_plan,
+            "machine {at} is told to wait, and for nothing (M21)"
+        );
+        // A removed member's remedy is for its own URL, and not for that of a machine which has got its disk.
+        let is_misplaced = self.machines[at].directory.is_some_and(|it| self.homes[&it.id] != at);
+        refusal.remedy != Remedy::Wait
+            && !(refusal.is_removal && is_misplaced)
+            && !(is_empty && self.plan(at).is_none())
     }
 
     /// Makes the machine a member. Whatever it is told must work at once.
-    fn bring_back(&mut self, history: usize, at: usize) {
-        assert!(
-            self.wait(STEP_ROUNDS, |it| it.leader(history).is_some()),
-            "history {history} has no leader"
-        );
-        self.machines[at].refusal = None;
-        self.wait(REFUSAL_ROUNDS, |it| it.serves(history, at) || it.machines[at].refusal.is_some());
-        if self.is_in_place(history, at) {
-            return assert_eq!(
-                self.machines[at].refusal, None,
-                "machine {at} is refused without a reason"
-            );
-        }
-        let refusal = self.machines[at].refusal.take().filter(|Refusal { remedy, .. }| {
-            let awaits_founders = matches!(self.machines[at].call, Call::Found(plan)
-                if self.label(at).is_none() && !self.histories[history].is_founded_by(&self.plans[plan].founders));
-            assert!(*remedy != Remedy::Wait || awaits_founders, "machine {at} is told to wait, and for nothing");
-            *remedy != Remedy::Wait
-        });
+    pub(super) fn bring_back(&mut self, anchor: usize, at: usize, refusal: Option<Refusal>) {
         // Without a refusal, the machine has no program, or belongs to a cluster that the operator gives up.
-        let remedy = refusal.map(|refusal| refusal.remedy);
-        let Some(remedy) = remedy.or_else(|| self.start_as_joiner(history, at)) else { return };
+        let remedy = refusal.as_ref().map(|refusal| refusal.remedy);
+        let Some(remedy) = remedy.or_else(|| self.start_as_joiner(anchor, at)) else { return };
         self.trace(at, format_args!("is told to {remedy:?}"));
-        let listed = self.listed(history, at);
-        let own =
-            listed.map(|id| Directory { history, id }).filter(|it| self.directories.contains(it));
-        let is_unknown =
-            own.zip(refusal).is_some_and(|(own, refusal)| self.is_hidden_from(refusal, own));
-        match remedy {
-            Remedy::PutBack if own.is_some_and(|it| !self.verdicts.contains_key(&it)) => {
-                self.mount(at, own);
+        let listed = self.listed(anchor, at);
+        let own = listed.filter(|it| self.directories.contains(it));
+        if remedy == Remedy::PutBack && own.is_some() {
+            self.mount(at, own);
+            if self.is_sound(at) {
                 self.machines[at].call = Call::Restart;
+                self.restart(at);
                 return self.note(at, "gets its own disk back");
             }
+        } else if let Some(refusal) = &refusal {
+            self.check_advice(at, anchor, refusal);
+        }
+        let is_unknown = remedy == Remedy::Join
+            && own.zip(refusal).is_some_and(|(own, it)| self.is_hidden_from(&it, anchor, own));
+        if is_unknown {
+            self.excuse(at, Limit::PartialKnowledge);
+        }
+        match remedy {
             Remedy::Join if !is_unknown => self.note(at, "is told to join"),
             Remedy::Join | Remedy::Replace | Remedy::SaveAndReplace | Remedy::PutBack => {
-                assert!(
-                    listed.is_some()
-                        || remedy != Remedy::Replace
-                        || self.label(at) != Some(history),
-                    "no member at {at} can be removed (M21)"
-                );
-                if let Some(id) = listed {
-                    self.change(history, &Change::Remove(id), |it| {
-                        it.listed(history, at).is_none()
-                    });
+                if let Some(Directory { id, .. }) = listed {
+                    self.change(anchor, &Change::Remove(id), |it| it.listed(anchor, at).is_none());
                 }
                 self.note(at, "is replaced");
             }
             other => panic!("machine {at} cannot {other:?} (M21)"),
         }
-        self.mount(at, None);
-        self.machines[at].call = Call::Restart;
-        if self.listed(history, at).is_none() {
-            let added = self.invite(history, at);
-            self.change(history, &added, |it| it.listed(history, at).is_some());
+        if self.listed(anchor, at).is_none() {
+            let added = self.invite(self.label(anchor).expect("it serves"), at);
+            self.change(anchor, &added, |it| it.listed(anchor, at).is_some());
         }
-        let again = self.start_as_joiner(history, at);
+        let again = self.start_as_joiner(anchor, at);
         assert_eq!(again, None, "machine {at} has followed {remedy:?}, and is refused again (M21)");
     }
 
     /// Whether the source of a refusal could not know that this `listed` member has run. These are the three limits of
     /// M21.
-    fn is_hidden_from(&self, refusal: Refusal, listed: Directory) -> bool {
-        let own = &self.histories[listed.history];
-        let follows_removal = refusal.is_removal && own.invited.contains(&listed.id);
-        let has_published = own.cluster.members.keys().any(|holder| own.knows(*holder, listed.id));
+    fn is_hidden_from(&self, refusal: &Refusal, anchor: usize, listed: Directory) -> bool {
+        let follows_removal =
+            refusal.is_removal && self.histories[listed.history].invited.contains(&listed.id);
         let is_foreign = refusal.source.is_some_and(|source| source != listed.history);
-        follows_removal || !has_published || is_foreign
+        follows_removal || !has_run(&self.members_of(anchor), listed.id) || is_foreign
     }
 
-    /// Starts the machine with an empty directory as `existing`, and returns the remedy if that is refused.
-    fn start_as_joiner(&mut self, history: usize, at: usize) -> Option<Remedy> {
+    /// Starts the machine with an empty directory as a joiner, and returns the remedy if that is refused.
+    fn start_as_joiner(&mut self, anchor: usize, at: usize) -> Option<Remedy> {
         self.mount(at, None);
-        self.machines[at].call = Call::Restart;
-        let Some(id) = self.listed(history, at) else { return Some(Remedy::Join) };
-        let reporter = |it: &Self| {
-            let mut nodes = (0..MACHINES)
-                .filter(|other| it.label(*other) == Some(history))
-                .filter_map(|at| it.node(at));
-            let committed = it.histories[history].cluster.witness.committed();
-            nodes.find(|node| node.applied().index == committed).map(Node::reported_members)
-        };
-        assert!(
-            self.wait(STEP_ROUNDS, |it| reporter(it).is_some()),
-            "history {history} does not answer"
-        );
-        let (cluster, mut disk) = (reporter(self)?, MemDisk::default());
+        let Some(listed) = self.listed(anchor, at) else { return Some(Remedy::Join) };
         // A leader remembers a directory that was wiped before it had published its id.
-        if self.histories[history].has_directory(id) && !has_run(&cluster, id) {
+        if self.directories.contains(&listed) && !has_run(&self.members_of(anchor), listed.id) {
             return Some(Remedy::Replace);
         }
-        match boot(&mut disk.store, &disk.snapshots, &Boot::Join { id, cluster }) {
-            Ok(recovered) => self.launch_new(at, history, disk, &recovered),
-            Err(error) => return Some(error.remedy().expect("a remedy")),
-        }
-        assert!(
-            self.wait(STEP_ROUNDS, |it| it.serves(history, at)),
-            "machine {at} does not catch up"
-        );
-        None
-    }
-
-    /// Does for an empty machine what a member does that it asks for a replacement: one change in each call.
-    pub(super) fn repair(&mut self, at: usize) -> Option<()> {
-        let leader = (0..MACHINES).find(|it| self.answering(at, *it).is_some_and(Node::leads))?;
-        let (history, node) = (self.label(leader)?, self.node(leader)?);
-        let (cluster, own) = (node.reported_members(), &self.histories[history]);
-        let is_on_list = own.cluster.members.keys().any(|id| self.homes[id] == at);
-        let all_have_run = cluster.members().all(|it| own.has_directory(it.id));
-        if self.label(at).is_some() || !is_on_list || !all_have_run || !self.may_grow(history) {
-            return None;
-        }
-        let change = match cluster.member_by_peer_url(&url(at)) {
-            Some(old) if has_run(&cluster, old.id) => {
-                let runs =
-                    |it: &Member| it.id == node.id || node.process.links.contains_key(&it.id);
-                let plan = Replacement::plan(&cluster, &url(at), true, runs, 1).ok()?;
-                self.note(at, "repairs itself");
-                Change::Remove(plan.old)
-            }
-            Some(_) => return None,
-            None => {
-                self.stop(at);
-                self.machines[at].call = Call::Join(leader);
-                self.invite(history, at)
-            }
+        self.machines[at].call = self.join_call(anchor);
+        self.restart(at);
+        let has_ended = |world: &mut Self| {
+            world.follows(anchor, at)
+                || world.refusal(at).is_some_and(|refusal| refusal.remedy != Remedy::Wait)
         };
-        self.propose_change(leader, change)
+        assert!(self.wait(STEP_ROUNDS, has_ended), "machine {at} does not catch up (M21)");
+        let refusal = self.refusal(at).filter(|_| !self.follows(anchor, at))?;
+        self.switch_off(at);
+        Some(refusal.remedy)
     }
 
     pub(super) fn invite(&mut self, history: usize, at: usize) -> Change {
@@ -229,51 +247,36 @@ impl World {
 
     pub(super) fn change(
         &mut self,
-        history: usize,
+        anchor: usize,
         change: &Change,
         is_done: impl Fn(&Self) -> bool,
     ) {
-        let is_done = |world: &mut Self| {
-            if let Some(leader) =
-                world.leader(history).filter(|_| world.round.is_multiple_of(10) && !is_done(world))
-            {
-                world.propose_change(leader, change.clone());
+        for _ in 0..STEP_ROUNDS / 10 {
+            if let Some(leader) = self.leader_of(anchor) {
+                self.propose_change(leader, change.clone());
             }
-            is_done(world)
-        };
-        assert!(self.wait(STEP_ROUNDS, is_done), "{change:?} does not succeed (M21)");
-    }
-
-    pub(super) fn wait(&mut self, rounds: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
-        (0..rounds).any(|_| {
-            is_done(self) || {
-                self.run_round();
-                false
+            if self.wait(10, |world| is_done(world)) {
+                return;
             }
-        })
+        }
+        panic!("{change:?} does not succeed (M21)");
     }
 
-    fn leader(&self, history: usize) -> Option<usize> {
-        (0..MACHINES)
-            .find(|at| self.label(*at) == Some(history) && self.node(*at).is_some_and(Node::leads))
+    fn members_of(&self, anchor: usize) -> Cluster {
+        self.node(anchor).expect("a remedy has ended the cluster (M21)").reported_members()
     }
 
-    /// The committed member at the machine's URL.
-    fn listed(&self, history: usize, at: usize) -> Option<u64> {
-        self.histories[history].members().into_iter().find(|id| self.homes[id] == at)
+    /// The member that `anchor` lists at the machine's URL.
+    fn listed(&self, anchor: usize, at: usize) -> Option<Directory> {
+        let id = self.members_of(anchor).member_by_peer_url(&url(at))?.id;
+        Some(Directory { history: self.label(anchor)?, id })
     }
 
-    fn is_in_place(&self, history: usize, at: usize) -> bool {
-        let own = self.listed(history, at).map(|id| Directory { history, id });
-        own.is_some_and(|own| {
-            self.machines[at].directory == Some(own) && !self.verdicts.contains_key(&own)
-        })
-    }
-
-    fn serves(&self, history: usize, at: usize) -> bool {
-        let committed = self.histories[history].cluster.witness.committed();
-        let is_current =
-            |node: &Node| node.core.vitals().leader != 0 && node.applied().index == committed;
-        self.is_in_place(history, at) && self.node(at).is_some_and(is_current)
+    /// Whether a machine is a voter that has the leader and the state of `anchor`.
+    fn follows(&self, anchor: usize, at: usize) -> bool {
+        let state = |node: &Node| (node.machine.state.digest, voters(node));
+        self.leader_of(at).is_some_and(|leader| Some(leader) == self.leader_of(anchor))
+            && self.node(at).is_some_and(|node| voters(node).contains(&node.id))
+            && self.node(at).map(state) == self.node(anchor).map(state)
     }
 }

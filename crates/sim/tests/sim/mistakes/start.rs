@@ -1,90 +1,161 @@
-//! The start of a machine's program, as `NodeSetup` does it, under the shipped admission (M13).
+//! Runs the shipped [`Start`] on a machine, step by step, and records what it has made of the directory.
 
-use oarlock_core::StateMachine;
-use oarlock_core::bootstrap::{
-    Admission, Answer, Boot, BootError, Decision, Recovered, Remedy, boot, found_from_backup,
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use oarlock_admission::network::BoxFuture;
+use oarlock_admission::setup::{
+    Damage, Goal, Intent, JoinHandler, JoinRules, Recheck, SetupError, Start, Started,
+    supported_levels,
 };
-use oarlock_core::driver::admission::supported_levels;
-use oarlock_logstore::SnapshotId;
-use oarlock_membership::{Cluster, Levels};
-use oarlock_sim::harness::{Error, MemDisk, Member, Words};
-use oarlock_wire::levels::HISTORY;
+use oarlock_core::StartError;
+use oarlock_core::bootstrap::{Admission, Answer, BootError, Remedy, Unwelcome};
+use oarlock_logstore::LogStore;
+use oarlock_membership::Levels;
+use oarlock_sim::harness::{Options, Words};
+use oarlock_wire::Window;
 
 use super::history::{Directory, History, Origin};
+use super::limits::Limit;
 use super::process::Process;
-use super::world::{Refusal, World, url};
+use super::program::{CAP, Call, Program, backup};
+use super::queries::poll;
+use super::volume::{Contents, Volume};
+use super::world::{Refusal, World, machine_at, url};
 
-/// The rounds for which a sole founder listens, unless it skips that.
-const FOUNDING_DELAY: u64 = 10;
 /// The rounds after which a program that was refused is started again.
 pub(super) const RESTART_DELAY: u64 = 20;
 const CACHE_BYTES: u64 = 1 << 20;
 
-/// The start call of a machine's program. Each call restarts a member that has a directory.
-#[derive(Clone, Copy, Default)]
-pub(super) enum Call {
-    #[default]
-    Restart,
-    /// Founds by the plan with this number.
-    Found(usize),
-    /// Joins through this machine.
-    Join(usize),
-}
-
-/// The arguments of a founding or a restore.
-#[derive(Clone)]
-pub(super) struct Plan {
-    pub(super) founders: Cluster,
-    pub(super) origin: Origin,
-}
-
-/// A founder that waits for its admission.
-pub(super) struct Survey {
-    admission: Admission,
-    listens_until: u64,
-    pub(super) is_dialled: bool,
-    /// Whether it tells other founders its plan.
-    is_announced: bool,
-}
-
-fn backup() -> Words {
-    let mut words = Words::default();
-    words.restore(SnapshotId { index: 1, term: 1 }, &mut &b"backup"[..]).expect("text");
-    words
+/// A start that is under way.
+pub(super) struct Attempt {
+    future: BoxFuture<'static, Result<Started, SetupError>>,
+    /// Set by the future, which then pauses until the world has cleared it.
+    has_stepped: Rc<Cell<bool>>,
+    intent: Intent,
+    /// The volume at the beginning, if the start may rescue its member or set it aside.
+    before: Option<Volume>,
+    /// The history that has last listed this machine, by the ids of the cluster and the member.
+    pub(super) listed_in: BTreeMap<(u64, u64), usize>,
+    /// The history of the last member that has dialled it.
+    pub(super) dialled_by: Option<usize>,
+    pub(super) has_changed_cluster: bool,
 }
 
 impl World {
+    /// Begins or continues the start of a machine's program, until that has to wait.
     pub(super) fn start(&mut self, at: usize) {
         let machine = &self.machines[at];
-        match (machine.directory, machine.call) {
-            _ if self.node(at).is_some() || self.round < machine.starts_at => {}
-            (Some(directory), _) if self.duplicates.contains(&directory) => {
-                self.machines[at].refusal =
-                    Some(Refusal::new(Remedy::SaveAndReplace, self.label(at)));
+        if self.node(at).is_some() || self.round < machine.starts_at {
+            return;
+        }
+        if machine.attempt.is_none() {
+            if machine.directory.is_none() && matches!(machine.call, Call::Restart) {
+                return;
             }
-            (Some(directory), _) => match self.verdicts.get(&directory) {
-                Some(verdict) => {
-                    self.machines[at].refusal =
-                        Some(Refusal::new(verdict.remedy(), self.label(at)));
+            self.machines[at].attempt = Some(self.begin(at));
+        }
+        while let Some(attempt) = &self.machines[at].attempt {
+            if self.would_go_unnoticed(at, attempt.intent.goal) {
+                self.excuse(at, Limit::UnknownDirectory);
+                return self.exit(at);
+            }
+            let attempt = self.machines[at].attempt.as_mut().expect("it is under way");
+            match poll(&mut attempt.future) {
+                Poll::Ready(Ok(started)) => self.launch(at, started),
+                Poll::Ready(Err(error)) => self.refused(at, &error),
+                Poll::Pending if attempt.has_stepped.take() => self.after_step(at),
+                Poll::Pending => {
+                    if !self.carry_queries(at) {
+                        return;
+                    }
                 }
-                None => self.restart(at, directory),
-            },
-            (None, Call::Found(plan)) => self.found(at, &self.plans[plan].clone()),
-            (None, Call::Join(contact)) => _ = self.join(at, contact),
-            _ => {}
+            }
         }
     }
 
-    fn ask(&self, from: usize, to: usize) -> Answer {
-        let waiting = self.machines[to]
-            .survey
-            .as_ref()
-            .filter(|it| it.is_announced && self.reaches(from, to));
-        match (self.answering(from, to), waiting.and_then(|it| it.admission.planned())) {
-            (Some(node), _) => Answer::Member(node.reported_members()),
-            (None, Some((_, planned))) => Answer::Planned(planned.clone()),
-            (None, None) => Answer::Silent,
+    fn begin(&mut self, at: usize) -> Attempt {
+        let intent = self.intent(at);
+        self.trace(at, format_args!("begins a start: {:?}", intent.goal));
+        let machine = &mut self.machines[at];
+        let volume = &machine.volume;
+        let mut program = Program {
+            disk: if machine.is_unwritable { volume.unwritable_disk() } else { volume.disk() },
+            backup: (intent.goal == Goal::Restore).then(backup),
+        };
+        let may_lose = machine.rescue.take().is_some() || intent.repairs;
+        let has_stepped = Rc::new(Cell::new(false));
+        let (sockets, pause) = (Rc::clone(&machine.sockets), Rc::clone(&has_stepped));
+        let (given, fault) = (intent.clone(), machine.fault.take());
+        let future = Box::pin(async move {
+            let mut start = Start::new(given, &mut program, &*sockets, &*sockets);
+            if let Some((fault, reason)) = fault {
+                let (text, cause) = (reason.to_string(), SetupError::Unwelcome(reason).into());
+                start.report(Damage { fault, text, cause });
+            }
+            loop {
+                if let Some(started) = start.step().await? {
+                    return Ok(started);
+                }
+                pause.set(true);
+                poll_fn(|_| if pause.get() { Poll::Pending } else { Poll::Ready(()) }).await;
+            }
+        });
+        Attempt {
+            future,
+            has_stepped,
+            intent,
+            before: (may_lose && machine.directory.is_some()).then(|| volume.copy()),
+            listed_in: BTreeMap::new(),
+            dialled_by: None,
+            has_changed_cluster: false,
         }
+    }
+
+    fn after_step(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        let attempt = machine.attempt.as_mut().expect("it is under way");
+        let is_moved = |old: &mut Volume| machine.volume.has_set_aside() && !old.has_set_aside();
+        if let Some(old) = attempt.before.take_if(is_moved) {
+            self.note(at, "sets its data aside");
+            self.check_repair(at, &old);
+            let machine = &mut self.machines[at];
+            machine.volume.before_damage = None;
+            self.shelf.insert(machine.directory.take().expect("it had data"), old);
+        }
+        let steps = &mut self.machines[at].killed_after;
+        if *steps == Some(0) {
+            *steps = None;
+            self.note(at, "is killed between two steps");
+            self.stop(at);
+        } else if let Some(steps) = steps {
+            *steps -= 1;
+        }
+    }
+
+    /// Ends a machine's start, however far it has come. A member that it has written gets its history.
+    pub(super) fn end_attempt(&mut self, at: usize) -> Option<Intent> {
+        let mut attempt = self.machines[at].attempt.take()?;
+        let (goal, old) = (attempt.intent.goal, self.machines[at].directory);
+        if (old.is_none() || matches!(goal, Goal::Rescue(_)))
+            && let Some(new) = self.machines[at].volume.contents()
+        {
+            let history = match old.zip(attempt.before.take()) {
+                Some((old, before)) => self.rescued(at, goal, old, before, &new),
+                None if new.recovered.last_index == 0 => Some(self.joined(at, &attempt, &new)),
+                None => Some(self.founded(at, &attempt)),
+            };
+            if let Some(history) = history {
+                let directory = Directory { history, id: new.recovered.id };
+                self.histories[history].add(directory.id);
+                self.directories.push(directory);
+                self.machines[at].directory = Some(directory);
+            }
+        }
+        Some(attempt.intent)
     }
 
     /// Whether machine `to` answers machine `from`, and has on its disk that the member `id` has run.
@@ -92,176 +163,197 @@ impl World {
         self.answering(from, to).is_some_and(|node| self.history(to).knows(node.id, id))
     }
 
-    fn found(&mut self, at: usize, plan: &Plan) {
-        let id = plan.founders.member_by_peer_url(&url(at)).expect("a founder").id;
-        let others: Vec<_> =
-            plan.founders.members().map(|it| self.homes[&it.id]).filter(|it| *it != at).collect();
-        let mut survey = self.machines[at].survey.take().unwrap_or_else(|| Survey {
-            admission: match plan.origin {
-                Origin::Restored => {
-                    Admission::restore(id, &plan.founders, &mut backup()).expect("a backup")
-                }
-                _ => Admission::found(id, &plan.founders),
-            },
-            listens_until: self.round
-                + if others.is_empty() && self.random.coin() { FOUNDING_DELAY } else { 0 },
-            is_dialled: false,
-            is_announced: false,
-        });
-        let cluster = survey.admission.planned().expect("a founder").1.clone();
-        let Some(history) = self.history_to_found(id, &cluster) else {
-            self.machines[at].starts_at = self.round + RESTART_DELAY;
-            return;
-        };
-        let is_expected = others.is_empty() && survey.is_dialled;
-        let mut answers: Vec<_> = others.iter().map(|to| self.ask(at, *to)).collect();
-        answers.extend(is_expected.then_some(Answer::Remembers));
-        answers.extend((self.round < survey.listens_until).then_some(Answer::Pending));
-        match survey.admission.decide(&answers) {
-            Ok(Decision::Start) => {
-                let is_known = is_expected || others.iter().any(|to| self.remembers(at, *to, id));
-                assert!(!is_known, "machine {at} founds beside a survivor that knows it (M13)");
-                self.bootstrap(at, Directory { history, id }, plan, &cluster);
-            }
-            Ok(_) => {
-                self.machines[at].survey =
-                    Some(Survey { is_announced: !others.is_empty(), ..survey });
-                self.machines[at].starts_at = self.round + 3;
-            }
-            Err(reason) => {
-                let is_first_call =
-                    self.plans.len() == 1 && self.histories.len() <= 1 && history == 0;
-                assert!(!is_first_call, "machine {at} is refused at the first founding: {reason}");
-                self.note(at, "is refused as a founder");
-                let decides = |answer: &Answer| {
-                    survey.admission.clone().decide(std::slice::from_ref(answer)).as_ref()
-                        == Err(&reason)
-                };
-                let peer = others.iter().zip(&answers).find(|(_, answer)| decides(answer));
-                let source = peer.and_then(|(peer, _)| self.label(*peer));
-                self.machines[at].refusal = Some(Refusal::unwelcome(&reason, source));
-                self.machines[at].starts_at = self.round + RESTART_DELAY;
-            }
-        }
-    }
-
-    fn bootstrap(&mut self, at: usize, directory: Directory, plan: &Plan, cluster: &Cluster) {
-        let (mut disk, mut new) = (MemDisk::default(), History::new(plan.origin, cluster.clone()));
-        let booted = if plan.origin == Origin::Restored {
-            self.note(at, "is restored");
-            new.cluster.witness.found_from_backup(cluster);
-            found_from_backup(
-                &mut disk.store,
-                &disk.snapshots,
-                directory.id,
-                &plan.founders,
-                &mut backup(),
-            )
-        } else {
-            new.cluster.found(cluster);
-            boot(
-                &mut disk.store,
-                &disk.snapshots,
-                &Boot::New { id: directory.id, cluster: cluster.clone() },
-            )
-        };
-        if directory.history == self.histories.len() {
-            if self.histories.iter().any(|earlier| earlier.founders.id() == cluster.id()) {
+    fn founded(&mut self, at: usize, attempt: &Attempt) -> usize {
+        let plan = self.plan(at).expect("only a founder has entries at first");
+        let (id, origin, founders) = (plan.id_at(at), plan.origin, plan.founders.clone());
+        let others = self.contacts(at);
+        let is_expected = others.is_empty() && attempt.dialled_by.is_some();
+        let is_known = is_expected || others.iter().any(|to| self.remembers(at, *to, id));
+        assert!(!is_known, "machine {at} founds beside a survivor that knows it (M13)");
+        let history = self.history_to_found(id, &founders).expect("the operator has allowed it");
+        if history == self.histories.len() {
+            if self.histories.iter().any(|earlier| earlier.founders.id() == founders.id()) {
                 self.note(at, "begins a second history from the same call");
+                self.excuse(at, Limit::SecondBootstrap);
+            }
+            let mut new = History::new(origin, founders.clone());
+            if origin == Origin::Restored {
+                self.note(at, "is restored");
+                new.cluster.witness.found_from_backup(&founders);
+            } else {
+                new.cluster.found(&founders);
             }
             self.histories.push(new);
         }
-        self.launch_new(at, directory.history, disk, &booted.expect("an empty directory"));
+        history
     }
 
-    fn join(&mut self, at: usize, contact: usize) -> Option<()> {
-        let (node, history) = (self.answering(at, contact)?, self.history(contact));
-        let id = node.core.cluster().member_by_peer_url(&url(at))?.id;
-        // A wiped member passes a peer that never learned its directory's id, so the operator avoids that.
-        let is_new = history.invited.contains(&id) && !history.has_directory(id);
-        if !is_new && !history.knows(node.id, id) {
-            return None;
-        }
-        let (mut disk, how) =
-            (MemDisk::default(), Boot::Join { id, cluster: node.reported_members() });
-        let booted = boot(&mut disk.store, &disk.snapshots, &how);
-        assert_eq!(booted.is_ok(), is_new, "machine {at} must join once (M1)");
-        let situation =
-            if history.origin == Origin::Rescued { "joins after a rescue" } else { "joins" };
-        self.machines[at].starts_at = self.round + RESTART_DELAY;
-        self.machines[at].refusal =
-            booted.as_ref().err().and_then(|error| Refusal::of_boot(error, self.label(contact)));
-        self.launch_new(at, self.label(contact)?, disk, &booted.ok()?);
-        self.note(at, situation);
-        Some(())
+    fn joined(&mut self, at: usize, attempt: &Attempt, new: &Contents) -> usize {
+        let id = new.recovered.id;
+        let history = attempt.listed_in[&(new.recovered.cluster.id(), id)];
+        assert!(!self.histories[history].has_directory(id), "machine {at} joins twice (M1)");
+        let is_rescued = self.histories[history].origin == Origin::Rescued;
+        self.note(at, if is_rescued { "joins after a rescue" } else { "joins" });
+        history
     }
 
-    fn restart(&mut self, at: usize, Directory { history, id }: Directory) {
-        self.machines[at].starts_at = self.round + RESTART_DELAY;
-        let cluster = &mut self.histories[history].cluster;
-        let (mut disk, is_removed) =
-            (cluster.members[&id].host.clone(), cluster.witness.was_removed(id));
-        let recovered = match cluster.boot(id, &mut disk.store, &disk.snapshots, &Boot::Restart) {
-            Err(Error::Boot(error @ BootError::Removed { .. })) if is_removed => {
-                return self.machines[at].refusal = Refusal::of_boot(&error, Some(history));
-            }
-            booted => booted.unwrap_or_else(|error| panic!("machine {at} does not start: {error}")),
-        };
-        if let Call::Join(contact) = self.machines[at].call {
-            let is_foreign = self.label(contact) != Some(history);
-            let mut admission = Admission::rejoin(&recovered, &[url(at)], &[url(contact)]);
-            if let Err(reason) = admission.decide(&[self.ask(at, contact)]) {
-                assert!(
-                    is_foreign || is_removed,
-                    "machine {at} cannot rejoin its own history: {reason}"
-                );
-                self.note(at, "is refused as a joiner");
-                return self.mount(at, None);
-            }
-            let is_odd = is_foreign && self.was_always_alone(at) && self.remembers(at, contact, id);
-            assert!(!is_odd, "machine {at} joins as a cluster of its own (M13)");
-        }
-        self.launch(at, history, &recovered);
-    }
-
-    /// Starts the member of a directory that a boot has just made.
-    pub(super) fn launch_new(
+    /// The new history, if the start has made a rescue. The directory as it was `before` goes to the shelf.
+    fn rescued(
         &mut self,
         at: usize,
-        history: usize,
-        disk: MemDisk,
-        recovered: &Recovered,
-    ) {
-        let directory = Directory { history, id: recovered.id };
-        self.histories[history].cluster.members.insert(directory.id, Member::new(disk));
-        self.directories.push(directory);
-        self.machines[at].directory = Some(directory);
-        self.launch(at, history, recovered);
+        goal: Goal,
+        source: Directory,
+        before: Volume,
+        now: &Contents,
+    ) -> Option<usize> {
+        let then = before.contents()?.recovered;
+        if then.rescue_epoch == now.recovered.rescue_epoch {
+            return None;
+        }
+        self.note(at, "is rescued");
+        if matches!(goal, Goal::Rescue(rescue) if rescue.asks) {
+            self.check_rescue(at, &before, &now.words);
+        }
+        let old = &self.histories[source.history];
+        let mut new = History::new(Origin::Rescued, old.founders.clone());
+        (new.rescued_from, new.is_reverted) = (Some(source.history), old.is_reverted);
+        new.outputs.acknowledged = &old.outputs.acknowledged & &now.words;
+        if !old.is_reverted {
+            let (cluster, commit) = (now.recovered.cluster.id(), then.hard_state.commit);
+            new.cluster.witness = old.cluster.witness.clone();
+            new.cluster.witness.rescued(source.id, cluster, &now.entries, Some(commit));
+        }
+        self.histories.push(new);
+        self.shelf.insert(source, before);
+        Some(self.histories.len() - 1)
     }
 
-    fn launch(&mut self, at: usize, history: usize, recovered: &Recovered) {
-        let History { cluster, outputs, .. } = &mut self.histories[history];
-        let config = self.config.clone().seed(self.random.next());
-        let mut options = cluster.members[&recovered.id].host.options(
-            Process::new(recovered),
-            config,
-            CACHE_BYTES,
-        );
-        (options.reads, options.compacts_in_background) = (supported_levels(0), true);
-        if self.machines[at].is_capped {
-            options.config = options.config.max_levels(Levels::new(HISTORY - 1, 0));
+    fn refused(&mut self, at: usize, error: &SetupError) {
+        self.trace(at, format_args!("is refused: {error}"));
+        let machine = &self.machines[at];
+        let attempt = machine.attempt.as_ref().expect("it is under way");
+        let (goal, has_changed_cluster) = (attempt.intent.goal, attempt.has_changed_cluster);
+        let mut refusal = match error {
+            SetupError::Unwelcome(reason) => {
+                Some(Refusal::unwelcome(reason, self.objector(at, reason).or(attempt.dialled_by)))
+            }
+            SetupError::Start(StartError::Duplicate { .. }) => {
+                Some(Refusal::new(Remedy::SaveAndReplace, error, self.label(at)))
+            }
+            _ => error.remedy().map(|remedy| Refusal::new(remedy, error, self.label(at))),
+        };
+        match (error, &mut refusal) {
+            (SetupError::NothingToRescue { .. }, _) => {}
+            (_, None) => {
+                assert!(machine.is_unwritable, "machine {at} has no remedy (M21): {error}");
+                assert!(
+                    !has_changed_cluster,
+                    "machine {at} has changed the cluster, and then fails locally (M23): {error}"
+                );
+                self.note(at, "fails locally");
+            }
+            (SetupError::Boot { source, .. }, Some(refusal)) => {
+                refusal.is_removal = matches!(**source, BootError::Removed { .. });
+            }
+            (SetupError::SurvivorAhead { url }, Some(refusal)) => {
+                refusal.survivor = Some(machine_at(url));
+                self.check_recommendation(at, machine_at(url));
+            }
+            (SetupError::RescuedElsewhere { url }, Some(refusal)) => {
+                refusal.survivor = Some(machine_at(url));
+            }
+            _ => {}
         }
+        if refusal.is_some() && !matches!(goal, Goal::Rescue(_)) {
+            self.check_refusal(at, error);
+        }
+        self.exit(at);
+        self.machines[at].refusal = refusal;
+    }
+
+    /// Checks that something is wrong with a member that is refused.
+    fn check_refusal(&mut self, at: usize, error: &SetupError) {
+        let is_objection = matches!(error, SetupError::Unwelcome(_));
+        if let Some(own) = self.machines[at].directory {
+            let is_foreign = |to: &usize| self.label(*to).is_some_and(|it| it != own.history);
+            let has_stranger = is_objection && self.contacts(at).iter().any(is_foreign);
+            assert!(
+                has_stranger || !self.is_sound(at) || self.history(at).was_removed(own.id),
+                "machine {at} cannot restart in its own history: {error}"
+            );
+        } else if is_objection && self.plan(at).is_some() {
+            let has_run = self.directories.iter().any(|it| self.homes[&it.id] == at);
+            let is_removed = |history: &History| history.was_removed(self.plans[0].id_at(at));
+            assert!(
+                self.plans.len() > 1 || has_run || self.histories.iter().any(is_removed),
+                "machine {at} is refused at the first founding: {error}"
+            );
+            self.note(at, "is refused as a founder");
+        }
+    }
+
+    /// The history of the contact whose answer alone leads to this objection.
+    fn objector(&self, at: usize, reason: &Unwelcome) -> Option<usize> {
+        let admission = match self.machines[at].volume.contents() {
+            Some(contents) => Admission::rejoin(&contents.recovered, &[url(at)], &[]),
+            None => self.plan(at).map(|plan| Admission::found(plan.id_at(at), &plan.founders))?,
+        };
+        let objects = |to: &usize| {
+            let answer = self.answering(at, *to).map(|it| Answer::Member(it.reported_members()));
+            admission.clone().decide(answer.as_slice()).as_ref() == Err(reason)
+        };
+        self.label(self.contacts(at).into_iter().find(objects)?)
+    }
+
+    fn launch(&mut self, at: usize, Started { log, recovered, is_replacement, .. }: Started) {
+        let intent = self.end_attempt(at).expect("it was under way");
+        let history = self.label(at).expect("a start leaves a member");
+        if is_replacement {
+            self.note(at, "repairs itself");
+        }
+        let mut contacts = self.contacts(at);
+        let markers = self.machines[at].volume.disk().markers();
+        markers.end_repair().expect("a working disk");
+        let mut rules = JoinRules::default();
+        if intent.repairs {
+            (rules.replaces, rules.repairs) = (true, true);
+            rules.listed.extend(contacts.iter().copied().map(url));
+        }
+        rules.listed.extend(markers.former_urls().expect("a working disk"));
+
+        contacts.retain(|to| self.answering(at, *to).is_some());
+        let objects =
+            |to: &usize| self.label(*to) != Some(history) && self.remembers(at, *to, recovered.id);
+        let is_odd = intent.recheck != Recheck::Never
+            && self.was_always_alone(at)
+            && !contacts.is_empty()
+            && contacts.iter().all(objects);
+        assert!(!is_odd, "machine {at} joins as a cluster of its own (M13)");
+
+        let handler = JoinHandler::new(rules, &intent, &recovered, log.reader());
+        let cap = if self.machines[at].is_capped { CAP } else { Levels::ALL };
+        let options = Options {
+            snapshots: log.snapshots(),
+            store: log,
+            machine: Words::default(),
+            process: Process::new(&recovered, handler),
+            config: self.config.clone().seed(self.random.next()).max_levels(cap),
+            reads: supported_levels(0),
+            cache_bytes: CACHE_BYTES,
+            data_index: None,
+            compacts_in_background: true,
+        };
+        let History { cluster, outputs, .. } = &mut self.histories[history];
         cluster
-            .start(recovered, options, outputs)
+            .start(&recovered, options, outputs)
             .unwrap_or_else(|error| panic!("machine {at}: {error}"));
-        self.trace(
-            at,
-            format_args!(
-                "starts in cluster {:x}: {:?}",
-                recovered.cluster.id(),
-                recovered.history()
-            ),
-        );
-        self.act(at, |_, _| Ok(()));
+        self.trace(at, format_args!("starts with {:?}", recovered.history()));
+        // The driver takes its first sequence number from the clock, so that an old copy repeats none (O22).
+        self.calls += 1;
+        let base = self.calls * Window::SPAN;
+        self.act(at, |node, _| {
+            node.begin_sequence_at(base);
+            Ok(())
+        });
     }
 }

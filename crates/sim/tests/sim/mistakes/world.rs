@@ -1,29 +1,49 @@
 //! The machines, and the rounds of one tick in which they work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::take;
+use std::fmt::Display;
+use std::mem::{replace, take};
+use std::rc::Rc;
 
-use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome, Verdict};
+use oarlock_admission::setup::{DataFault, Rescue};
+use oarlock_core::bootstrap::{Remedy, Unwelcome};
 use oarlock_core::util::random::Random;
 use oarlock_core::{Config, NodeError};
 use oarlock_sim::harness::{Error, Transmission};
+use oarlock_wal::testing::Unsynced;
 
 use super::history::{Directory, History};
 use super::process::{self, Context, Node};
-use super::start::{Call, Plan, Survey};
+use super::program::{Call, Kind, Plan};
+use super::queries::{Answering, Slot, Sockets, TICK};
+use super::remedies::REFUSAL_ROUNDS;
+use super::sequence::Age;
+use super::start::{Attempt, RESTART_DELAY};
+use super::volume::Volume;
 
+/// The round in which a machine starts that the operator has switched off.
+pub(super) const OFF: u64 = u64::MAX;
 pub(super) const MACHINES: usize = 6;
 /// The rounds in which the operator acts.
 const ROUNDS: u64 = 200;
 /// The chances of each disk, apply loop and connection to work in a round.
 const STEPS_PER_ROUND: usize = 4;
 
-#[derive(Default)]
 pub(super) struct Machine {
+    pub(super) volume: Volume,
     /// `None` for an empty disk. A directory that no machine has lies on a shelf, and may come back.
     pub(super) directory: Option<Directory>,
     pub(super) call: Call,
-    pub(super) survey: Option<Survey>,
+    /// An order for the next start only.
+    pub(super) rescue: Option<Rescue>,
+    /// What has ended the server's last run, if it is to repair that.
+    pub(super) fault: Option<(DataFault, Unwelcome)>,
+    pub(super) attempt: Option<Attempt>,
+    /// The steps of a start that remain before the last one.
+    pub(super) killed_after: Option<u64>,
+    pub(super) is_unwritable: bool,
+    pub(super) sockets: Rc<Sockets>,
+    pub(super) answers: Vec<Answering>,
     /// Its last refusal.
     pub(super) refusal: Option<Refusal>,
     /// The first round in which the program is started again.
@@ -36,8 +56,33 @@ pub(super) struct Machine {
     pub(super) inbox: VecDeque<(usize, Transmission)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+impl Machine {
+    fn new(kind: Kind) -> Self {
+        Self {
+            volume: Volume::new(kind),
+            directory: None,
+            call: Call::Restart,
+            rescue: None,
+            fault: None,
+            attempt: None,
+            killed_after: None,
+            is_unwritable: false,
+            sockets: Rc::default(),
+            answers: Vec::new(),
+            refusal: None,
+            starts_at: 0,
+            is_capped: false,
+            side: false,
+            inbox: VecDeque::new(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
+    pub(super) text: String,
+    /// The machine that is to be rescued instead.
+    pub(super) survivor: Option<usize>,
     pub(super) remedy: Remedy,
     /// The history of the directory on which the refusal rests: a peer's, or the machine's own. `None` if no single
     /// directory decides.
@@ -47,24 +92,13 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    pub(super) const fn new(remedy: Remedy, source: Option<usize>) -> Self {
-        Self { remedy, source, is_removal: false }
+    pub(super) fn new(remedy: Remedy, text: &dyn Display, source: Option<usize>) -> Self {
+        Self { text: text.to_string(), survivor: None, remedy, source, is_removal: false }
     }
 
-    pub(super) const fn unwelcome(reason: &Unwelcome, source: Option<usize>) -> Self {
-        Self {
-            remedy: reason.remedy(),
-            source,
-            is_removal: matches!(reason, Unwelcome::Removed { .. }),
-        }
-    }
-
-    pub(super) fn of_boot(error: &BootError, source: Option<usize>) -> Option<Self> {
-        Some(Self {
-            remedy: error.remedy()?,
-            source,
-            is_removal: matches!(error, BootError::Removed { .. }),
-        })
+    pub(super) fn unwelcome(reason: &Unwelcome, source: Option<usize>) -> Self {
+        let is_removal = matches!(reason, Unwelcome::Removed { .. });
+        Self { is_removal, ..Self::new(reason.remedy(), reason, source) }
     }
 }
 
@@ -75,10 +109,19 @@ pub(super) struct World {
     pub(super) histories: Vec<History>,
     /// All directories, oldest first.
     pub(super) directories: Vec<Directory>,
-    /// The directories that hold the file `duplicate`.
-    pub(super) duplicates: BTreeSet<Directory>,
-    /// The verdicts that a rescue has caused. They are kept here, so that the last check can lift them.
-    pub(super) verdicts: BTreeMap<Directory, Verdict>,
+    /// The directories that no machine has.
+    pub(super) shelf: BTreeMap<Directory, Volume>,
+    /// The copies of each machine's directory.
+    pub(super) copies: BTreeMap<(usize, Age), (Directory, Volume)>,
+    /// The duplicates, and the directories that a rescue has left out, as they were before. The last check needs them.
+    pub(super) barred: BTreeMap<Directory, Volume>,
+    /// The machines that served when the cluster last settled.
+    pub(super) serving: Vec<usize>,
+    /// The machines that have lately ended by the rules of M9 and M14.
+    pub(super) yielded: BTreeSet<usize>,
+    /// Whether machines lose power while they raise the library level.
+    cuts_rises: bool,
+    pub(super) kind: Kind,
     /// Whether the programs have self-repair.
     pub(super) is_repairing: bool,
     /// The machine at the URL of each member id.
@@ -86,12 +129,16 @@ pub(super) struct World {
     pub(super) plans: Vec<Plan>,
     pub(super) round: u64,
     pub(super) counts: BTreeMap<&'static str, u64>,
-    calls: u64,
+    pub(super) calls: u64,
     is_traced: bool,
 }
 
 pub(super) fn url(machine: usize) -> String {
     format!("http://m{machine}:1")
+}
+
+pub(super) fn machine_at(address: &str) -> usize {
+    (0..MACHINES).find(|at| url(*at) == address).expect("the URL of a machine")
 }
 
 impl World {
@@ -103,14 +150,20 @@ impl World {
             .max_size_per_msg(1 << random.within(7..12))
             .snapshot_count(if random.one_in(3) { 16 } else { 10_000 })
             .snapshot_catchup_entries(2);
+        let kind = if random.coin() { Kind::Server } else { Kind::Library };
         Self {
             random,
             config,
-            machines: Default::default(),
+            machines: std::array::from_fn(|_| Machine::new(kind)),
             histories: Vec::new(),
             directories: Vec::new(),
-            duplicates: BTreeSet::new(),
-            verdicts: BTreeMap::new(),
+            shelf: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            barred: BTreeMap::new(),
+            serving: Vec::new(),
+            yielded: BTreeSet::new(),
+            cuts_rises: false,
+            kind,
             is_repairing: seed.is_multiple_of(2),
             homes: BTreeMap::new(),
             plans: Vec::new(),
@@ -121,31 +174,61 @@ impl World {
         }
     }
 
-    /// Panics at the first broken invariant.
+    /// Replaces the program that the seed has chosen, before any machine has run.
+    pub(super) fn install_program(&mut self, kind: Kind, is_repairing: bool) {
+        (self.kind, self.is_repairing) = (kind, is_repairing);
+        self.machines = std::array::from_fn(|_| Machine::new(kind));
+    }
+
+    /// Lets the operator act at random in every round. Panics at the first broken invariant.
     pub(super) fn run(&mut self) {
         self.install();
+        self.cuts_rises = true;
         while self.round < ROUNDS {
             self.operate();
             let at = self.any_machine();
             if self.random.coin() {
                 self.write(at);
             } else {
-                self.read(at);
+                self.read(at, Slot::default());
             }
             self.run_round();
         }
+        self.cuts_rises = false;
+        self.partition(&[]);
+        for at in 0..MACHINES {
+            self.machines[at].killed_after = None;
+            if self.machines[at].is_capped {
+                self.set_cap(at, false);
+            }
+            if self.label(at).is_none() && !self.homes.values().any(|home| *home == at) {
+                self.switch_off(at);
+            }
+        }
+        self.wait(REFUSAL_ROUNDS, |_| false);
         self.follow_remedies();
         self.is_repairing = false;
         (0..self.histories.len()).for_each(|history| self.check_recovery(history));
     }
 
+    pub(super) fn wait(&mut self, rounds: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
+        for _ in 0..rounds {
+            if is_done(self) {
+                return true;
+            }
+            self.run_round();
+        }
+        is_done(self)
+    }
+
     pub(super) fn run_round(&mut self) {
         self.round += 1;
+        for machine in &self.machines {
+            machine.sockets.now.set(TICK * self.round as u32);
+        }
         for at in 0..MACHINES {
             self.start(at);
-            if self.is_repairing && self.random.one_in(10) {
-                self.repair(at);
-            }
+            self.end_for_repair(at);
             self.act(at, process::tick);
             self.dial_peers(at);
             if self.random.one_in(12) {
@@ -161,10 +244,11 @@ impl World {
 
     fn work(&mut self, at: usize) {
         self.deliver(at);
+        self.poll_answers(at);
         let Some(node) = self.node(at) else { return };
         let (writes, applies) = (node.writes.len() + node.tasks.len() > 0, !node.jobs.is_empty());
         let rises = node.core.history().history.is_some_and(|it| it.index > node.core.applied());
-        if rises && !process::is_replaying(node) && self.round < ROUNDS && self.random.one_in(40) {
+        if rises && !process::is_replaying(node) && self.cuts_rises && self.random.one_in(40) {
             self.note(at, "loses power during the rise");
             return self.stop(at);
         }
@@ -184,13 +268,13 @@ impl World {
         step: impl FnOnce(&mut Node, &mut Context<'_>) -> Result<T, Error>,
     ) -> Option<T> {
         let directory = self.machines[at].directory?;
-        let History { cluster, outputs, .. } = &mut self.histories[directory.history];
+        let History { cluster, outputs, is_reverted, .. } = &mut self.histories[directory.history];
         let done = cluster.step(directory.id, outputs, |node, cx| {
             let done = step(node, cx)?;
             process::poll(node, cx).map(|()| done)
         })?;
         let violations = cluster.witness.take_violations();
-        assert!(violations.is_empty(), "machine {at}: {}", violations.join("; "));
+        assert!(*is_reverted || violations.is_empty(), "machine {at}: {}", violations.join("; "));
         // The operator has capped a member while its leader was raising the levels. It ends, and says why.
         if self.machines[at].is_capped && matches!(done, Err(Error::Node(NodeError::Level { .. })))
         {
@@ -203,39 +287,69 @@ impl World {
         Some(done)
     }
 
-    /// A client writes a new word, which is returned.
-    pub(super) fn write(&mut self, at: usize) -> Option<String> {
-        self.calls += 1;
-        let word = format!("{}.{}", self.machines[at].directory?.history, self.calls);
-        self.act(at, |node, cx| Ok(node.propose_command(word.clone().into(), None, cx.witness)))?;
-        Some(word)
-    }
-
-    /// A client reads. The witness demands all that any member of the history has applied by now.
-    fn read(&mut self, at: usize) {
-        let token = self.round + 1;
-        self.act(at, |node, cx| Ok(node.read(token, cx.witness.applied())));
-    }
-
-    /// Cuts the power of a machine. It starts again soon.
+    /// Cuts the power of a machine. It starts again soon, unless it is switched off.
     pub(super) fn stop(&mut self, at: usize) {
+        let unsynced = if self.random.coin() { Unsynced::Kept } else { Unsynced::Lost };
+        let machine = &mut self.machines[at];
+        machine.volume = machine.volume.after(unsynced);
+        machine.answers.clear();
+        machine.fault = None;
+        if machine.starts_at != OFF {
+            machine.starts_at = self.round + self.random.below(8);
+        }
+        self.end_attempt(at);
         if let Some(Directory { history, id }) = self.machines[at].directory
             && let Some(member) = self.histories[history].cluster.members.get_mut(&id)
         {
-            member.crash(self.random.below(3) as usize);
+            member.node = None;
         }
-        (0..MACHINES).for_each(|other| self.disconnect(at, other));
-        self.machines[at].survey = None;
-        self.machines[at].starts_at = self.round + self.random.below(8);
+        for other in 0..MACHINES {
+            self.disconnect(at, other);
+            if let Some(node) = self.node_mut(other) {
+                node.process.greeted.remove(&at);
+            }
+        }
     }
 
-    /// Gives a machine another disk, which is taken from the machine that has it.
+    /// Ends a machine's program with an error. Its supervisor starts it again after a pause.
+    pub(super) fn exit(&mut self, at: usize) {
+        self.stop(at);
+        self.machines[at].starts_at = self.round + RESTART_DELAY;
+    }
+
+    pub(super) fn restart(&mut self, at: usize) {
+        self.stop(at);
+        (self.machines[at].starts_at, self.machines[at].refusal) = (0, None);
+    }
+
+    pub(super) fn switch_off(&mut self, at: usize) {
+        self.stop(at);
+        self.machines[at].starts_at = OFF;
+    }
+
+    /// Gives a machine another disk, which is taken from the shelf or from the machine that has it.
     pub(super) fn mount(&mut self, at: usize, directory: Option<Directory>) {
         if let Some(other) = directory.and_then(|it| self.machine_of(it)) {
             self.mount(other, None);
         }
         self.stop(at);
-        self.machines[at].directory = directory;
+        let volume = match directory {
+            Some(directory) => self.shelf.remove(&directory).expect("no machine has it"),
+            None => Volume::new(self.kind),
+        };
+        let machine = &mut self.machines[at];
+        let old = replace(&mut machine.volume, volume);
+        if let Some(directory) = replace(&mut machine.directory, directory) {
+            self.shelf.insert(directory, old);
+        }
+    }
+
+    /// Whether a machine's directory has no damage and no verdict, and no older copy of its history has come back.
+    pub(super) fn is_sound(&self, at: usize) -> bool {
+        let Machine { directory, volume, .. } = &self.machines[at];
+        directory.is_some_and(|own| !self.barred.contains_key(&own))
+            && volume.before_damage.is_none()
+            && !self.history(at).is_reverted
     }
 
     pub(super) fn machine_of(&self, directory: Directory) -> Option<usize> {
@@ -274,7 +388,7 @@ impl World {
         if self.is_traced {
             let directory = self.machines[at].directory;
             let name = directory
-                .map_or("empty".into(), |it| format!("{} of history {}", it.id, it.history));
+                .map_or("empty".into(), |it| format!("{:x} of history {}", it.id, it.history));
             println!("{:4} machine {at} ({name}) {what}", self.round);
         }
     }

@@ -1,0 +1,55 @@
+//! The mistakes that no member can detect. The checks excuse these, and `docs/simulator.md` lists them.
+
+use super::world::World;
+
+#[derive(Clone, Copy)]
+pub(super) enum Limit {
+    SecondBootstrap,
+    UnknownDirectory,
+    RevertedMajority,
+    UnprovenMajority,
+    NothingToCompare,
+    SilentSurvivor,
+    PartialKnowledge,
+}
+
+impl Limit {
+    pub(super) const ALL: [Self; 7] = [
+        Self::SecondBootstrap,
+        Self::UnknownDirectory,
+        Self::RevertedMajority,
+        Self::UnprovenMajority,
+        Self::NothingToCompare,
+        Self::SilentSurvivor,
+        Self::PartialKnowledge,
+    ];
+
+    /// The beginning of its line in the documentation.
+    pub(super) const fn line(self) -> &'static str {
+        match self {
+            Self::SecondBootstrap => "Wiped founders that hear no survivor bootstrap again",
+            Self::UnknownDirectory => "A peer that never learned an id accepts a wiped member",
+            Self::RevertedMajority => "A majority on older copies serves without the later writes",
+            Self::UnprovenMajority => "A hello does not prove that its sender has a majority",
+            Self::NothingToCompare => "A damaged or compacted entry cannot be compared",
+            Self::SilentSurvivor => "A rescue cannot ask a survivor that is down or cut off",
+            Self::PartialKnowledge => "A remedy rests on what one peer knows",
+        }
+    }
+}
+
+impl World {
+    pub(super) fn excuse(&mut self, at: usize, limit: Limit) {
+        self.note(at, limit.line());
+    }
+}
+
+#[test]
+fn the_documentation_lists_exactly_what_the_checks_excuse() {
+    let page = include_str!("../../../../../docs/simulator.md");
+    let (_, rest) = page.split_once("### What no member can detect").expect("the section");
+    let section = rest.lines().take_while(|line| !line.starts_with('#'));
+    let listed: Vec<_> =
+        section.filter_map(|line| Some(line.strip_prefix("- **")?.split_once(".**")?.0)).collect();
+    assert_eq!(listed, Limit::ALL.map(Limit::line));
+}

@@ -1,0 +1,118 @@
+//! No repair, rescue or remedy gives up the last copy of an acknowledged write without saying so (M18, M21, M22).
+
+use std::collections::BTreeSet;
+
+use super::history::Directory;
+use super::limits::Limit;
+use super::volume::Volume;
+use super::world::{MACHINES, Refusal, World};
+
+/// A message has to contain one of these before the operator gives up the last copy of a write.
+const WARNINGS: [&str; 2] = ["only copy", "is known to have"];
+
+impl World {
+    /// The acknowledged writes of a machine's history on `volume`.
+    fn acknowledged_on(&self, at: usize, volume: &Volume) -> BTreeSet<String> {
+        &volume.words() & &self.history(at).outputs.acknowledged
+    }
+
+    /// The other machines with a directory of the same history.
+    fn fellows(&self, at: usize) -> Vec<usize> {
+        (0..MACHINES).filter(|other| *other != at && self.label(*other) == self.label(at)).collect()
+    }
+
+    /// Whether the logs of a history that has gone back no longer both have the last entry that both have committed.
+    pub(super) fn cannot_compare(&self, at: usize, volume: &Volume, other: usize) -> bool {
+        let Some(theirs) = self.machines[other].volume.contents() else { return false };
+        self.history(at).has_gone_back
+            && volume.contents().is_none_or(|ours| {
+                let (ours, theirs) = (ours.recovered, theirs.recovered);
+                ours.hard_state.commit.min(theirs.hard_state.commit)
+                    < ours.first_index.max(theirs.first_index)
+            })
+    }
+
+    /// Notes whether the voters that a reverted member knows have a majority that lacks an acknowledged write.
+    pub(super) fn note_revert(&mut self, at: usize) {
+        let Some(history) = self.label(at) else { return };
+        let voters = &self.machines[at].volume.voters;
+        let machines = voters.iter().filter_map(|&id| self.machine_of(Directory { history, id }));
+        let held: Vec<_> = machines.map(|voter| self.machines[voter].volume.words()).collect();
+        let is_lost =
+            |word| 2 * held.iter().filter(|words| !words.contains(word)).count() > voters.len();
+        if self.histories[history].outputs.acknowledged.iter().any(is_lost) {
+            self.histories[history].has_gone_back = true;
+        }
+    }
+
+    /// A repair has set the `old` data aside.
+    pub(super) fn check_repair(&mut self, at: usize, old: &Volume) {
+        let mut lost = self.acknowledged_on(at, old);
+        for other in (0..MACHINES).filter(|other| *other != at) {
+            lost = &lost - &self.machines[other].volume.words();
+        }
+        if !lost.is_empty() {
+            assert!(
+                self.fellows(at).into_iter().any(|other| self.cannot_compare(at, old, other)),
+                "the repair of machine {at} gives up the last copy of {lost:?} (M22)"
+            );
+            self.excuse(at, Limit::NothingToCompare);
+        }
+    }
+
+    /// A rescue that has asked the others goes on with the words `kept`.
+    pub(super) fn check_rescue(&mut self, at: usize, before: &Volume, kept: &BTreeSet<String>) {
+        for other in self.fellows(at) {
+            let survivor = &self.machines[other];
+            let lost = &self.acknowledged_on(other, &survivor.volume) - kept;
+            if lost.is_empty() {
+                continue;
+            }
+            let runs = self.node(other).is_some() || survivor.sockets.is_listening();
+            if !runs || !self.reaches(at, other) {
+                self.excuse(at, Limit::SilentSurvivor);
+                continue;
+            }
+            assert!(
+                survivor.volume.before_damage.is_some() || self.cannot_compare(at, before, other),
+                "the rescue of machine {at} gives up {lost:?}, which machine {other} holds (M18)"
+            );
+            self.excuse(at, Limit::NothingToCompare);
+        }
+    }
+
+    /// A refusal says to rescue `survivor` instead.
+    pub(super) fn check_recommendation(&mut self, at: usize, survivor: usize) {
+        self.note(at, "is told to rescue another survivor");
+        let (volume, Some(theirs)) =
+            (&self.machines[at].volume, self.machines[survivor].volume.contents())
+        else {
+            return;
+        };
+        let lost = &self.acknowledged_on(at, volume) - &theirs.words;
+        if !lost.is_empty() {
+            assert!(
+                self.cannot_compare(at, volume, survivor),
+                "machine {at} recommends machine {survivor}, which lacks {lost:?} (M18)"
+            );
+            self.excuse(at, Limit::NothingToCompare);
+        }
+    }
+
+    /// The operator is about to follow a refusal, and to take a directory away in favour of the cluster of `anchor`.
+    pub(super) fn check_advice(&mut self, at: usize, anchor: usize, refusal: &Refusal) {
+        if self.label(at).is_none() {
+            return;
+        }
+        let held = self.acknowledged_on(at, &self.machines[at].volume);
+        let lost = &held - &self.machines[anchor].volume.words();
+        if !lost.is_empty() {
+            let advice = format!("{}; {}", refusal.text, refusal.remedy);
+            assert!(
+                WARNINGS.iter().any(|warning| advice.contains(warning)),
+                "machine {at} is told to give up {lost:?} without a warning (M21): {advice}"
+            );
+            self.note(at, "is told to keep its data");
+        }
+    }
+}
