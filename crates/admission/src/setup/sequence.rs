@@ -115,7 +115,10 @@ impl<'a, P: Program> Start<'a, P> {
         match done {
             Ok(()) => Ok(None),
             Err(cause) if self.damage.is_some() => Err(self.end_repair(cause, is_local_check)),
-            Err(cause) => self.report_if_damage(cause).map(|()| None),
+            Err(cause) => match self.report_if_damage(cause) {
+                Ok(()) => Ok(None),
+                Err(cause) => Err(Refused { cause, not_repaired: None }),
+            },
         }
     }
 
@@ -326,14 +329,14 @@ impl<'a, P: Program> Start<'a, P> {
     }
 
     /// Lets the plan decide about an error that a repair may cure. Any other error ends the start.
-    fn report_if_damage(&mut self, cause: Cause<P::Error>) -> Result<(), Refused<P::Error>> {
+    fn report_if_damage(&mut self, cause: Cause<P::Error>) -> Result<(), Cause<P::Error>> {
         if let Cause::Setup(error) = &cause
             && let Some(fault) = DataFault::shown_by(error, self.directory.log == Log::HoldsMember)
         {
             self.report(Damage { fault, text: error.to_string(), cause });
             return Ok(());
         }
-        Err(Refused { cause, not_repaired: None })
+        Err(cause)
     }
 
     /// The refusal after a step of a repair has failed with `cause`.
