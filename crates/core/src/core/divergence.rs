@@ -238,7 +238,9 @@ impl Core {
     /// connections, so that both sides send new hellos.
     #[doc(hidden)]
     pub fn poll_disputed_peer(&mut self) -> Option<u64> {
-        let due = Some(HELLO_TIMEOUTS * self.raw.raft.election_timeout());
+        // A sole voter serves meanwhile, and its last hello may be from before it diverged.
+        let timeouts = if self.is_sole_voter() { 1 } else { HELLO_TIMEOUTS };
+        let due = Some(timeouts * self.raw.raft.election_timeout());
         let disputes = &mut self.summaries.as_mut()?.disputes;
         let (peer, dispute) =
             disputes.iter_mut().find(|(_, dispute)| dispute.refused_ticks >= due)?;
