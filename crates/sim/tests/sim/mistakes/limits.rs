@@ -32,7 +32,9 @@ impl Limit {
             Self::RevertedMajority => "A majority on older copies serves without the later writes",
             Self::UnprovenMajority => "A hello does not prove that its sender has a majority",
             Self::NothingToCompare => "A damaged or compacted entry cannot be compared",
-            Self::SilentSurvivor => "A rescue cannot ask a survivor that is down or cut off",
+            Self::SilentSurvivor => {
+                "A rescue cannot ask a survivor that is down, cut off or unknown"
+            }
             Self::PartialKnowledge => "A remedy rests on what one peer knows",
         }
     }

@@ -69,7 +69,7 @@ impl World {
                 continue;
             }
             let runs = self.node(other).is_some() || survivor.sockets.is_listening();
-            if !runs || !self.reaches(at, other) {
+            if !runs || !self.reaches(at, other) || self.is_unknown_to(at, before, other) {
                 self.excuse(at, Limit::SilentSurvivor);
                 continue;
             }
@@ -79,6 +79,16 @@ impl World {
             );
             self.excuse(at, Limit::NothingToCompare);
         }
+    }
+
+    /// Whether neither the log on `volume` nor the machine's list names `other`, and no member dials the machine.
+    fn is_unknown_to(&self, at: usize, volume: &Volume, other: usize) -> bool {
+        let Some(own) = volume.contents().map(|contents| contents.recovered) else { return false };
+        let dials =
+            |fellow| self.node(fellow).is_some_and(|node| node.process.peers.contains(&own.id));
+        own.known_births().keys().all(|id| self.homes[id] != other)
+            && !self.contacts(at).contains(&other)
+            && !self.fellows(at).into_iter().any(dials)
     }
 
     /// A refusal says to rescue `survivor` instead.

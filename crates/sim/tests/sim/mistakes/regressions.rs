@@ -247,3 +247,23 @@ fn logs_that_have_diverged_beyond_the_stored_commit_form_no_majority() {
         Tally::of(seed, &format!("seed {seed}"), |world| sequence.run(world)).conclude(&[]);
     }
 }
+
+/// The schedule decides whether the copy sends its hello before it elects itself, and whether the terms are equal.
+#[test]
+fn such_a_copy_gives_way_in_any_term_and_after_an_early_hello() {
+    for actions in [
+        vec![Revert(0b001, Age::Old)],
+        vec![Stop(0), Revert(0b110, Age::Recent), Revert(0b001, Age::Old)],
+    ] {
+        let sequence = Sequence {
+            past: Past::Grown,
+            kind: Kind::Server,
+            is_repairing: false,
+            members: 3,
+            actions,
+        };
+        for seed in 0..10 {
+            Tally::of(seed, &format!("seed {seed}"), |world| sequence.run(world)).conclude(&[]);
+        }
+    }
+}

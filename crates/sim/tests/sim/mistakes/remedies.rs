@@ -37,7 +37,17 @@ impl World {
                 && self.machines[at].directory == self.listed(anchor, at);
             let (refusal, is_on) = (self.refusal(at), self.switched_on().contains(&at));
             if is_in_place && self.is_sound(at) {
-                assert_eq!(refusal, None, "machine {at} is refused without a reason");
+                if let Some(refusal) = refusal {
+                    // The operator has told a member to join another cluster, and takes that back.
+                    let is_foreign = refusal.source.is_some_and(|source| source != history);
+                    assert!(
+                        is_foreign && matches!(self.machines[at].call, Call::Join(_)),
+                        "machine {at} is refused without a reason: {}",
+                        refusal.text
+                    );
+                    self.machines[at].call = Call::Restart;
+                    self.restart(at);
+                }
             } else if !(is_in_place && self.follows(anchor, at)) {
                 assert!(
                     !is_in_place || !is_on || refusal.is_some(),
