@@ -110,7 +110,7 @@ impl World {
                     }
                 }
                 Some(Refusal { remedy: Remedy::StartAsUsual, .. }) => {
-                    self.start_as_usual(own.history)
+                    self.start_as_usual(own.history);
                 }
                 Some(Refusal { remedy: Remedy::SaveAndReplace, .. })
                     if self.machines[at].volume.is_duplicate() =>
