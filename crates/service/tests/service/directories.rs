@@ -20,10 +20,10 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Adds `amount` twice. The second entry carries the commit of the first to every disk.
-fn add_twice(nodes: &[Node<Tally>], amount: u64) {
+/// Proposes `number` twice. The second entry carries the commit of the first to every disk.
+fn add_twice(nodes: &[Node<Tally>], number: u64) {
     for _ in 0..2 {
-        nodes[0].propose(amount).wait().expect("it is applied");
+        nodes[0].propose(number).wait().expect("it is applied");
         for node in nodes {
             total(node);
         }
@@ -61,8 +61,10 @@ fn of_two_diverged_survivors_neither_is_recommended_and_either_can_be_chosen() {
         fails(sites.at::<Tally>(own).rescue().wait(), &both);
         fs::remove_file(sites.dir(own).join("rescued")).expect("the refusal has left it");
     }
-    for (site, expected) in [(0, 22), (1, 202)] {
-        assert_eq!(total(&started(sites.at(site).rescue())), expected);
+    for (site, number) in [(0, 10), (1, 100)] {
+        let rescued = started(sites.at::<Tally>(site).rescue());
+        let counts = rescued.read(|tally| tally.counts.clone()).wait().expect("it is confirmed");
+        assert_eq!(counts, [(1, 2), (number, 2)].into());
     }
 }
 
@@ -96,7 +98,7 @@ fn a_volume_that_was_missing_for_one_start_is_repaired() {
     sites.wipe(2);
     fs::rename(&volume, sites.dir(2)).expect("moved");
 
-    assert_eq!(total(&started(repairing(2).start(&sites.urls))), 22);
+    assert_eq!(total(&started(repairing(2).start(&sites.urls))), 4);
     assert!(sites.dir(2).join("set-aside/wal").exists());
 }
 
