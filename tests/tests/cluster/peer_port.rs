@@ -167,7 +167,7 @@ fn a_member_of_another_cluster_and_one_that_looks_for_another_member_are_refused
 #[test]
 fn a_founder_among_strangers_is_told_so() {
     scenario("strangers", |scratch| {
-        let mut ours = Cluster::start(scratch, 1)?;
+        let mut ours = Cluster::start(scratch, 2)?; // a founder waits for a peer that runs alone
         let mut flags = Flags::new(scratch.path(), "theirs")?;
         flags.token = "another".to_owned();
         flags.initial_cluster =
@@ -178,7 +178,7 @@ fn a_founder_among_strangers_is_told_so() {
         assert_eq!(status.code(), Some(EX_CONFIG), "{}", theirs.log_text());
         assert!(theirs.log_text().contains("belong to another one"), "{}", theirs.log_text());
         assert!(ours.members[0].process()?.ended().is_none());
-        assert_eq!(ours.client(0)?.members()?.len(), 1);
+        assert_eq!(ours.client(0)?.members()?.len(), 2);
         Ok(())
     });
 }

@@ -150,6 +150,11 @@ fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members
     fleet.held.insert(3);
     write(&mut fleet, 1, PARENT, "the majority serves");
     let added = fleet.add(1, PARENT, 4);
+    // A change of the members after the snapshot would let the node publish them anyway.
+    fleet.until("it votes", |it| {
+        it.node(1, PARENT).is_some_and(|node| node.cluster().voters().any(|it| it.id == added))
+    });
+    fleet.steps(100);
     for host in [1, 2] {
         write(&mut fleet, host, PARENT, "the addition is applied");
         let node = fleet.node(host, PARENT).expect("it runs");
