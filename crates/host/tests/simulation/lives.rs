@@ -121,6 +121,13 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
 /// seconds afterwards.
 #[test]
 fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
+    // A host looks at its removed members once a second, and that has to happen before the survivors elect a leader.
+    for held_steps in (120..140).step_by(3) {
+        restart_and_hold(held_steps);
+    }
+}
+
+fn restart_and_hold(held_steps: u32) {
     let hosts = [1, 2, 3];
     let mut fleet = founded(&hosts, 0);
     let (first, others) = hold_followers(&mut fleet, &hosts);
@@ -132,7 +139,7 @@ fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
     fleet.stop(first);
     fleet.partition(&[]);
     fleet.start(&others);
-    fleet.steps(120);
+    fleet.steps(held_steps);
     for &host in &others {
         assert_eq!(fleet.host(host).status().removals, 1, "host {host} has not waited (H13)");
     }
