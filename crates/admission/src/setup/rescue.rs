@@ -225,24 +225,26 @@ impl Survivors {
     /// Whether the details of the answers show that an ordinary start would find no majority after all. The member
     /// itself counts as the voter `id`.
     fn disprove_majority(&self, id: u64, own: &Survivor) -> bool {
+        // A peer that does not tell where its log ends may have a newer one, with other voters.
+        if self.fellows.values().any(Option::is_none) {
+            return false;
+        }
         let removes =
             |list: &Cluster| list.is_removed(id) && list.epoch() >= own.last.cluster.epoch();
         let is_removed = self.lists.values().any(removes);
         // An older copy may run at the URL of its successor.
         let runs = |voter: &Member| {
             voter.id == id && !is_removed
-                || self.fellows.iter().any(|(url, end)| match end {
-                    Some(end) => end.member == voter.id,
-                    None => voter.peer_urls.iter().any(|it| same_url(it, url)),
-                })
+                || self.fellows.values().flatten().any(|end| end.member == voter.id)
         };
         let lacks_majority = |url: &String| {
             self.lists.get(url).is_some_and(|list| {
                 2 * list.voters().filter(|voter| runs(voter)).count() <= list.voters().count()
             })
         };
-        // A newer log may have other voters. The rescue is refused either way, and only the advice depends on this.
-        if let Some(newest) = self.newest_before(&own.end) {
+        // A fellow's newer log may have other voters. Any newer log forbids the rescue, but not a restart.
+        let newest = self.newest_before(&own.end).filter(|url| self.fellows.contains_key(url));
+        if let Some(newest) = newest {
             return lacks_majority(&newest)
                 || !self.lists.contains_key(&newest) && !own.last.have_majority(runs);
         }
@@ -378,7 +380,45 @@ impl Survivors {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_core::bootstrap::{Boot, boot};
+    use oarlock_membership::Change;
+    use oarlock_wal::RealVfs;
+
     use super::*;
+
+    /// M18.
+    #[test]
+    fn neither_a_missing_answer_nor_a_member_in_quarantine_disproves_a_majority() {
+        let urls = ["http://a:1", "http://b:1", "http://c:1"];
+        let cluster =
+            Cluster::from_initial("token", &urls.map(|url| (url, [url]))).expect("founders");
+        let [a, b, c] = urls.map(|url| cluster.member_by_peer_url(url).expect("listed").id);
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Disk::new(Arc::new(RealVfs), dir.path());
+        let mut log = disk.log.clone().segment_size(64 << 10).create().expect("a log");
+        let snapshots = log.snapshots();
+        boot(&mut log, &*snapshots, &Boot::New { id: a, cluster: cluster.clone() })
+            .expect("founded");
+        let own = Survivor::read(&log, &disk).expect("a member");
+        let end = |member, term| Some(LogEnd::at(cluster.id(), member, (term, 3), &*own.log, 3));
+        let mut without_a = cluster.clone();
+        without_a.apply(&Change::Remove(a)).expect("a member");
+
+        let mut survivors = Survivors::default();
+        survivors.fellows.insert(urls[1].into(), end(b, 2));
+        survivors.lists.insert(urls[1].into(), without_a);
+        assert!(survivors.disprove_majority(a, &own), "b is one of two voters");
+        survivors.fellows.insert(urls[1].into(), None);
+        assert!(!survivors.disprove_majority(a, &own), "b runs an earlier release");
+
+        let mut grown = cluster.clone();
+        grown.apply(&Change::AddVoter(Member::new(4, ["http://d:1"]))).expect("a new member");
+        let mut survivors = Survivors::default();
+        survivors.fellows.insert(urls[1].into(), end(b, 1));
+        survivors.quarantined.insert(urls[2].into(), end(c, 2));
+        survivors.lists.insert(urls[2].into(), grown);
+        assert!(!survivors.disprove_majority(a, &own), "a and b need no entry of c");
+    }
 
     /// M18.
     #[test]
