@@ -54,7 +54,7 @@ pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError>
         barrier(data_dir).filter(|_| has_lost_imported_log(data_dir) && !is_joiner)
     {
         let own = data_dir.join("member").join(NESTED);
-        let error = format_args!(
+        let error = format!(
             "{} was imported before, and the log in {} with all later writes is gone",
             data_dir.display(),
             own.display()
@@ -145,7 +145,7 @@ fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigE
 fn check_not_run_since(config: &Config) -> Result<(), ConfigError> {
     for dir in etcd_logs(&config.data_dir, config.wal_dir.as_deref()) {
         if read_log(&dir)?.is_none() {
-            let error = format_args!(
+            let error = format!(
                 "an etcd has written to {} since oarlock imported {}: each may hold writes that the other lacks",
                 dir.display(),
                 config.data_dir.display()
@@ -168,7 +168,7 @@ fn check_not_restored_since(config: &Config) -> Result<(), ConfigError> {
     if !database.is_file() || !etcd_logs(dir, config.wal_dir.as_deref()).any(is_restore) {
         return Ok(());
     }
-    let error = format_args!(
+    let error = format!(
         "{} is a restore beside oarlock's own log, and would not be served",
         database.display()
     );
@@ -183,7 +183,7 @@ fn check_default_dir(config: &Config) -> Result<(), ConfigError> {
     let Some(other) = other.filter(|dir| can_serve(dir, config.wal_dir.as_deref())) else {
         return Ok(());
     };
-    let error = format_args!(
+    let error = format!(
         "both {} and the restored {} hold a member of this name",
         config.data_dir.display(),
         other.display()

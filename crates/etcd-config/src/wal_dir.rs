@@ -54,7 +54,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
     let link = member.join("wal");
     let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
     let refuse = |reason: &str, help: &str| {
-        let error = format_args!("{} {reason} {}", shown(dir), data_dir.display());
+        let error = format!("{} {reason} {}", shown(dir), data_dir.display());
         Err(invalid(error).at(dir).help(format!("nothing was changed. {help}")))
     };
     if let Some(owner) = other_owner(dir, &member)? {

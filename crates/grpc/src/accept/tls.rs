@@ -145,7 +145,7 @@ impl Acceptor {
             }
             Err(_) => {
                 let reason =
-                    format_args!("its handshake took more than {} s", HANDSHAKE_TIMEOUT.as_secs());
+                    format!("its handshake took more than {} s", HANDSHAKE_TIMEOUT.as_secs());
                 self.refusals.add("timeout", address, &reason);
             }
         }
