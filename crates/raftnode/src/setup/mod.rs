@@ -12,6 +12,8 @@ use oarlock_admission::setup::{
     supported_levels,
 };
 use oarlock_admission::tcp::TcpNetwork;
+#[cfg(doc)]
+use oarlock_core::bootstrap::found_from_backup;
 use oarlock_core::bootstrap::{Recovered, Standalone};
 use oarlock_core::driver::after;
 use oarlock_core::{
