@@ -121,8 +121,8 @@ impl Handler for NoNode {
         Err(Refusal::Busy)
     }
 
-    fn misdirected(&self, cluster: u64, member: u64) {
-        self.diallers.lock().misdirected = Some((cluster, member));
+    fn misdirected(&self, peer: &PeerInfo, member: u64) {
+        self.diallers.lock().misdirected = Some((peer.cluster, member));
     }
 
     fn receive(&self, _: u64, _: Lane, _: Bytes, _: Vec<Bytes>) -> Result<(), FrameFault> {

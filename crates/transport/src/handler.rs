@@ -81,10 +81,10 @@ pub trait Handler: Send + Sync + 'static {
     /// no process can stop this member by dialling it.
     fn refused(&self, peer: u64, refusal: &Refusal);
 
-    /// The TCP transport has refused a peer that expects `member` of `cluster` at this address, which is not this
-    /// member. The ids are what the peer claims. The default does nothing.
-    fn misdirected(&self, cluster: u64, member: u64) {
-        let _ = (cluster, member);
+    /// The TCP transport has refused a peer that expects `member` of its cluster at this address, which is not this
+    /// member. Nothing in `peer` is proven. The default does nothing.
+    fn misdirected(&self, peer: &PeerInfo, member: u64) {
+        let _ = (peer, member);
     }
 
     /// The members of the cluster, for a process that may have no id, such as one that wants to join. `None` if they

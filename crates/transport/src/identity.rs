@@ -82,7 +82,7 @@ impl Identity {
 pub struct PeerInfo {
     /// The peer's member id.
     pub id: u64,
-    /// The peer's cluster, which equals this member's.
+    /// The peer's cluster. It equals this member's, unless the peer is [misdirected](crate::Handler::misdirected).
     pub cluster: u64,
     /// The number of this run of the peer.
     pub incarnation: u64,

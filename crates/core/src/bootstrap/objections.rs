@@ -9,6 +9,7 @@ use oarlock_membership::{Cluster, Levels, cluster_id};
 use oarlock_wire::levels::LIBRARY;
 
 use super::Recovered;
+use crate::Vitals;
 use crate::error::{Unwelcome, Verdict};
 use crate::log_view::HistoryState;
 
@@ -228,6 +229,20 @@ impl RunningMember {
         };
         if self.is_sole_founder() && answers.values().any(has_majority) {
             return Err(Unwelcome::AlreadyBootstrapped { id: self.id });
+        }
+        Ok(())
+    }
+
+    /// Checks the answer of a peer that has dialled this member's address.
+    ///
+    /// # Errors
+    /// This member leads as the sole voter, and its own history has removed it. So its directory is a copy from before
+    /// the cluster grew, which no leader will ever greet (M20).
+    pub fn check_outgrown(&self, known: &Cluster, vitals: &Vitals) -> Result<(), Unwelcome> {
+        let leads_alone = vitals.leader == self.id && self.voters.len() == 1;
+        if leads_alone && self.shares_history(known) && self.is_listed_as_removed(known) {
+            let verdict = Verdict::Diverged { commit: vitals.commit };
+            return Err(Unwelcome::Verdict { id: self.id, verdict });
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use oarlock_service::Node;
 
 use crate::start::{start_all, until_voters};
-use crate::support::{Sites, Tally, fails, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
@@ -113,4 +113,28 @@ fn the_start_call_itself_refuses_another_members_directory() {
     // The time for the peers' answers follows the election timeout.
     let patient = sites.at::<Tally>(2).config(|config| config.election_ticks(1000));
     fails(patient.start(&sites.urls).wait(), "claims the peer URLs of member");
+}
+
+/// M20. The cluster dials only the founder's successor, so no leader greets the copy.
+#[test]
+fn a_copy_of_a_founder_that_was_replaced_ends_when_its_address_is_dialled() {
+    let sites = Sites::new(4);
+    let alone = sites.found::<Tally>(1);
+    add_twice(&alone, 1);
+    until("a history id", || alone[0].handle().cluster().history());
+    drop(alone);
+    copy(&sites.dir(0), &sites.dir(3));
+    let a = sites.found::<Tally>(1).remove(0);
+    let [b, _c] = [1, 2].map(|site| sites.grow(&a, site));
+    b.remove(&sites.urls[0]).wait().expect("it is removed");
+    drop(a);
+
+    sites.wipe(0);
+    copy(&sites.dir(3), &sites.dir(0));
+    let old = sites.found::<Tally>(1).remove(0);
+    b.invite(&sites.urls[0]).wait().expect("the URL is free");
+    assert!(old.handle().until_end().wait_timeout(BOUND / 3).is_ok(), "M20: it goes on alone");
+    drop(old);
+    fails(sites.at::<Tally>(0).found(&sites.urls[..1]).wait(), "has diverged");
+    assert_eq!(total(&b), 2);
 }

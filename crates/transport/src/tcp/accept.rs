@@ -203,12 +203,12 @@ fn greet(
     }
 
     let (from, refused) = (theirs.from, |refusal| HelloError::Refused(theirs.from, refusal));
+    let info = theirs.clone().into_info();
     if (theirs.cluster, theirs.to) != (shared.identity.cluster, shared.identity.id) {
-        handler.misdirected(theirs.cluster, theirs.to);
+        handler.misdirected(&info, theirs.to);
     }
     shared.identity.check_dialler(theirs.cluster, from, theirs.to).map_err(refused)?;
     theirs.check_group().map_err(refused)?;
-    let info = theirs.clone().into_info();
     let admit = || {
         if let Some(secure) = stream.secure() {
             shared.check_certificate(secure, from, &theirs.urls)?;

@@ -252,6 +252,14 @@ impl Handler for PeerHandler {
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
     }
 
+    fn misdirected(&self, peer: &PeerInfo, _member: u64) {
+        // The peer may be looking for this member's successor (M20).
+        let cluster = self.shared.cluster();
+        if peer.cluster == cluster.id() && cluster.voters().all(|it| it.id == self.shared.id) {
+            let _ = self.shared.check_membership(Some(peer)); // the next handshake tries again
+        }
+    }
+
     fn members(&self) -> Option<Bytes> {
         let cluster = self.shared.read(Published::report);
         (cluster.members().len() > 0).then(|| cluster.encode().into())

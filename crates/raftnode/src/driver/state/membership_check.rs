@@ -50,7 +50,7 @@ pub(crate) struct MembershipCheck {
 struct Requests {
     is_running: bool,
     is_due: bool,
-    /// The last peer that has dialled this member while it was alone.
+    /// The last peer that has dialled this member while it was the only voter.
     unlisted: Option<Member>,
 }
 
@@ -62,7 +62,7 @@ impl NodeState {
     }
 
     /// Asks the other members on a new thread, unless a check is already running. `unlisted` is a peer that has dialled
-    /// this member while it was the only one.
+    /// this member while it was the only voter.
     pub(crate) fn check_membership(
         self: &Arc<Self>,
         unlisted: Option<&PeerInfo>,
@@ -113,7 +113,7 @@ impl MembershipCheck {
         while shared.read(|it| it.end.is_none()) && !self.is_unsupported.load(Ordering::Relaxed) {
             let running = Requests { is_running: true, ..Requests::default() };
             let Requests { unlisted, .. } = std::mem::replace(&mut *self.requests.lock(), running);
-            let checked = unlisted.map_or(Ok(()), |peer| self.check_duplicate(shared, peer));
+            let checked = unlisted.map_or(Ok(()), |peer| self.check_dialler(shared, peer));
             let is_final = match checked.and_then(|()| self.check(shared, &mut objectors)) {
                 Ok(is_final) => is_final,
                 Err(reason) => {
@@ -211,13 +211,14 @@ impl MembershipCheck {
         Ok(is_answered && place.is_ok() && objectors.is_empty())
     }
 
-    /// Asks a peer that has dialled this member, and then that peer's members. A sole founder that has lost its
-    /// directory has nobody else to ask (M9).
-    fn check_duplicate(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
+    /// Asks a peer that has dialled this member, and then that peer's members. A sole voter that has lost its
+    /// directory (M9), or runs on an old copy of it (M20), has nobody else to ask.
+    fn check_dialler(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
+        let Some((_, theirs)) = self.ask(shared, &[peer]).pop_first() else { return Ok(()) };
+        self.own(shared).check_outgrown(&theirs, &shared.vitals())?;
         if !self.own(shared).is_sole_founder() {
             return Ok(());
         }
-        let Some((_, theirs)) = self.ask(shared, &[peer]).pop_first() else { return Ok(()) };
         let others: Vec<_> =
             theirs.members().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
         let answers = self.ask(shared, &others);

@@ -164,6 +164,23 @@ impl World {
         self.exit(at);
     }
 
+    /// A sole voter asks the machine that has dialled its address for another member.
+    pub(super) fn check_outgrown(&mut self, at: usize, dialler: usize) -> Option<()> {
+        let node = self.node(at).filter(|it| !is_replaying(it) && it.core.is_sole_voter())?;
+        let known = self.at_home(at, self.machines[dialler].directory?)?.reported_members();
+        let reason = running_member(node).check_outgrown(&known, &node.core.vitals()).err()?;
+        let Unwelcome::Verdict { verdict, .. } = reason else { panic!("no verdict: {reason}") };
+        assert!(
+            self.label(at) == self.label(dialler) && self.history(at).is_reverted,
+            "machine {at} is no old copy (M14)"
+        );
+        self.yielded.insert(at);
+        record_verdict(&mut self.node_mut(at)?.store, verdict).expect("a working disk");
+        self.note(at, "ends beside its successor's cluster");
+        self.stop(at);
+        Some(())
+    }
+
     /// A member that is alone asks the cluster of the machine that has dialled it.
     pub(super) fn check_duplicate(&mut self, at: usize, dialler: usize) -> Option<()> {
         let node = self

@@ -76,12 +76,10 @@ impl World {
             let hello = process.admission.introduce(core, gate, peer).expect("a hello");
             self.machines[to].sockets.dial(&hello, peer);
         }
-        self.node(to)?
-            .process
-            .admission
-            .identity
-            .check_dialler(dialler.cluster, dialler.id, peer)
-            .ok()?;
+        let identity = &self.node(to)?.process.admission.identity;
+        if identity.check_dialler(dialler.cluster, dialler.id, peer).is_err() {
+            return self.check_outgrown(to, from);
+        }
         match self.greet(from, to)? {
             Ok(()) if self.greet(to, from)?.is_ok() => {
                 self.node_mut(from)?.process.links.insert(peer, to);

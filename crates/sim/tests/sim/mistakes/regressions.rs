@@ -232,6 +232,16 @@ fn a_copy_from_before_the_cluster_grew_does_not_serve_beside_it() {
     play_after(Past::Grown, false, &actions, &["is told to keep its data"]);
 }
 
+/// Only the server gets this far. `NodeSetup::start` asks its listed peers first, and repairs the copy.
+#[test]
+fn such_a_copy_gives_way_after_its_member_was_replaced() {
+    let actions = vec![Hide(0), Revert(0b001, Age::Old), Stop(2), Start(2)];
+    let sequence =
+        Sequence { past: Past::Grown, kind: Kind::Server, is_repairing: true, members: 3, actions };
+    Tally::of(0, "the server", |world| sequence.run(world))
+        .conclude(&["ends beside its successor's cluster"]);
+}
+
 /// In some schedules, machine 1 loses its last commit index, and the others elect a leader in its term again.
 #[test]
 fn logs_that_have_diverged_beyond_the_stored_commit_form_no_majority() {
