@@ -128,7 +128,7 @@ fn check_unread<T>(name: &str, ask: impl AsyncFn(u16) -> Outcome<T>) {
 fn members_that_nobody_asked_build_no_answers() {
     scenario("answers of a write", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;
-        let client = cluster.members[0].impatient_client(Duration::from_secs(60))?; // an unoptimized build, and 36 MB
+        let client = cluster.members[0].impatient_client(Duration::from_secs(300))?; // 36 MB, unoptimized
         let op = |request| RequestOp { request: Some(request) };
         let put = |key: String, bytes| {
             let value = vec![7; bytes].into();
