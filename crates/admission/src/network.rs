@@ -94,6 +94,8 @@ pub struct Diallers {
     pub summaries: BTreeMap<u64, LogSummary>,
     /// The cluster id and the member id that the last of the others has expected at this address.
     pub misdirected: Option<(u64, u64)>,
+    /// The URLs of that dialler.
+    pub misdirected_urls: Vec<String>,
 }
 
 impl Diallers {
@@ -103,6 +105,12 @@ impl Diallers {
             self.fellows.insert(peer.id, peer.urls.clone());
             self.summaries.extend(LogSummary::of(&peer.hello).map(|summary| (peer.id, summary)));
         }
+    }
+
+    /// Takes note of a member that expects another `member` at this address.
+    pub fn add_misdirected(&mut self, peer: &PeerInfo, member: u64) {
+        self.misdirected = Some((peer.cluster, member));
+        self.misdirected_urls.clone_from(&peer.urls);
     }
 
     /// Whether no member of any cluster has dialled.

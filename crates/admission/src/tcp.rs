@@ -122,7 +122,7 @@ impl Handler for NoNode {
     }
 
     fn misdirected(&self, peer: &PeerInfo, member: u64) {
-        self.diallers.lock().misdirected = Some((peer.cluster, member));
+        self.diallers.lock().add_misdirected(peer, member);
     }
 
     fn receive(&self, _: u64, _: Lane, _: Bytes, _: Vec<Bytes>) -> Result<(), FrameFault> {

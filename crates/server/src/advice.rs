@@ -35,8 +35,8 @@ fn steps(remedy: Remedy) -> String {
             .into(),
         Remedy::StopOthers => "if this member's data is wanted, stop those processes, and run `oarlock rescue`".into(),
         Remedy::JoinSurvivor => format!(
-            "let that member go on, after `oarlock rescue` unless it is rescued; there, {}. To go on with this \
-             member's data instead, stop that one, and run `oarlock rescue` here",
+            "let that member go on, after `oarlock rescue` unless it is rescued or has a majority; there, {}. To \
+             go on with this member's data instead, stop that one, and run `oarlock rescue` here",
             steps(Remedy::Join)
         ),
         Remedy::Rescue => "if the majority is lost for good, stop this member, and run `oarlock rescue`".into(),

@@ -50,6 +50,10 @@ pub(crate) struct Owner {
 pub(crate) struct Confirmation {
     pub(crate) cluster: u64,
     pub(crate) epoch: u64,
+    /// Its history id, because the rescues of two survivors lead to the same cluster id and epoch. An earlier release
+    /// neither writes nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<u64>,
 }
 
 /// The marker files of one member.
@@ -251,8 +255,13 @@ mod tests {
         let dir = tmp.path();
         let markers = Markers::new(Arc::new(RealVfs), dir, dir, &[dir.into()]);
         let content = |name| fs::read_to_string(dir.join(name)).expect("written");
-        markers.begin_repair(Confirmation { cluster: 1, epoch: 0 }).expect("writable");
+        markers
+            .begin_repair(Confirmation { cluster: 1, epoch: 0, history: None })
+            .expect("writable");
         assert_eq!(content("repairing"), r#"{"cluster":1,"epoch":0}"#);
+        let released = markers.confirmation().expect("readable").expect("written");
+        markers.begin_repair(Confirmation { history: Some(5), ..released }).expect("writable");
+        assert_eq!(content("repairing"), r#"{"cluster":1,"epoch":0,"history":5}"#);
         markers.mark_rescue().expect("writable");
         assert_eq!(content("rescued"), "");
         markers.set_former_urls(&["http://a:1".into()]).expect("writable");

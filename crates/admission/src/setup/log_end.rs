@@ -11,8 +11,18 @@ use super::peers::json;
 use super::repair::Committed;
 use crate::network::Responder;
 
-/// Asks for a [`LogEnd`]. The payload is the asker's last [`Committed`] entry; earlier releases send none.
+/// Asks for a [`LogEnd`]. The payload is an [`AskerLog`]; earlier releases send none.
 pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
+
+/// The entries of the asker's log that the other member compares with its own.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct AskerLog {
+    /// The last committed entry.
+    #[serde(flatten)]
+    pub(super) committed: Committed,
+    /// The first proposal after it.
+    pub(super) proposal: Option<Committed>,
+}
 
 /// Where a member's log ends. Earlier releases send only the first five fields.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -26,7 +36,10 @@ pub(super) struct LogEnd {
     /// Its last committed entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Committed>,
-    /// Whether it has committed another entry in the place of the asker's last committed one.
+    /// Its first proposal after that entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) proposal: Option<Committed>,
+    /// Whether it has another entry in the place of one that the asker may have acknowledged.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) contradicts: bool,
     /// Whether its log lacks the asker's last committed entry.
@@ -80,7 +93,8 @@ impl LogEnd {
         commit: u64,
     ) -> Self {
         let committed = Committed::at(log, commit);
-        Self { cluster, member, term, index, committed, ..Self::default() }
+        let proposal = Committed::proposal_after(log, commit);
+        Self { cluster, member, term, index, committed, proposal, ..Self::default() }
     }
 
     /// Answers the query for a member without a node.
@@ -92,9 +106,11 @@ impl LogEnd {
 
     /// The answer to the query with this `payload`.
     pub(super) fn answer(self, payload: &[u8], log: &dyn LogReader, commit: u64) -> Self {
-        let Ok(theirs) = serde_json::from_slice::<Committed>(payload) else { return self };
-        let lacks = theirs.is_in(log) == Some(false);
-        Self { contradicts: theirs.contradicts(log, commit), lacks, ..self }
+        let Ok(theirs) = serde_json::from_slice::<AskerLog>(payload) else { return self };
+        let lacks = theirs.committed.is_in(log) == Some(false);
+        let contradicts = theirs.committed.contradicts(log, commit)
+            || theirs.proposal.is_some_and(|proposal| proposal.has_twin_in(log));
+        Self { contradicts, lacks, ..self }
     }
 
     /// Whether both logs end at the same entry, and have committed the same one last.
@@ -112,7 +128,31 @@ impl LogEnd {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_logstore::raft::eraftpb::Entry;
+    use oarlock_logstore::{LogBatch, LogStore, MemStore};
+
     use super::*;
+
+    /// M18.
+    #[test]
+    fn a_term_that_was_led_twice_shows_beyond_the_stored_commit_index() {
+        let log = |term, byte| {
+            let first = Entry { index: 1, term: 2, ..Entry::default() };
+            let second =
+                Entry { index: 2, term, data: [byte].into_iter().collect(), ..Entry::default() };
+            let mut log = MemStore::new();
+            log.append(&LogBatch { entries: &[first, second], ..LogBatch::default() })
+                .expect("written");
+            log
+        };
+        let own = log(2, b'a');
+        let committed = Committed::at(&own, 1).expect("readable");
+        let question = json(&AskerLog { committed, proposal: Committed::proposal_after(&own, 1) });
+        let contradicts = |log: &MemStore| LogEnd::default().answer(&question, log, 2).contradicts;
+        assert!(contradicts(&log(2, b'b')));
+        assert!(!contradicts(&own));
+        assert!(!contradicts(&log(3, b'b')), "a later leader has replaced the entry");
+    }
 
     #[test]
     fn the_end_of_a_log_keeps_its_bytes() {

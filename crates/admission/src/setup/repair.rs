@@ -19,6 +19,9 @@ pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
 /// Why a member is not repaired if the cluster lacks that entry.
 pub(super) const HAS_ONLY_COPY: &str = "it has committed entries that the others lack: save them";
 
+/// How many entries of elections are skipped in the search for a proposal.
+const MAX_EMPTY_ENTRIES: usize = 16;
+
 /// A committed entry. After the revert of a majority, another one may have its index and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Committed {
@@ -39,9 +42,23 @@ impl Committed {
         })
     }
 
+    /// The first entry with data after `commit`. It may have been acknowledged, since a stored commit index lags.
+    pub(super) fn proposal_after(log: &dyn LogReader, commit: u64) -> Option<Self> {
+        let tail = (commit..=log.last_index()).skip(1).take(MAX_EMPTY_ENTRIES);
+        tail.filter_map(|index| Self::at(log, index))
+            .find(|it| it.crc != Some(crc32fast::hash(&[])))
+    }
+
     /// Whether a `log` that is committed up to `commit` has another entry in this one's place.
     pub(super) fn contradicts(self, log: &dyn LogReader, commit: u64) -> bool {
         self.index <= commit.min(log.last_index()) && self.is_in(log) == Some(false)
+    }
+
+    /// Whether `log` has other data at this index and term, which shows that the term was led twice. Founders
+    /// write the entries of term 1 themselves, so those may differ.
+    pub(super) fn has_twin_in(self, log: &dyn LogReader) -> bool {
+        let own = Self::at(log, self.index).filter(|own| own.term == self.term && own.term > 1);
+        own.and_then(|own| own.crc.zip(self.crc)).is_some_and(|(own, theirs)| own != theirs)
     }
 
     /// Whether a current `log` has this entry. Of a compacted one, it can only tell that terms never decrease.
@@ -143,7 +160,11 @@ impl StartingMember<'_> {
     ) -> Result<Confirmed, SetupError> {
         let check = |theirs: &Cluster| match claim.fit(theirs, &self.intent.url()) {
             Fit::Yes => Ok(Confirmed {
-                by: Confirmation { cluster: theirs.id(), epoch: theirs.epoch() },
+                by: Confirmation {
+                    cluster: theirs.id(),
+                    epoch: theirs.epoch(),
+                    history: theirs.history().map(|it| it.id),
+                },
                 has_successor: claim.confirmed.is_none() && theirs.is_removed(claim.owner.member),
             }),
             Fit::NotYet => Err(later(url, &"it does not know this data directory yet")),
@@ -209,7 +230,11 @@ impl Claim {
             (None, ..) if self.fault == DataFault::Removed => Fit::NotYet,
             (_, Some(_), Some(birth)) => yes_if(birth == owner.birth),
             (Some(then), ..) if theirs.epoch() > then.epoch => Fit::No,
-            (Some(then), ..) if theirs.epoch() == then.epoch => Fit::Yes,
+            // A peer that has never heard of the owner may run on a copy from before its addition.
+            (Some(_), None, _) if !theirs.is_removed(owner.member) => Fit::NotYet,
+            (Some(then), ..) if theirs.epoch() == then.epoch => {
+                yes_if(then.history.zip(theirs.history()).is_none_or(|(was, is)| was == is.id))
+            }
             // A learner that was still catching up has published nothing.
             (None, Some(listed), None) if listed.is_learner => Fit::Yes,
             (None, None, Some(_)) if theirs.member(owner.member).is_some() => Fit::No,
@@ -277,10 +302,15 @@ mod tests {
         let mut removed = known.clone();
         removed.apply(&Change::Remove(a)).expect("a member");
         let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
-        let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0 });
+        let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0, history: Some(5) });
         assert_eq!(claim(own).fit(&known, URL), Fit::Yes);
         let interrupted = Claim { confirmed, ..claim(own) };
         assert_eq!(interrupted.fit(&removed, URL), Fit::Yes, "its own request has removed it");
+        let unknown = Claim { confirmed, ..claim(Owner { member: 9, ..own }) };
+        assert_eq!(unknown.fit(&removed, URL), Fit::NotYet, "M22: no removal is committed");
+        let with_history = |id| removed.clone().with_history(Some(History::new(id, 9)));
+        assert_eq!(interrupted.fit(&with_history(5), URL), Fit::Yes);
+        assert_eq!(interrupted.fit(&with_history(6), URL), Fit::No, "M22: another history");
         assert_eq!(claim(own).fit(&cluster, URL), Fit::NotYet);
         let rescued = claim(Owner { rescues: 1, ..own });
         assert_eq!(rescued.fit(&known, URL), Fit::NotYet, "M22: its old majority replaces it");

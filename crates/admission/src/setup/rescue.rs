@@ -13,10 +13,10 @@ use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 use oarlock_wire::LogSummary;
 
-use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
+use super::log_end::{AskerLog, Exclusion, LogEnd, QUERY_LOG_END};
 use super::peers::{Reply, StartingMember, as_cluster, as_json, json};
 use super::replay::Members;
-use super::{Disk, LOG_TARGET, SetupError};
+use super::{Disk, LOG_TARGET, RescueGuard, SetupError};
 use crate::Fitness;
 use crate::network::MAX_PEERS;
 
@@ -41,6 +41,8 @@ struct Survivors {
     quarantined: BTreeMap<String, Option<LogEnd>>,
     /// Those that may have acknowledged other writes than this member, so that neither log is the newer one.
     diverged: BTreeSet<String>,
+    /// A fellow that has diverged from another one, while neither side has a majority.
+    split: Option<String>,
 }
 
 /// What the log of a member that is to be rescued says.
@@ -60,7 +62,7 @@ pub(super) struct Survivor {
 /// The outcome of a check that has not refused the rescue.
 #[derive(Debug)]
 pub(super) enum RescueNeed {
-    /// The member is the only voter, and nobody was asked.
+    /// The member is the only voter.
     Alone,
     /// A majority runs, so the member restarts.
     Restart,
@@ -123,7 +125,8 @@ impl Survivor {
     /// Whether this log and that of a peer may each hold acknowledged writes that the other lacks.
     fn may_differ_from(&self, theirs: &LogEnd, is_out: bool) -> bool {
         let is_contradicted =
-            theirs.committed.is_some_and(|entry| entry.contradicts(&*self.log, self.commit));
+            theirs.committed.is_some_and(|entry| entry.contradicts(&*self.log, self.commit))
+                || theirs.proposal.is_some_and(|entry| entry.has_twin_in(&*self.log));
         let has_verdict = [self.end.out, theirs.out].contains(&Some(Exclusion::Diverged))
             && !theirs.is_same_as(&self.end);
         // A later term makes a log the newer one, even if it lacks what the other has committed.
@@ -157,10 +160,10 @@ impl StartingMember<'_> {
             survivors.are_majority(voter, members) && !survivors.disprove_majority(voter, own)
         };
         let mut survivors = Survivors::default();
-        if has_majority(&survivors) {
-            return Ok(RescueNeed::Alone);
+        let (is_alone, is_repeated) = (has_majority(&survivors), earlier.is_some());
+        if is_alone && (is_repeated || self.intent.rescue_guard == RescueGuard::AwaitMajority) {
+            return Ok(RescueNeed::Alone); // it only restarts
         }
-        let is_repeated = earlier.is_some();
         // Survivors that are all told to rescue have to find each other.
         let answers = own.end.responder(Arc::clone(&own.log), own.commit);
         let listener = self.port.listen(Identity::new(own.end.member, own.end.cluster), answers)?;
@@ -172,8 +175,12 @@ impl StartingMember<'_> {
         loop {
             let known = survivors.urls.len();
             survivors.ask(self, own).await;
-            survivors.hear(&listener.diallers().fellows);
-            survivors.compare(own, &listener.diallers().summaries);
+            let diallers = listener.diallers();
+            survivors.hear(&diallers.fellows);
+            survivors.compare(own, &diallers.summaries);
+            if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
+                survivors.learn(&diallers.misdirected_urls); // it looks for this member's successor
+            }
             if is_repeated && has_majority(&survivors) {
                 log::warn!(
                     target: LOG_TARGET,
@@ -189,17 +196,19 @@ impl StartingMember<'_> {
             }
             self.asker.pause().await;
         }
-        if let Some(url) = survivors.rescued {
+        if is_alone {
+            survivors.check_sole_voter(own, self.intent.url())
+        } else if let Some(url) = survivors.rescued {
             Err(SetupError::RescuedElsewhere { url })
         } else if let Some(marker) = earlier {
             Err(SetupError::RescueRepeated { marker: marker.to_owned() })
-        } else if has_majority(&survivors) && own.end.out.is_some() {
+        } else if has_majority(&survivors) && own.end.out.is_some() && survivors.split.is_none() {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) && survivors.fellows_agree() {
             Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
         } else if !survivors.impostors.is_empty() {
             Err(SetupError::OtherHistoryAnswers { urls: survivors.impostors.into_iter().collect() })
-        } else if let Some(url) = survivors.diverged.pop_first() {
+        } else if let Some(url) = survivors.diverged.pop_first().or(survivors.split.take()) {
             Err(SetupError::SurvivorDiverged { own: self.intent.url(), url })
         } else if let Some(url) = survivors.newest_before(&own.end) {
             Err(SetupError::SurvivorAhead { url })
@@ -257,8 +266,27 @@ impl Survivors {
             || !own.committed.have_majority(runs) && self.fellows.iter().all(is_stuck)
     }
 
+    /// The sole voter at `own_url` may run on a copy from before its cluster grew, whose rescue would end the later
+    /// members. A learner's longer log is no reason to refuse, unless it is committed.
+    fn check_sole_voter(
+        mut self,
+        own: &Survivor,
+        own_url: String,
+    ) -> Result<RescueNeed, SetupError> {
+        if let Some(url) = self.diverged.pop_first() {
+            return Err(SetupError::SurvivorDiverged { own: own_url, url });
+        }
+        let mut ends = self.fellows.values().chain(self.quarantined.values()).flatten();
+        let lacks_commit =
+            ends.any(|end| end.committed.is_some_and(|it| it.is_in(&*own.log) == Some(false)));
+        match self.newest_before(&own.end) {
+            Some(url) if lacks_commit => Err(SetupError::SurvivorAhead { url }),
+            _ => Ok(RescueNeed::Alone),
+        }
+    }
+
     fn fellows_agree(&self) -> bool {
-        self.fellows.keys().all(|url| !self.diverged.contains(url))
+        self.split.is_none() && self.fellows.keys().all(|url| !self.diverged.contains(url))
     }
 
     /// The URL of the survivor with the newest log, if that goes before the log that ends at `own`.
@@ -321,13 +349,40 @@ impl Survivors {
                 self.diverged.insert(url.clone());
             }
         }
+        self.find_split(own, summaries);
+    }
+
+    /// Notes the fellows that have diverged from each other, unless one side has a majority.
+    fn find_split(&mut self, own: &Survivor, summaries: &BTreeMap<u64, LogSummary>) {
+        let conflict = |one, other| {
+            let logs = summaries.get(&one).zip(summaries.get(&other));
+            logs.is_some_and(|(one, other)| one.conflicts_with(other))
+        };
+        let ids: BTreeMap<_, _> = self
+            .fellows
+            .iter()
+            .filter_map(|(url, end)| Some((end.as_ref()?.member, url)))
+            .collect();
+        let mut disputed = ids.clone();
+        disputed.retain(|one, _| ids.keys().any(|other| conflict(*one, *other)));
+        let has_majority = |side: &u64| {
+            own.last.have_majority(|voter: &Member| {
+                voter.id == own.end.member && own.end.out.is_none()
+                    || ids.contains_key(&voter.id) && !conflict(*side, voter.id)
+            })
+        };
+        let is_split =
+            self.fellows.values().all(Option::is_some) && !disputed.keys().any(has_majority);
+        self.split = disputed.into_values().next().filter(|_| is_split).cloned();
     }
 
     async fn ask(&mut self, member: &StartingMember<'_>, own: &Survivor) {
         let (asker, cluster, ours) = (member.asker, own.end.cluster, &own.last);
         let others: Vec<_> =
             self.urls.iter().filter(|url| !member.intent.is_own(url)).cloned().collect();
-        let ends = asker.ask_each(&others, QUERY_LOG_END, json(&own.end.committed)).await;
+        let proposal = own.end.proposal;
+        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
+        let ends = asker.ask_each(&others, QUERY_LOG_END, json(&question)).await;
         let lists = asker.follow_up(&others, &ends, Result::is_ok, QUERY_MEMBERS).await;
         let has_node = |list: &Reply| matches!(list, Ok(Some(_)));
         let fitnesses = asker.follow_up(&others, &lists, has_node, Fitness::QUERY).await;
@@ -381,10 +436,50 @@ impl Survivors {
 #[cfg(test)]
 mod tests {
     use oarlock_core::bootstrap::{Boot, boot};
+    use oarlock_logstore::raft::eraftpb::Entry;
     use oarlock_membership::Change;
     use oarlock_wal::RealVfs;
 
     use super::*;
+
+    fn founder(cluster: &Cluster, id: u64) -> (Survivor, tempfile::TempDir) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Disk::new(Arc::new(RealVfs), dir.path());
+        let mut log = disk.log.clone().segment_size(64 << 10).create().expect("a log");
+        let snapshots = log.snapshots();
+        boot(&mut log, &*snapshots, &Boot::New { id, cluster: cluster.clone() }).expect("founded");
+        (Survivor::read(&log, &disk).expect("a member"), dir)
+    }
+
+    /// M18.
+    #[test]
+    fn the_summaries_of_diallers_show_who_has_diverged() {
+        let urls = ["http://a:1", "http://b:1", "http://c:1"];
+        let cluster =
+            Cluster::from_initial("token", &urls.map(|url| (url, [url]))).expect("founders");
+        let [a, b, c] = urls.map(|url| cluster.member_by_peer_url(url).expect("listed").id);
+        let (mut own, _dir) = founder(&cluster, a);
+        let with_term_at = |index| {
+            let mut summary = LogSummary::default();
+            summary.extend(1, &[Entry { index, term: 2, ..Entry::default() }]);
+            summary.commit = 9;
+            summary
+        };
+        let compare = |own: &Survivor| {
+            let mut survivors = Survivors::default();
+            for (url, id) in [(urls[1], b), (urls[2], c)] {
+                let end = LogEnd::at(cluster.id(), id, (2, 9), &*own.log, 0);
+                survivors.fellows.insert(url.into(), Some(end));
+            }
+            survivors.compare(own, &[(b, with_term_at(4)), (c, with_term_at(5))].into());
+            survivors
+        };
+        assert!(compare(&own).fellows_agree(), "a gives either of them a majority");
+        own.end.out = Some(Exclusion::Behind);
+        assert!(compare(&own).split.is_some(), "M18: b and c count as a majority");
+        own.summary = with_term_at(4);
+        assert_eq!(compare(&own).diverged, [urls[2].to_owned()].into(), "M18");
+    }
 
     /// M18.
     #[test]
@@ -393,13 +488,7 @@ mod tests {
         let cluster =
             Cluster::from_initial("token", &urls.map(|url| (url, [url]))).expect("founders");
         let [a, b, c] = urls.map(|url| cluster.member_by_peer_url(url).expect("listed").id);
-        let dir = tempfile::tempdir().expect("a directory");
-        let disk = Disk::new(Arc::new(RealVfs), dir.path());
-        let mut log = disk.log.clone().segment_size(64 << 10).create().expect("a log");
-        let snapshots = log.snapshots();
-        boot(&mut log, &*snapshots, &Boot::New { id: a, cluster: cluster.clone() })
-            .expect("founded");
-        let own = Survivor::read(&log, &disk).expect("a member");
+        let (own, _dir) = founder(&cluster, a);
         let end = |member, term| Some(LogEnd::at(cluster.id(), member, (term, 3), &*own.log, 3));
         let mut without_a = cluster.clone();
         without_a.apply(&Change::Remove(a)).expect("a member");

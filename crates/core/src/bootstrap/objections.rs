@@ -239,7 +239,8 @@ impl RunningMember {
     /// This member leads as the sole voter, and its own history has removed it. So its directory is a copy from before
     /// the cluster grew, which no leader will ever greet.
     pub fn check_outgrown(&self, known: &Cluster, vitals: &Vitals) -> Result<(), Unwelcome> {
-        let leads_alone = vitals.leader == self.id && self.voters.len() == 1;
+        let leads_alone =
+            vitals.leader == self.id && self.cluster.voters().map(|it| it.id).eq([self.id]);
         if leads_alone && self.shares_history(known) && self.is_listed_as_removed(known) {
             let verdict = Verdict::Diverged { commit: vitals.commit };
             return Err(Unwelcome::Verdict { id: self.id, verdict });

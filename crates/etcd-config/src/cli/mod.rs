@@ -161,6 +161,7 @@ pub struct ServeFlags {
     #[arg(long, value_name = "MEMBERS")]
     pub moved_members: Option<String>,
     /// How long the only member of a new cluster first listens for members that know it, in case it has lost its data.
+    /// --force-new-cluster listens as long.
     /// Defaults to 2.5s with --initial-cluster or --initial-advertise-peer-urls, and otherwise to 0.
     #[arg(long, value_parser = go::duration, value_name = "TIME")]
     pub founding_delay: Option<Duration>,

@@ -137,7 +137,9 @@ impl World {
     pub(super) fn end(&mut self, at: usize, reason: &dyn Display) {
         let (Some(node), Some(own)) = (self.node(at), self.machines[at].directory) else { return };
         let history = self.history(at);
-        let has_majority = is_majority(&known_members(node), |id| {
+        let mut voters = known_members(node);
+        voters.retain(|member| member.is_voter());
+        let has_majority = is_majority(&voters, |id| {
             id == own.id || self.at_home(at, Directory { id, ..own }).is_some()
         });
         let is_rejected = history.was_removed(own.id) || self.homes[&own.id] != at;
@@ -171,7 +173,7 @@ impl World {
         let reason = running_member(node).check_outgrown(&known, &node.core.vitals()).err()?;
         let Unwelcome::Verdict { verdict, .. } = reason else { panic!("no verdict: {reason}") };
         assert!(
-            self.label(at) == self.label(dialler) && self.history(at).is_reverted,
+            self.label(at) == self.label(dialler) && self.history(at).reverted.contains(&node.id),
             "machine {at} is no old copy (M14)"
         );
         self.yielded.insert(at);

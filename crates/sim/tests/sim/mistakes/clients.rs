@@ -91,11 +91,16 @@ impl World {
         let counts = |&id: &u64| {
             let home = self.homes[&id];
             let is_fit = |node: &Node| node.core.is_driven() && voters(node) == known;
+            let conflicts = |node: &Node| {
+                let logs = own.core.log_summary().zip(node.core.log_summary());
+                logs.is_some_and(|(ours, theirs)| ours.conflicts_with(theirs))
+            };
             self.machines[home].directory == Some(Directory { history, id })
                 && self.node(home).is_some_and(is_fit)
                 && (home == at
                     || !self.history(at).has_gone_back
-                    || own.process.links.contains_key(&id))
+                    || own.process.links.contains_key(&id)
+                        && !self.node(home).is_some_and(conflicts))
         };
         (known.contains(&own.id) && counts(&own.id)
             || own.core.is_driven() && own.core.cluster().awaits_promotion(own.id))

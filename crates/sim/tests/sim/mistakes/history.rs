@@ -34,6 +34,8 @@ pub(super) struct History {
     /// Whether an older copy of a directory has come back. Raft's invariants assume that none does, so the witness and
     /// its ledger end there, and the clients' checks go on alone.
     pub(super) is_reverted: bool,
+    /// The members whose copies have come back.
+    pub(super) reverted: Vec<u64>,
     /// Whether older copies have given a majority that lacks an acknowledged write.
     pub(super) has_gone_back: bool,
 }
@@ -49,6 +51,7 @@ impl History {
             outputs,
             invited,
             is_reverted: false,
+            reverted: Vec::new(),
             has_gone_back: false,
         }
     }
@@ -58,7 +61,8 @@ impl History {
         self.cluster.members.insert(id, member);
     }
 
-    pub(super) fn note_revert(&mut self) {
+    pub(super) fn note_revert(&mut self, id: u64) {
+        self.reverted.push(id);
         self.is_reverted = true;
         for member in self.cluster.members.values_mut() {
             member.is_intact = false;

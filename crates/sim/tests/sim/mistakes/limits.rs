@@ -9,17 +9,19 @@ pub(super) enum Limit {
     RevertedMajority,
     UnprovenMajority,
     NothingToCompare,
+    UnstoredCommit,
     SilentSurvivor,
     PartialKnowledge,
 }
 
 impl Limit {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::SecondBootstrap,
         Self::UnknownDirectory,
         Self::RevertedMajority,
         Self::UnprovenMajority,
         Self::NothingToCompare,
+        Self::UnstoredCommit,
         Self::SilentSurvivor,
         Self::PartialKnowledge,
     ];
@@ -32,6 +34,7 @@ impl Limit {
             Self::RevertedMajority => "A majority on older copies serves without the later writes",
             Self::UnprovenMajority => "A hello does not prove that its sender has a majority",
             Self::NothingToCompare => "A damaged or compacted entry cannot be compared",
+            Self::UnstoredCommit => "Entries beyond the stored commit index look uncommitted",
             Self::SilentSurvivor => {
                 "A rescue cannot ask a survivor that is down, cut off or unknown"
             }

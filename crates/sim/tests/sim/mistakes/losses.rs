@@ -32,14 +32,35 @@ impl World {
             })
     }
 
-    /// Notes whether the voters that a reverted member knows have a majority that lacks an acknowledged write.
+    /// Whether a history has gone back, and the log on `older` looks like one with a tail that a later leader has
+    /// replaced by that on `newer`.
+    fn looks_replaced(&self, at: usize, older: &Volume, newer: &Volume) -> bool {
+        let Some((older, newer)) = older.contents().zip(newer.contents()) else { return false };
+        let first_difference = older.entries.iter().find_map(|old| {
+            let new = newer.entries.iter().find(|new| new.index == old.index)?;
+            (old != new).then_some((old, new))
+        });
+        self.history(at).has_gone_back
+            && newer.entries.last().map(|it| it.term) > older.entries.last().map(|it| it.term)
+            && first_difference.is_some_and(|(old, new)| {
+                old.index > older.recovered.hard_state.commit && old.term != new.term
+            })
+    }
+
+    /// Notes whether an acknowledged write is missing after a revert: on a majority of the voters that this member
+    /// knows, or on every machine.
     pub(super) fn note_revert(&mut self, at: usize) {
-        let Some(history) = self.label(at) else { return };
-        let voters = &self.machines[at].volume.voters;
+        let Some(history) = self.label(at).filter(|_| self.history(at).is_reverted) else { return };
+        let voters = self.known_voters(at);
         let machines = voters.iter().filter_map(|&id| self.machine_of(Directory { history, id }));
         let held: Vec<_> = machines.map(|voter| self.machines[voter].volume.words()).collect();
-        let is_lost =
-            |word| 2 * held.iter().filter(|words| !words.contains(word)).count() > voters.len();
+        let has_copy = voters.iter().any(|id| self.histories[history].reverted.contains(id));
+        let left: BTreeSet<_> = self.machines.iter().flat_map(|it| it.volume.words()).collect();
+        let is_lost = |word| {
+            !left.contains(word)
+                || has_copy
+                    && 2 * held.iter().filter(|words| !words.contains(word)).count() > voters.len()
+        };
         if self.histories[history].outputs.acknowledged.iter().any(is_lost) {
             self.histories[history].has_gone_back = true;
         }
@@ -73,6 +94,10 @@ impl World {
                 self.excuse(at, Limit::SilentSurvivor);
                 continue;
             }
+            if self.looks_replaced(at, &survivor.volume, before) {
+                self.excuse(at, Limit::UnstoredCommit);
+                continue;
+            }
             assert!(
                 survivor.volume.before_damage.is_some() || self.cannot_compare(at, before, other),
                 "the rescue of machine {at} gives up {lost:?}, which machine {other} holds (M18)"
@@ -84,8 +109,10 @@ impl World {
     /// Whether neither the log on `volume` nor the machine's list names `other`, and no member dials the machine.
     fn is_unknown_to(&self, at: usize, volume: &Volume, other: usize) -> bool {
         let Some(own) = volume.contents().map(|contents| contents.recovered) else { return false };
-        let dials =
-            |fellow| self.node(fellow).is_some_and(|node| node.process.peers.contains(&own.id));
+        let dials = |fellow| {
+            self.node(fellow)
+                .is_some_and(|node| node.process.peers.iter().any(|id| self.homes[id] == at))
+        };
         own.known_births().keys().all(|id| self.homes[id] != other)
             && !self.contacts(at).contains(&other)
             && !self.fellows(at).into_iter().any(dials)
@@ -101,6 +128,9 @@ impl World {
         };
         let lost = &self.acknowledged_on(at, volume) - &theirs.words;
         if !lost.is_empty() {
+            if self.looks_replaced(at, volume, &self.machines[survivor].volume) {
+                return self.excuse(at, Limit::UnstoredCommit);
+            }
             assert!(
                 self.cannot_compare(at, volume, survivor),
                 "machine {at} recommends machine {survivor}, which lacks {lost:?} (M18)"

@@ -72,7 +72,7 @@ impl Sockets {
         let mut diallers = port.diallers.borrow_mut();
         match port.identity.check_dialler(dialler.cluster, dialler.id, peer) {
             Ok(()) => diallers.add_fellow(dialler),
-            Err(_) => diallers.misdirected = Some((dialler.cluster, peer)),
+            Err(_) => diallers.add_misdirected(dialler, peer),
         }
     }
 }

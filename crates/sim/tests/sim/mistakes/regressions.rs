@@ -232,6 +232,19 @@ fn a_copy_from_before_the_cluster_grew_does_not_serve_beside_it() {
     play_after(Past::Grown, false, &actions, &["is told to keep its data"]);
 }
 
+#[test]
+fn the_rescue_of_such_a_copy_is_refused_while_a_survivor_dials_it() {
+    let actions = [Stop(2), Revert(0b001, Age::Old), Rescue(0)];
+    play_after(Past::Grown, false, &actions, &["is reverted"]); // `check_rescue` has the rule
+}
+
+#[test]
+fn two_members_that_have_diverged_from_each_other_prevent_no_rescue() {
+    let actions =
+        [Revert(0b111, Age::Old), Revert(0b001, Age::Recent), Stop(0), Revert(0b010, Age::Recent)];
+    play(false, &actions, &["is rescued"]);
+}
+
 /// Only the server gets this far. `NodeSetup::start` asks its listed peers first, and repairs the copy.
 #[test]
 fn such_a_copy_gives_way_after_its_member_was_replaced() {

@@ -19,18 +19,11 @@ impl World {
     /// The faults have stopped, and the machines have settled. The *anchor* is a member of the cluster that is kept.
     pub(super) fn follow_remedies(&mut self) {
         let wanted = self.switched_on();
-        let Some(anchor) = self.choose_cluster() else {
+        let Some(anchor) = self.await_refusals() else {
             return self.note(0, "has nothing to rescue");
         };
         let history = self.label(anchor).expect("it serves");
         let kept = self.node(anchor).expect("it serves").machine.state.words.clone();
-        for machine in &mut self.machines {
-            machine.refusal = None;
-        }
-        self.wait(REFUSAL_ROUNDS, |world| {
-            let is_clear = |at| world.follows(anchor, at) || world.refusal(at).is_some();
-            world.switched_on().into_iter().all(is_clear)
-        });
         let mut missing = Vec::new();
         for &at in &wanted {
             let is_in_place = self.machines[at].directory.is_some()
@@ -75,6 +68,36 @@ impl World {
         self.note(0, "is healthy after the remedies");
     }
 
+    /// Chooses the anchor, and waits until each machine follows it or is refused. If a member of its cluster stops
+    /// meanwhile, for a reason that M9 or M14 lists, the operator leaves that member off, and chooses again.
+    fn await_refusals(&mut self) -> Option<usize> {
+        loop {
+            let anchor = self.choose_cluster()?;
+            let mut members = self.serving.clone();
+            members.retain(|at| self.label(*at) == self.label(anchor));
+            for machine in &mut self.machines {
+                machine.refusal = None;
+            }
+            self.wait(REFUSAL_ROUNDS, |world| {
+                let is_clear = |at| world.follows(anchor, at) || world.refusal(at).is_some();
+                world.switched_on().into_iter().all(is_clear)
+            });
+            members.retain(|at| self.yielded.contains(at));
+            if members.is_empty() {
+                return Some(anchor);
+            }
+            for at in members {
+                self.switch_off(at);
+            }
+            self.serving = self.settle();
+        }
+    }
+
+    /// Whether a machine runs a member at that member's own address.
+    fn is_at_home(&self, at: usize) -> bool {
+        self.node(at).is_some_and(|node| self.homes[&node.id] == at)
+    }
+
     /// The leader of the largest cluster that serves, or else a rescued survivor.
     fn choose_cluster(&mut self) -> Option<usize> {
         // A member that has to give way may not have asked its peers yet.
@@ -86,9 +109,9 @@ impl World {
             self.serving = self.settle();
         }
         let leaders = self.serving.iter().filter_map(|at| self.leader_of(*at));
-        let at_home = |at: &usize| self.node(*at).is_some_and(|it| self.homes[&it.id] == *at);
-        let largest =
-            leaders.filter(at_home).max_by_key(|at| self.node(*at).map(|it| voters(it).len()));
+        let largest = leaders
+            .filter(|at| self.is_at_home(*at))
+            .max_by_key(|at| self.node(*at).map(|it| voters(it).len()));
         largest.or_else(|| self.switched_on().into_iter().find_map(|at| self.rescue_as_told(at)))
     }
 
@@ -119,10 +142,15 @@ impl World {
                 }
                 _ => {}
             }
-            if let Some(serving) =
-                self.settle().into_iter().find(|it| self.label(*it) == self.label(at))
-            {
+            self.serving = self.settle();
+            let is_result = |it: &usize| self.label(*it) == self.label(at) && self.is_at_home(*it);
+            if let Some(serving) = self.serving.iter().copied().find(is_result) {
                 return Some(serving);
+            }
+            if self.machines[at].refusal.as_ref().is_some_and(|refusal| refusal.is_removal)
+                && self.histories[own.history].was_removed(own.id)
+            {
+                return None; // it is no survivor
             }
             // The next order counts only after an ordinary start.
             self.restart(at);
@@ -147,7 +175,9 @@ impl World {
     fn refusal(&self, at: usize) -> Option<Refusal> {
         let quarantined = self.node(at).filter(|node| node.is_in_quarantine());
         let Some(quarantine) = quarantined.and_then(|node| node.core.status().quarantined) else {
-            return self.machines[at].refusal.clone();
+            // A start that has timed out is repeated, and may have succeeded since.
+            let still_holds = |it: &Refusal| it.remedy != Remedy::Wait || self.node(at).is_none();
+            return self.machines[at].refusal.clone().filter(still_holds);
         };
         let remedy = quarantine.verdict.map_or(Remedy::Replace, |verdict| verdict.remedy());
         Some(Refusal::new(remedy, &"it is in quarantine", self.label(at)))
@@ -159,8 +189,13 @@ impl World {
         let is_empty = self.label(at).is_none();
         let is_own_plan =
             self.plan(at).is_some_and(|it| self.histories[history].is_founded_by(&it.founders));
+        // A founder also waits until no other founder's machine has the directory of an earlier cluster.
+        let has_other_data = |other: &usize| self.label(*other).is_some_and(|it| it != history);
+        let awaits_wipe = self.plan(at).is_some_and(|it| it.machines.iter().any(has_other_data));
         assert!(
-            refusal.remedy != Remedy::Wait || self.is_repairing || is_empty && !is_own_plan,
+            refusal.remedy != Remedy::Wait
+                || self.is_repairing
+                || is_empty && (!is_own_plan || awaits_wipe),
             "machine {at} is told to wait, and for nothing (M21)"
         );
         // A removed member's remedy is for its own URL, and not for that of a machine which has got its disk.
@@ -211,11 +246,12 @@ impl World {
         assert_eq!(again, None, "machine {at} has followed {remedy:?}, and is refused again (M21)");
     }
 
-    /// Whether the source of a refusal could not know that this `listed` member has run. These are the three limits of
-    /// M21.
+    /// Whether the source of a refusal could not know that this `listed` member has run. These are the limits of M21.
     fn is_hidden_from(&self, refusal: &Refusal, anchor: usize, listed: Directory) -> bool {
+        let history = &self.histories[listed.history];
+        let is_removal_undone = history.has_gone_back && history.was_removed(listed.id);
         let follows_removal =
-            refusal.is_removal && self.histories[listed.history].invited.contains(&listed.id);
+            refusal.is_removal && (history.invited.contains(&listed.id) || is_removal_undone);
         let is_foreign = refusal.source.is_some_and(|source| source != listed.history);
         follows_removal || !has_run(&self.members_of(anchor), listed.id) || is_foreign
     }

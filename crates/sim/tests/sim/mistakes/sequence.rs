@@ -154,10 +154,10 @@ impl World {
             Action::Revert(_, age) => {
                 let copied = self.copies.keys().filter(|copy| copy.1 == age).map(|copy| copy.0);
                 let reverted: Vec<_> = copied.filter(|at| action.restarts(*at)).collect();
-                for &at in &reverted {
+                for at in reverted {
                     self.revert(at, age);
                 }
-                for at in reverted {
+                for at in 0..self.machines.len() {
                     self.note_revert(at);
                 }
             }
@@ -207,7 +207,7 @@ impl World {
         let (directory, volume) = &self.copies[&(at, age)];
         let directory = *directory;
         self.shelf.insert(directory, volume.copy());
-        self.histories[directory.history].note_revert();
+        self.histories[directory.history].note_revert(directory.id);
         self.mount(at, Some(directory));
         self.restart(at);
         self.note(at, "is reverted");

@@ -290,6 +290,7 @@ impl World {
     /// Cuts the power of a machine. It starts again soon, unless it is switched off.
     pub(super) fn stop(&mut self, at: usize) {
         let unsynced = if self.random.coin() { Unsynced::Kept } else { Unsynced::Lost };
+        self.machines[at].volume.voters = self.known_voters(at);
         let machine = &mut self.machines[at];
         machine.volume = machine.volume.after(unsynced);
         machine.answers.clear();
@@ -309,6 +310,12 @@ impl World {
                 node.process.greeted.remove(&at);
             }
         }
+    }
+
+    /// The voters as a machine's member knows them, or last knew them.
+    pub(super) fn known_voters(&self, at: usize) -> Vec<u64> {
+        let node = self.node(at).filter(|node| !process::is_replaying(node));
+        node.map_or_else(|| self.machines[at].volume.voters.clone(), process::voters)
     }
 
     /// Ends a machine's program with an error. Its supervisor starts it again after a pause.
