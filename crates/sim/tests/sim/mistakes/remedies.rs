@@ -145,6 +145,9 @@ impl World {
             self.serving = self.settle();
             let is_result = |it: &usize| self.label(*it) == self.label(at) && self.is_at_home(*it);
             if let Some(serving) = self.serving.iter().copied().find(is_result) {
+                if self.label(at) != Some(own.history) {
+                    self.yielded.clear(); // those were members of earlier histories
+                }
                 return Some(serving);
             }
             if self.machines[at].refusal.as_ref().is_some_and(|refusal| refusal.is_removal)
