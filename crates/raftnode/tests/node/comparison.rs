@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 
 use crate::support::{self, Journal, TestCluster, wait_for};
 
+/// The last answer needs up to three commits in a row, and the next comparison must not begin before.
 fn config() -> Config {
-    support::config().comparison_interval(Duration::from_millis(100))
+    support::config().comparison_interval(Duration::from_secs(1))
 }
 
 type OwnNode = Arc<Mutex<Option<NodeHandle<usize>>>>;
@@ -84,9 +85,7 @@ impl TestCluster {
 /// damaged.
 #[test]
 fn a_member_whose_state_differs_is_named_by_all_and_nobody_else() {
-    // The last answer needs three commits in a row, and the next comparison must not begin before.
-    let config = config().comparison_interval(Duration::from_secs(1));
-    let mut cluster = TestCluster::new(3, config.snapshot_count(20).snapshot_catchup_entries(5));
+    let mut cluster = TestCluster::new(3, config().snapshot_count(20).snapshot_catchup_entries(5));
     cluster.compared();
     let (away, leader) = cluster.leave_behind(100);
     cluster.compared();

@@ -115,7 +115,7 @@ fn a_failed_proposal_counts_once() {
 
 #[test]
 fn a_member_whose_state_differs_gets_a_series() {
-    let cluster = TestCluster::new(3, config().comparison_interval(Duration::from_millis(100)));
+    let cluster = TestCluster::new(3, config().comparison_interval(Duration::from_secs(1)));
     let (node, damaged) = (cluster.handle(cluster.leader()), cluster.follower());
     node.propose("a line").wait().expect("applied");
     cluster.settle(1);

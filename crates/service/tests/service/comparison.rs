@@ -16,7 +16,7 @@ fn compared<S: Service>(sites: &Sites, site: usize) -> Node<S> {
             format!("{config:?}").contains("comparison_interval: 60s"),
             "V10: it is on by default"
         );
-        config.comparison_interval(Duration::from_millis(100))
+        config.comparison_interval(Duration::from_secs(1))
     });
     started(setup.found(&sites.urls))
 }
