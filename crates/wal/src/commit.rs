@@ -98,7 +98,9 @@ impl Commit {
         }
         // Under the lock, so that no caller can have checked for poison without having joined the queue.
         let waiting = self.progress.lock().queue.fail();
-        waiting.iter().for_each(|waiter| waiter.wake(Wake::AskAgain));
+        for waiter in waiting {
+            waiter.wake(Wake::AskAgain);
+        }
         match &*error {
             Error::Io { op, path, source } => {
                 // `poisoned` keeps the first error; this caller gets a copy, and `io::Error` cannot be cloned.
@@ -193,10 +195,18 @@ impl Commit {
                 let (covered, next) =
                     progress.queue.end(target.lsn, took.iter().sum(), Instant::now());
                 drop(progress);
-                covered.iter().for_each(|waiter| waiter.wake(Wake::Durable));
-                next.iter().for_each(|waiter| waiter.wake(Wake::AskAgain));
+                for waiter in covered {
+                    waiter.wake(Wake::Durable);
+                }
+                if let Some(waiter) = next {
+                    waiter.wake(Wake::AskAgain);
+                }
                 // Last, so that no caller waits for the observer.
-                observer.iter().for_each(|o| took.iter().for_each(|took| o.fsync(*took)));
+                if let Some(observer) = observer {
+                    for duration in took {
+                        observer.fsync(duration);
+                    }
+                }
                 Ok(())
             }
             Err(error) => {

@@ -108,7 +108,9 @@ fn append(dir: &Path, noise: &Bytes, len: usize, n: usize, sync: bool) -> Result
             let batch = entries(1, noise, len, n);
             for _ in 0..2 {
                 bytes.clear();
-                batch.iter().for_each(|entry| bytes.extend_from_slice(&entry.data));
+                for entry in &batch {
+                    bytes.extend_from_slice(&entry.data);
+                }
                 samples.push(timed(|| file.append(&bytes, sync))?);
             }
             Ok(())

@@ -45,7 +45,9 @@ pub fn take_turns<E>(contenders: &mut [Turn<'_, E>], budget: Budget) -> Result<V
             contenders[who](&mut samples[who])?;
         }
         if round == 0 {
-            samples.iter_mut().for_each(Vec::clear);
+            for warm_up in &mut samples {
+                warm_up.clear();
+            }
         } else if round >= MIN_ROUNDS && begun.elapsed() > budget.time {
             break;
         }

@@ -214,7 +214,9 @@ mod tests {
 
     /// A sync that covers every caller, after `followers` have joined.
     fn sync(queue: &mut SyncQueue, followers: usize, now: Instant) {
-        (0..followers).for_each(|_| queue.join(Waiter::new(lsn(1))));
+        for _ in 0..followers {
+            queue.join(Waiter::new(lsn(1)));
+        }
         queue.begin();
         let (covered, next) = queue.end(lsn(1), SYNC_TIME, now);
         assert_eq!((covered.len(), next.is_none()), (followers, true));
@@ -260,7 +262,9 @@ mod tests {
         for _ in 0..8 {
             queue.join(Waiter::new(lsn(2))); // two callers that came back; the others come during the sync
             queue.begin();
-            (0..2).for_each(|_| queue.join(Waiter::new(lsn(2))));
+            for _ in 0..2 {
+                queue.join(Waiter::new(lsn(2)));
+            }
             queue.end(lsn(2), SYNC_TIME, now);
         }
         let Role::Watch(until) = queue.role(|| now) else { panic!("some delay is left") };
@@ -276,7 +280,9 @@ mod tests {
     fn one_of_the_callers_that_were_not_covered_asks_again() {
         let (mut queue, now) = (SyncQueue::new(), Instant::now());
         queue.begin();
-        [2, 3, 1].into_iter().for_each(|at| queue.join(Waiter::new(lsn(at))));
+        for at in [2, 3, 1] {
+            queue.join(Waiter::new(lsn(at)));
+        }
         let (covered, next) = queue.end(lsn(1), SYNC_TIME, now);
         assert_eq!(covered.len(), 1);
         let next = next.expect("two are left");

@@ -183,7 +183,9 @@ impl<'a> Encoder<'a> {
                 self.out.shared_bytes += entry.data.len();
                 bytes.extend_from_slice(padding);
                 let mut hasher = self.key.hasher(lsn, entry.index);
-                [&header[4..], &entry.data, padding].iter().for_each(|part| hasher.update(part));
+                for part in [&header[4..], &entry.data, padding] {
+                    hasher.update(part);
+                }
                 hasher.finalize()
             } else {
                 bytes.extend_from_slice(&entry.data);
@@ -203,7 +205,9 @@ impl<'a> Encoder<'a> {
     fn frame(&mut self, kind: Kind, more: bool, first: u64, parts: &[&[u8]]) {
         let (start, at) = self.begin_frame();
         let (body, position) = (self.out.bytes.len(), self.position());
-        parts.iter().for_each(|part| self.out.bytes.extend_from_slice(part));
+        for part in parts {
+            self.out.bytes.extend_from_slice(part);
+        }
         let n = self.out.bytes.len() - body;
         self.out.bytes.resize(body + padded(n), 0);
         let digest = self.key.crc(position, &self.out.bytes[body..]);

@@ -149,7 +149,9 @@ impl Writer {
             counters.rolls.fetch_add(1, Ordering::Relaxed);
             counters.foreground_rolls.fetch_add(u64::from(!prepared), Ordering::Relaxed);
             inner.wakeup.notify();
-            inner.observer.iter().for_each(|observer| observer.roll(prepared));
+            if let Some(observer) = &inner.observer {
+                observer.roll(prepared);
+            }
 
             let mut state = inner.state.write();
             let checkpoint = state.checkpoint();

@@ -157,7 +157,9 @@ fn the_segment_size_may_change_between_openings() {
     assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
     log.close().expect("closes");
     let log = sized(256 << 10).open(DIR).expect("opens");
-    (4..200).for_each(|index| append(&log, &Batch::of(&sized_entries(index..=index, 1, 2000))));
+    for index in 4..200 {
+        append(&log, &Batch::of(&sized_entries(index..=index, 1, 2000)));
+    }
     assert!(log.stats().rolls > 1);
     let disk = disk.reboot(Unsynced::Lost);
     let log = options(&disk).segment_size(1 << 20).verify(true).open(DIR).expect("opens");

@@ -14,7 +14,9 @@ fn options() -> Options {
 }
 
 fn fill(log: &Wal, segments: u64, term: u64) {
-    (0..segments).for_each(|_| append(log, &Batch::of(&full_segment(log.last_index() + 1, term))));
+    for _ in 0..segments {
+        append(log, &Batch::of(&full_segment(log.last_index() + 1, term)));
+    }
 }
 
 /// The test runs itself in a child process, because the working directory belongs to all threads.

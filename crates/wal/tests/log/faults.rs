@@ -293,7 +293,9 @@ fn a_sync_that_failed_while_opening_hides_no_damage_later() {
         let failed = reopen(&disk).is_err();
         let log = reopen(&disk).expect("opens");
         let end = end_of(&log);
-        (4..=6).for_each(|index| append(&log, &Batch::of(&small_entries(index..=index, 1))));
+        for index in 4..=6 {
+            append(&log, &Batch::of(&small_entries(index..=index, 1)));
+        }
         let disk = disk.reboot(Unsynced::Lost);
         assert_eq!(reopen(&disk.fork()).expect("opens").last_index(), 6);
         assert!(disk.tamper(segment(1), |bytes| bytes[end.offset() as usize + 60] ^= 1));

@@ -327,7 +327,9 @@ fn every_flipped_bit_is_refused_or_harmless_in_the_third_segment() {
 
 #[test]
 fn every_flipped_bit_is_refused_or_harmless_in_the_segments_behind() {
-    (3..sample().segments.len()).for_each(every_bit);
+    for segment in 3..sample().segments.len() {
+        every_bit(segment);
+    }
 }
 
 /// A file's length is part of what is checked, so no cut is harmless.
@@ -428,7 +430,9 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
                     put(disk, &segment(number), &there.clone().unwrap_or_default());
                 });
             assert!(swapped, "segments {number} and {name} pass for each other");
-            [doubled, renamed, swapped].into_iter().for_each(&mut count);
+            for refused in [doubled, renamed, swapped] {
+                count(refused);
+            }
         }
         let foreign = Path::new(DIR).join(format!("{number:08x}.bak"));
         count(misplaced(sample, "a copy under a name that is not ours", &|disk| {

@@ -81,7 +81,11 @@ fn a_read_never_joins_entries_that_were_replaced_with_their_successors() {
     let overwrite = |log: &Wal, first| append(log, &Batch::of(&small_entries(first..=1100, 2)));
     let changes: [&dyn Fn(&Wal); 4] = [
         &|log| overwrite(log, 10),
-        &|log| [10, 900].into_iter().for_each(|first| overwrite(log, first)),
+        &|log| {
+            for first in [10, 900] {
+                overwrite(log, first);
+            }
+        },
         &|log| log.truncate(10).map(|_| overwrite(log, 10)).expect("truncates"),
         &|log| {
             append(
@@ -99,8 +103,11 @@ fn a_read_never_joins_entries_that_were_replaced_with_their_successors() {
         );
     }
     // Changes that the read has not reached are no reason to end it.
-    let (terms, ended) =
-        visit_during(|log| [1050, 900, 1001].into_iter().for_each(|first| overwrite(log, first)));
+    let (terms, ended) = visit_during(|log| {
+        for first in [1050, 900, 1001] {
+            overwrite(log, first);
+        }
+    });
     assert!(terms == [1, 2] && ended.is_ok(), "{terms:?}, {ended:?}");
 }
 
@@ -109,7 +116,9 @@ fn a_range_that_is_read_beside_overwrites_has_one_tail() {
     let ((_disk, log), has_ended) = (log_of(600), AtomicBool::new(false));
     std::thread::scope(|threads| {
         threads.spawn(|| {
-            (2..100).for_each(|term| append(&log, &Batch::of(&small_entries(1..=600, term))));
+            for term in 2..100 {
+                append(&log, &Batch::of(&small_entries(1..=600, term)));
+            }
             has_ended.store(true, Ordering::Relaxed);
         });
         while !has_ended.load(Ordering::Relaxed) {
