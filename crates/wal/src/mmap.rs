@@ -1,4 +1,4 @@
-//! Read-only maps of files: the only `unsafe` code of this crate.
+//! Read-only maps of files.
 
 use std::fs::File;
 use std::io;
@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+mod budget;
+use budget::Reservation;
+
 /// A map and its file. Fields drop in order: the map goes first, then the file with its lock.
 struct Mapped {
     map: memmap2::Mmap,
     _file: Arc<File>,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Mapped {
@@ -19,8 +23,10 @@ impl AsRef<[u8]> for Mapped {
 }
 
 /// Maps the first `len` bytes of `file` for reading. The map, and `file` with its lock, live as long as any slice of
-/// the returned bytes. Fails with `Unsupported` if the file system or the limits of the process allow no map.
+/// the returned bytes. Fails with `Unsupported` if the file system allows no map, and with `OutOfMemory` if the
+/// process has no room for this one now.
 pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
+    let reservation = Reservation::new(len)?;
     let len = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
     // SAFETY: `map` asks that the mapped bytes do not change while they are borrowed. Nothing borrows the map as a
     // whole: `Bytes::from_owner` takes its address, `Bytes::slice` computes with it. Only the ranges that `File::view`
@@ -31,7 +37,27 @@ pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     // this lock. The log's own lock excludes a second writer. One case remains: if another program writes to the file
     // or truncates it, bytes under a checksum change, or a read raises SIGBUS.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file) };
-    // The arguments are right, so any error is a refusal. File systems choose ENODEV, EINVAL, EACCES or others for it.
-    let map = map.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
-    Ok(Bytes::from_owner(Mapped { map, _file: file.clone() }))
+    let map = map.map_err(refusal)?;
+    Ok(Bytes::from_owner(Mapped { map, _file: file.clone(), _reservation: reservation }))
+}
+
+/// Tells a shortage, which may pass, from a file system without maps. Those choose ENODEV, EINVAL, EACCES or others.
+fn refusal(error: io::Error) -> io::Error {
+    let kind = match error.raw_os_error() {
+        Some(libc::ENOMEM | libc::EAGAIN | libc::ENFILE) => io::ErrorKind::OutOfMemory,
+        _ => io::ErrorKind::Unsupported,
+    };
+    io::Error::new(kind, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortage_is_not_taken_for_a_file_system_without_maps() {
+        let kind = |code| refusal(io::Error::from_raw_os_error(code)).kind();
+        assert_eq!([libc::ENOMEM, libc::EAGAIN].map(kind), [io::ErrorKind::OutOfMemory; 2]);
+        assert_eq!(kind(libc::ENODEV), io::ErrorKind::Unsupported);
+    }
 }

@@ -118,6 +118,9 @@ impl Options {
     /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads by calls,
     /// which is slower, and such a block is an [`Error::Io`]. Where the file system refuses maps, the log reads by
     /// calls whatever this option says.
+    ///
+    /// Under a limit on address space (`ulimit -v`), the maps of all logs take at most a quarter of what the rest of
+    /// the process leaves. A log that needs more gives up its maps, and reads by calls for a while.
     #[must_use]
     pub fn mmap(mut self, on: bool) -> Self {
         self.mmap = on;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::format::{
     ChecksumKey, FRAMES_START, Footer, Position, SegmentHeader, Slot, SlotState, Trailer,
 };
-use crate::vfs::{File, Vfs};
+use crate::vfs::{File, Vfs, is_name_lost};
 use crate::{Damage, Error, Lsn, SegmentId};
 
 mod files;
@@ -88,7 +88,7 @@ impl Segment {
     /// The file's path, if that is known to name another file or none.
     pub(crate) fn lost_name(&self) -> Option<&Path> {
         let has_name = self.file.get().and_then(|file| file.has_name(self.path()));
-        matches!(has_name, Ok(false)).then(|| self.path())
+        is_name_lost(has_name).then(|| self.path())
     }
 
     /// Replaces the segment with a copy that has the frames before `end`, zeros behind them, and a mark slot for
@@ -200,7 +200,7 @@ impl Segment {
 
     /// Wraps an I/O error. Unlike `Error::io`, it copies the path only after a failure.
     #[cold]
-    fn failed(&self, op: &'static str, source: io::Error) -> Error {
+    pub(crate) fn failed(&self, op: &'static str, source: io::Error) -> Error {
         Error::Io { op, path: self.path().into(), source }
     }
 
@@ -263,7 +263,9 @@ impl Segment {
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
         self.write(&footer, trailer.table())?;
-        slot.iter().try_for_each(|newest| self.rewrite_slot(newest))?;
+        if let Some(newest) = &*slot {
+            self.rewrite_slot(newest)?;
+        }
         self.sync()
     }
 

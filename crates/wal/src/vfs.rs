@@ -26,6 +26,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+mod anchor;
+mod rename;
+
 mod paced;
 pub use paced::PacedVfs;
 
@@ -108,7 +111,9 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// implementation can. It changes `pieces`. After an error any part may have been written.
     fn write_all_vectored_at(&self, pieces: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let mut whole = Vec::with_capacity(pieces.iter().map(|piece| piece.len()).sum());
-        pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
+        for piece in pieces {
+            whole.extend_from_slice(piece);
+        }
         self.write_all_at(&whole, offset)
     }
 
@@ -118,11 +123,15 @@ pub trait File: std::fmt::Debug + Send + Sync {
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one
     /// read-only map per open file. They stay valid after the file is closed and removed. Fails with `UnexpectedEof`
-    /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads by calls from then on.
+    /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads by calls from then on. After
+    /// `OutOfMemory`, the log [unmaps](Self::unmap) its files, and reads by calls for a while.
     ///
     /// The caller promises that nobody writes to that range or truncates it while the bytes are held, and that a viewed
     /// file is truncated only through this handle, so that the handle can renew its map.
     fn view(&self, offset: u64, len: usize) -> io::Result<Bytes>;
+
+    /// Discards what the handle keeps for later views. Views that are held stay valid. The default does nothing.
+    fn unmap(&mut self) {}
 
     /// Whether any process may still use this file: it holds bytes of a [`view`](Self::view), has the file open through
     /// another handle, or has given it a second name. Only an unused file may be overwritten, and only after it was
@@ -133,7 +142,8 @@ pub trait File: std::fmt::Debug + Send + Sync {
         true
     }
 
-    /// Whether `path` names this file. An error means that this cannot be told. The default is `true`.
+    /// Whether `path` names this file. `StaleNetworkFileHandle` counts as no, and any other error means that this
+    /// cannot be told. The default is `true`.
     fn has_name(&self, path: &Path) -> io::Result<bool> {
         let _ = path;
         Ok(true)
@@ -159,10 +169,19 @@ pub trait File: std::fmt::Debug + Send + Sync {
 
 /// A lock that is held until it is dropped. See [`Vfs::lock`].
 pub trait Lock: std::fmt::Debug + Send + Sync {
-    /// Whether the path that was locked still names the locked file. An error means that this cannot be told. The
-    /// default is `true`.
+    /// Whether the path that was locked still names the locked file. `StaleNetworkFileHandle` counts as no, and any
+    /// other error means that this cannot be told. The default is `true`.
     fn is_in_place(&self) -> io::Result<bool> {
         Ok(true)
+    }
+}
+
+/// Whether an answer of [`File::has_name`] or [`Lock::is_in_place`] shows that the name is lost. NFS answers with
+/// `ESTALE` if another machine has removed the file or its directory.
+pub(crate) fn is_name_lost(answer: io::Result<bool>) -> bool {
+    match answer {
+        Ok(has_name) => !has_name,
+        Err(error) => error.kind() == io::ErrorKind::StaleNetworkFileHandle,
     }
 }
 

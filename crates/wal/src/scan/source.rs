@@ -41,6 +41,7 @@ impl Source {
         start: u32,
         end: u32,
     ) -> Result<&[u8], Error> {
+        self.view = Bytes::new(); // it would keep the previous segment mapped
         if self.may_map
             && let Some(view) = segment.brief_view(start, end)?
         {
@@ -49,7 +50,12 @@ impl Source {
         }
         let len = end.saturating_sub(start) as usize;
         if self.buffer.len() < len {
-            self.buffer = vec![0; len];
+            // A whole segment may exceed the address space that is left, which must not abort the process.
+            self.buffer = Vec::new();
+            self.buffer
+                .try_reserve_exact(len)
+                .map_err(|error| segment.failed("read", error.into()))?;
+            self.buffer.resize(len, 0);
         }
         segment.read(&mut self.buffer[..len], start)?;
         Ok(&self.buffer[..len])

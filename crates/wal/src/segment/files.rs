@@ -1,12 +1,13 @@
 //! Bounds the descriptors and maps of a log, however many segments it has (W11).
 //!
 //! The newest segments stay open, and are read through maps. An older one is opened again when it is read, and read by
-//! calls, so that the entries which a reader holds keep no file open.
+//! calls, so that the entries which a reader holds keep no file open. When the process has no room for another map,
+//! the log gives up all of its own, and later maps only the segments that are still read.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -21,6 +22,9 @@ const MAX_NEWEST: usize = 32;
 /// How many older segments are open at a time.
 const MAX_REOPENED: usize = 8;
 
+/// How many reads use calls after a map found no room. Without a pause, scattered reads would each map a segment.
+const PAUSE_READS: u32 = 4096;
+
 /// The files of one log.
 #[derive(Debug)]
 pub(crate) struct Files {
@@ -28,6 +32,8 @@ pub(crate) struct Files {
     pub(crate) access: Access,
     /// False if the options or the file system allow no maps.
     has_maps: AtomicBool,
+    /// How many more reads use calls, before maps are tried again.
+    pause: AtomicU32,
     newest: Queue,
     reopened: Queue,
 }
@@ -55,22 +61,32 @@ pub(super) struct SegmentFile {
 
 impl Files {
     pub(crate) fn new(vfs: Arc<dyn Vfs>, access: Access, has_maps: bool) -> Arc<Self> {
-        let (newest, reopened) = Default::default();
-        Arc::new(Self { vfs, access, has_maps: has_maps.into(), newest, reopened })
+        let (pause, newest, reopened) = Default::default();
+        Arc::new(Self { vfs, access, has_maps: has_maps.into(), pause, newest, reopened })
     }
 
-    /// A view of `file`, or `None` if it has to be read by calls.
+    /// Whether the next read may use a map. During a pause, it counts the read.
     #[inline]
-    fn view(&self, file: &dyn File, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
-        if !self.has_maps.load(Ordering::Relaxed) {
-            return Ok(None);
+    fn may_map(&self) -> bool {
+        let pause = self.pause.load(Ordering::Relaxed);
+        if pause > 0 {
+            // Threads may count two reads as one, which only makes the pause longer.
+            self.pause.store(pause - 1, Ordering::Relaxed);
+            return false;
         }
-        file.view(offset.into(), len as usize)
-            .map_or_else(|error| self.failed(error), |view| Ok(Some(view)))
+        self.has_maps.load(Ordering::Relaxed)
     }
 
+    /// Handles the error of a view, and returns `None` if calls can read the bytes. The caller has locked no slot.
     #[cold]
     fn failed(&self, error: io::Error) -> io::Result<Option<Bytes>> {
+        if error.kind() == io::ErrorKind::OutOfMemory {
+            self.pause.store(PAUSE_READS, Ordering::Relaxed);
+            self.newest.unmap();
+            self.reopened.unmap();
+            log::debug!("the log gives up its maps, and reads by calls for a while: {error}");
+            return Ok(None);
+        }
         if error.kind() != io::ErrorKind::Unsupported {
             return Err(error);
         }
@@ -95,6 +111,17 @@ impl Queue {
             closed.extend(slot.take_if(|handle| Arc::strong_count(&handle.file) == 1));
             slot.is_some()
         });
+    }
+
+    /// Gives up the maps, and keeps the files open. A file that a thread is using keeps its map for now.
+    fn unmap(&self) {
+        for slot in self.0.lock().iter().filter_map(Weak::upgrade) {
+            if let Some(handle) = &mut *slot.write()
+                && let Some(file) = Arc::get_mut(&mut handle.file)
+            {
+                file.unmap();
+            }
+        }
     }
 
     fn push(&self, slot: &Arc<Slot>) {
@@ -151,15 +178,22 @@ impl SegmentFile {
     /// A view for a reader to keep, or `None` if the bytes have to be read by calls. It opens no file.
     #[inline]
     pub(super) fn lasting_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
-        match &*self.slot.read() {
-            Some(Handle { file, is_newest: true }) => self.files.view(&**file, offset, len),
-            _ => Ok(None),
-        }
+        let view = match &*self.slot.read() {
+            Some(Handle { file, is_newest: true }) if self.files.may_map() => {
+                file.view(offset.into(), len as usize)
+            }
+            _ => return Ok(None),
+        };
+        view.map(Some).or_else(|error| self.files.failed(error))
     }
 
-    /// A view that the caller drops soon, or `None` if the log has no maps.
+    /// A view that the caller drops soon, or `None` if the bytes have to be read by calls.
     pub(super) fn brief_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
-        self.files.view(&*self.get()?, offset, len)
+        if !self.files.may_map() {
+            return Ok(None);
+        }
+        let view = self.get()?.view(offset.into(), len as usize);
+        view.map(Some).or_else(|error| self.files.failed(error))
     }
 
     /// Whether a reader is known to hold bytes of the file. A closed file is checked again before it is overwritten.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::{LOCK, Segment};
 use crate::Error;
-use crate::vfs::{Access, Lock, Vfs};
+use crate::vfs::{Access, Lock, Vfs, is_name_lost};
 
 /// How long a check of the directory is trusted.
 pub(crate) const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -42,10 +42,10 @@ impl DirLock {
     /// Fails if the path of the lock file is known to name another file, or none. The directory may then belong to
     /// another log, so call this before a file is changed by its name.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        match self.lock.lock().as_ref().map(|lock| lock.is_in_place()) {
-            Some(Ok(false)) => Err(Error::Displaced { path: self.path.clone() }),
-            _ => Ok(()),
+        if self.lock.lock().as_ref().is_some_and(|lock| is_name_lost(lock.is_in_place())) {
+            return Err(Error::Displaced { path: self.path.clone() });
         }
+        Ok(())
     }
 
     /// Checks the lock file and the segment that was `synced`, unless that was done within [`CHECK_PERIOD`].
@@ -69,4 +69,29 @@ fn holder(vfs: &dyn Vfs, path: &Path) -> Option<u32> {
     let len = file.len().ok().filter(|len| *len <= text.len() as u64)? as usize;
     file.read_exact_at(&mut text[..len], 0).ok()?;
     std::str::from_utf8(&text[..len]).ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct Failing(i32);
+
+    impl Lock for Failing {
+        fn is_in_place(&self) -> std::io::Result<bool> {
+            Err(std::io::Error::from_raw_os_error(self.0))
+        }
+    }
+
+    #[test]
+    fn a_stale_handle_counts_as_a_lost_directory() {
+        let check = |code| {
+            let lock: Box<dyn Lock> = Box::new(Failing(code));
+            let (lock, checked) = (Mutex::new(Some(lock)), Mutex::new(Instant::now()));
+            DirLock { path: LOCK.into(), lock, checked }.check()
+        };
+        assert!(matches!(check(libc::ESTALE), Err(Error::Displaced { .. })), "W10");
+        check(libc::EACCES).expect("nothing is known");
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Files, Segment, ZEROS};
 use crate::format::{FRAMES_START, HEADER_COPIES, SegmentHeader, Trailer};
-use crate::vfs::{Access, File};
+use crate::vfs::{Access, File, is_name_lost};
 use crate::{Error, NoRoom};
 
 /// While no append is waiting, zeros are synced in units of this many bytes. The sync of an append then waits for one
@@ -125,7 +125,7 @@ impl Target<'_> {
                 file.sync_all()?;
             }
             // If the directory was replaced meanwhile, the name may be that of another log's file (W10).
-            if matches!(file.has_name(from), Ok(false)) {
+            if is_name_lost(file.has_name(from)) {
                 return Ok(None);
             }
             if replaces { vfs.rename(from, &path) } else { vfs.rename_new(from, &path) }?;

@@ -11,6 +11,7 @@ use std::{fs, io, thread};
 
 use parking_lot::Mutex;
 
+use super::anchor::reach;
 use super::{Access, File, Lock, RealVfs, Vfs};
 
 /// The bytes that are freed at once.
@@ -62,7 +63,11 @@ impl PacedVfs {
     pub fn spawn() -> io::Result<Self> {
         let (to_free, removed) = sync_channel::<Removed>(MAX_WAITING);
         // After an error the file is closed, which frees the rest.
-        let free = move || removed.iter().for_each(|file| drop(file.free()));
+        let free = move || {
+            for file in removed {
+                drop(file.free());
+            }
+        };
         thread::Builder::new().name("oarlock-free".into()).spawn(free)?;
         Ok(Self { to_free, unsynced: Mutex::default() })
     }
@@ -98,9 +103,11 @@ impl Removed {
 
 impl Vfs for PacedVfs {
     fn remove_lazily(&self, path: &Path) -> io::Result<()> {
-        let is_large = fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() > STEP);
+        let is_large =
+            reach(path, Path::symlink_metadata).is_ok_and(|it| it.is_file() && it.len() > STEP);
         let is_unfinished = path.extension() == Some("tmp".as_ref());
-        let file = is_large.then(|| fs::OpenOptions::new().write(true).open(path));
+        let file =
+            is_large.then(|| reach(path, |path| fs::OpenOptions::new().write(true).open(path)));
         RealVfs.remove(path)?;
         if let (Some(Ok(file)), Some(dir)) = (file, path.parent()) {
             // No opening reads an unfinished file, so its directory is not synced after the removal.

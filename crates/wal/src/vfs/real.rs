@@ -13,7 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Access, File, Lock, Vfs};
+use super::anchor::{self, reach};
+use super::{Access, File, Lock, Vfs, rename};
 use crate::{NoRoom, mmap};
 
 /// The pause before a second attempt to take a lock that another process may only be probing.
@@ -28,6 +29,9 @@ const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// Every open file, and every map of one, holds a shared lock on the file (`flock`), so that [`File::is_viewed`] also
 /// sees other handles and processes. Opening a file fails with `NotFound` if it is renamed at the same time, because
 /// it may be overwritten from then on.
+///
+/// On Linux with `/proc`, paths also work if the process may not search an ancestor of its working directory. A
+/// descriptor of the directory that they are reached from then stays open until the process ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealVfs;
 
@@ -37,14 +41,14 @@ impl Vfs for RealVfs {
         // With `..` in it, the path would lead through the working directory, which may be removed later.
         let up =
             path.ancestors().find(|up| up.components().next_back() == Some(Component::ParentDir));
-        let resolved =
-            up.and_then(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+        let resolved = up
+            .and_then(|up| Some(anchor::canonicalize(up).ok()?.join(path.strip_prefix(up).ok()?)));
         Ok(resolved.unwrap_or(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> =
-            dir.ancestors().take_while(|d| !or_current_dir(d).is_dir()).collect();
+            dir.ancestors().take_while(|d| !is_dir(or_current_dir(d))).collect();
         // A process may have died after it created the deepest existing directory and before it synced the name. If the
         // parent is not readable, another user created that directory, and it is not new.
         let present = dir.ancestors().nth(missing.len());
@@ -55,8 +59,8 @@ impl Vfs for RealVfs {
             }
         }
         for made in missing.into_iter().rev() {
-            match fs::DirBuilder::new().mode(0o700).create(made) {
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists && made.is_dir() => {}
+            match reach(made, |made| fs::DirBuilder::new().mode(0o700).create(made)) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists && is_dir(made) => {}
                 done => done?,
             }
             self.sync_dir(made.parent().unwrap_or(Path::new("")))?;
@@ -65,57 +69,49 @@ impl Vfs for RealVfs {
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600);
+        let file = reach(path, |path| options.open(path))?;
         Ok(Box::new(RealFile::new(file, None)?))
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
-        let file =
-            fs::OpenOptions::new().read(true).write(access == Access::ReadWrite).open(path)?;
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(access == Access::ReadWrite);
+        let file = reach(path, |path| options.open(path))?;
         Ok(Box::new(RealFile::new(file, Some(path.to_owned()))?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        reach(from, |from| reach(to, |to| fs::rename(from, to)))
     }
 
-    /// Checks first, because std has no atomic form. The callers hold the lock of the directory.
+    /// Atomic on Linux, if the file system has `RENAME_NOREPLACE`. Elsewhere it checks first.
     fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        match fs::symlink_metadata(to) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => fs::rename(from, to),
-            found => found.and(Err(io::ErrorKind::AlreadyExists.into())),
-        }
+        reach(from, |from| reach(to, |to| rename::no_replace(from, to)))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        reach(path, |path| fs::remove_file(path))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::remove_dir(dir)
+        reach(dir, |dir| fs::remove_dir(dir))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        fs::read_dir(or_current_dir(dir))?.map(|entry| Ok(entry?.file_name())).collect()
+        let entries = reach(or_current_dir(dir), |dir| fs::read_dir(dir))?;
+        entries.map(|entry| Ok(entry?.file_name())).collect()
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(or_current_dir(dir))?.sync_all()
+        reach(or_current_dir(dir), |dir| fs::File::open(dir))?.sync_all()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)?;
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = reach(path, |path| options.open(path))?;
         match file.try_lock() {
             // `is_locked` holds the lock for microseconds, which must not keep a server from starting.
             Err(fs::TryLockError::WouldBlock) => {
@@ -136,7 +132,7 @@ impl Vfs for RealVfs {
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        match fs::File::open(path) {
+        match reach(path, |path| fs::File::open(path)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
             opened => {
                 let file = opened?;
@@ -155,9 +151,13 @@ fn or_current_dir(dir: &Path) -> &Path {
     if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
+fn is_dir(path: &Path) -> bool {
+    reach(path, Path::metadata).is_ok_and(|found| found.is_dir())
+}
+
 /// Whether `path` names `file`. It needs no descriptor.
 fn has_name(file: &fs::File, path: &Path) -> io::Result<bool> {
-    let named = match fs::metadata(path) {
+    let named = match reach(path, Path::metadata) {
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(false);
         }
@@ -280,10 +280,14 @@ impl File for RealFile {
         Ok(first().unwrap_or(&map).slice(start..end))
     }
 
-    fn is_viewed(&mut self) -> bool {
-        // Drops this handle's own maps. If others remain, a reader holds them.
+    fn unmap(&mut self) {
         self.first.take();
         *self.map.get_mut() = Bytes::new();
+    }
+
+    fn is_viewed(&mut self) -> bool {
+        // Drops this handle's own maps. If others remain, a reader holds them.
+        self.unmap();
         if Arc::get_mut(&mut self.file).is_none() {
             return true;
         }

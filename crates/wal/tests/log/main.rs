@@ -2,6 +2,7 @@
 #![cfg(feature = "testing")]
 
 mod basics;
+mod confined;
 mod crash;
 mod damage;
 mod directory;
