@@ -2,7 +2,7 @@
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]
-pub mod letters;
+pub mod messages;
 
 #[doc(hidden)]
 pub mod members;

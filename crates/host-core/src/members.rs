@@ -39,8 +39,8 @@ pub const fn member_id(host: u32, generation: u32) -> u64 {
     (generation as u64) << 32 | host as u64
 }
 
-/// A host in the place of a peer URL. It is never dialled, so that hosts can move. URLs are unique in a cluster, so a
-/// group has at most one member on a host.
+/// A placeholder for a peer URL, which names the host. It is never dialled, so that hosts can move. URLs are unique in
+/// a cluster, so a group has at most one member on a host.
 fn url_of(host: u32) -> String {
     format!("http://{host}.host.invalid:1")
 }
@@ -60,7 +60,7 @@ pub fn replaced_by(urls: &[String]) -> Option<u64> {
 
 /// The member that `member` has to remove now, because it replaces it and has become a voter.
 pub fn due_removal(cluster: &Cluster, member: u64) -> Option<u64> {
-    let successor = cluster.member(member).filter(|it| it.is_voter())?;
+    let successor = cluster.member(member).filter(|member| member.is_voter())?;
     replaced_by(&successor.peer_urls).filter(|old| cluster.member(*old).is_some())
 }
 

@@ -10,13 +10,13 @@ const MAX_LINEAGE: usize = 16;
 pub struct Origin {
     #[prost(message, optional, tag = "1")]
     pub split: Option<Split>,
-    /// That of the group itself or of its first ancestor, if the founders invite each other.
+    /// The creation of the group itself or of its first ancestor, if the founders invite each other.
     #[prost(message, optional, tag = "2")]
     pub creation: Option<Creation>,
     /// Whether the group has another id than its split names.
     #[prost(bool, tag = "3")]
     pub is_renamed: bool,
-    /// With a split. An earlier release drops it.
+    /// Present if there is a split. An earlier release drops it.
     #[prost(message, optional, tag = "4")]
     pub lineage: Option<Lineage>,
 }
@@ -55,7 +55,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// That of the child of a `split`, whose `parent` has this origin.
+    /// The lineage of the child of a `split`, whose `parent` has this origin.
     pub fn below(split: Split, parent: Option<&Origin>) -> Self {
         let Some(Origin { split: Some(earlier), lineage: Some(above), .. }) = parent else {
             return Self { root: split.cluster, depth: 1, splits: Vec::new() };

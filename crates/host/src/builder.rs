@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use oarlock_host_core::letters::Stage;
 use oarlock_host_core::members::token_id;
+use oarlock_host_core::messages::Stage;
 use oarlock_raftnode::hosted::Memory;
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport, check_peer_urls};
 use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};

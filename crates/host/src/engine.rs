@@ -48,7 +48,7 @@ impl Engine {
 
     /// Lists another host, or replaces its URL.
     pub(crate) fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
-        let is_new = self.guard.verdicts.lock().add(host); // before its first handshake
+        let is_new = self.guard.handshakes.lock().add(host); // before its first handshake
         self.links.add(host, url).inspect_err(|_| {
             if is_new {
                 self.guard.forget(host);
@@ -61,7 +61,7 @@ impl Engine {
     /// Runs some passes, and sends their messages together. Returns whether any pass ran.
     pub(crate) fn pass(&self) -> bool {
         let mut passes = 0;
-        let (_turn, _hold) = (self.watchdog.enter(), self.links.hold());
+        let (_turn, _delay) = (self.watchdog.enter(), self.links.delay_flush());
         batch_wakes(&mut || {
             let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
             passes = replicas.take(PASSES_PER_TURN).map(|replica| replica.pass()).count();
@@ -98,16 +98,21 @@ impl Engine {
             }
         }
         let has_any = !round.replicas.is_empty();
-        let hold = self.links.hold(); // the acknowledgements of a round share bundles
-        batch_wakes(&mut || round.replicas.drain(..).for_each(|replica| replica.sync()));
-        drop(hold);
+        let delay = self.links.delay_flush(); // the acknowledgements of a round share bundles
+        batch_wakes(&mut || {
+            for replica in round.replicas.drain(..) {
+                replica.sync();
+            }
+        });
+        drop(delay);
         self.scheduler.rounds.end((self.scheduler.clock)(), needs_sync);
         has_any
     }
 
     /// Runs the first waiting state machine that `may_run` allows. Returns whether one ran.
     pub(crate) fn apply(&self, may_run: impl Fn(u64) -> bool) -> bool {
-        let replica = self.scheduler.queue(Work::Apply).pop_first(|it| may_run(it.group.id));
+        let replica =
+            self.scheduler.queue(Work::Apply).pop_first(|replica| may_run(replica.group.id));
         replica.map(|replica| replica.apply()).is_some()
     }
 

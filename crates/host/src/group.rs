@@ -76,7 +76,9 @@ impl Group {
         if bytes.len() > Self::MAX_DESCRIPTOR {
             return Err(Error::LongDescriptor { group: self.id, bytes: bytes.len() });
         }
-        self.host.as_ref().inspect(|(_, own)| own.set(bytes));
+        if let Some((_, own)) = self.host.as_ref() {
+            own.set(bytes);
+        }
         Ok(())
     }
 

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_grouplog::LogError;
-use oarlock_host_core::letters::Stage;
+use oarlock_host_core::messages::Stage;
 use oarlock_raftnode::bootstrap::{self, Decision};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{PeerInfo, Refusal};
 use parking_lot::{Condvar, Mutex};
 
 use crate::Error;
-use crate::peers::Admission;
+use crate::handshakes::{HandshakeOutcome, Handshakes, Objection, PROBE_TIMEOUT};
+use crate::peers::HostGuard;
 use crate::record::{Checked, Hello, Record};
-use crate::verdicts::{Break, PROBE_TIMEOUT, Verdict, Verdicts};
 
 /// The host's record, and the first error after which the host must not go on.
 pub(crate) struct Guard {
@@ -24,8 +24,8 @@ pub(crate) struct Guard {
     dir: PathBuf,
     pub(crate) record: Record,
     /// Locked before the record and the failure.
-    pub(crate) verdicts: Mutex<Verdicts>,
-    verdicts_changed: Condvar,
+    pub(crate) handshakes: Mutex<Handshakes>,
+    handshakes_changed: Condvar,
     failure: Mutex<Option<Arc<Error>>>,
     /// Set with the lock of `failure`.
     is_stopped: AtomicBool,
@@ -38,8 +38,8 @@ impl Guard {
             host,
             dir,
             record,
-            verdicts: Mutex::new(Verdicts::new(has_members)),
-            verdicts_changed: Condvar::new(),
+            handshakes: Mutex::new(Handshakes::new(has_members)),
+            handshakes_changed: Condvar::new(),
             failure: Mutex::new(None),
             is_stopped: AtomicBool::new(false),
             ended: Condvar::new(),
@@ -48,8 +48,8 @@ impl Guard {
 
     /// Marks the host as shut down, so that errors in its remaining work do not count as a failure.
     pub(crate) fn stop(&self) {
-        let _verdicts = self.verdicts.lock();
-        self.verdicts_changed.notify_all();
+        let _handshakes = self.handshakes.lock();
+        self.handshakes_changed.notify_all();
         let _failure = self.failure.lock();
         self.is_stopped.store(true, Relaxed);
         self.ended.notify_all();
@@ -82,20 +82,20 @@ impl Guard {
         failure.clone()
     }
 
-    /// Forgets the verdict of a host that is no longer listed.
+    /// Forgets the handshakes with a host that is no longer listed.
     pub(crate) fn forget(&self, host: u32) {
-        self.verdicts.lock().remove(host);
-        self.verdicts_changed.notify_all();
+        self.handshakes.lock().remove(host);
+        self.handshakes_changed.notify_all();
     }
 
     /// Marks the hosts whose probe has timed out as silent. Returns whether the first member still has to wait for
     /// other hosts.
     pub(crate) fn poll_probes(&self, now: Instant) -> bool {
-        let mut verdicts = self.verdicts.lock();
-        if verdicts.expire(now) {
-            self.verdicts_changed.notify_all();
+        let mut handshakes = self.handshakes.lock();
+        if handshakes.expire(now) {
+            self.handshakes_changed.notify_all();
         }
-        verdicts.is_probing()
+        handshakes.is_probing()
     }
 
     /// Decides whether this host may bootstrap `cluster`. Without `may_wait`, hosts that were not tried yet count as
@@ -105,18 +105,20 @@ impl Guard {
             return Err(Error::Restoring);
         }
         let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
-        let mut verdicts = self.verdicts.lock();
+        let mut handshakes = self.handshakes.lock();
         while !self.is_stopped.load(Relaxed) {
-            if verdicts.has_restoring_peer() {
+            if handshakes.has_restoring_peer() {
                 return Err(Error::Restoring);
             }
-            let (answers, objection) = verdicts.answers(may_wait);
+            let (answers, objection) = handshakes.answers(may_wait);
             match admission.decide(&answers) {
                 Ok(Decision::Start) => return Ok(()),
                 // The timer thread normally ends the wait. The timeout is for a caller that runs on that thread.
                 Ok(_) => {
-                    may_wait =
-                        !self.verdicts_changed.wait_for(&mut verdicts, PROBE_TIMEOUT).timed_out();
+                    may_wait = !self
+                        .handshakes_changed
+                        .wait_for(&mut handshakes, PROBE_TIMEOUT)
+                        .timed_out();
                 }
                 Err(_) => return Err(objection.unwrap_or(Error::Stopped)),
             }
@@ -127,40 +129,40 @@ impl Guard {
     /// The stage to report to a rescue's coordinator, which must also end the restore on a host that has only heard of
     /// it.
     pub(crate) fn stage(&self) -> Stage {
-        let has_heard = self.verdicts.lock().has_restoring_peer();
+        let has_heard = self.handshakes.lock().has_restoring_peer();
         self.record.stage().max(if has_heard { Stage::Rejoining } else { Stage::Complete })
     }
 
-    /// Records a peer's verdict, and fails this host if the verdict requires that.
-    fn heed(&self, peer: u32, verdict: Verdict) {
-        let mut verdicts = self.verdicts.lock();
-        if !verdicts.record(peer, verdict) {
+    /// Records the outcome of a handshake, and fails this host if the outcome requires that.
+    fn handle_outcome(&self, peer: u32, outcome: HandshakeOutcome) {
+        let mut handshakes = self.handshakes.lock();
+        if !handshakes.record(peer, outcome) {
             return;
         }
-        self.verdicts_changed.notify_all();
+        self.handshakes_changed.notify_all();
         let (host, dir) = (self.host, self.dir.display());
-        match verdict {
-            Verdict::Objects(found) if verdicts.must_give_way(peer, found) => {
+        match outcome {
+            HandshakeOutcome::Objects(found) if handshakes.must_give_way(peer, found) => {
                 if let Err(error) = self.record.mark(found, peer) {
                     log::error!("cannot mark {dir} as refused; do not start it again: {error:?}");
                 }
                 self.fail(found.error(peer));
             }
-            Verdict::Disputes(Break::Lost) => log::warn!(
+            HandshakeOutcome::Disputes(Objection::Lost) => log::warn!(
                 "host {peer} has declared host {host} lost, and is refused here itself, so the two do not connect. \
                  Their groups have gone different ways: stop the hosts of one side"
             ),
-            Verdict::Objects(_) | Verdict::Disputes(_) => log::warn!(
+            HandshakeOutcome::Objects(_) | HandshakeOutcome::Disputes(_) => log::warn!(
                 "host {peer} knows host {host} by another directory than {dir}, so the two do not connect. If the \
                  other hosts admit host {host}, the directory of host {peer} is the odd one, and otherwise this one: \
                  put the right one back, or replace that host by one with a new id"
             ),
-            Verdict::Silent | Verdict::Admits => {}
+            HandshakeOutcome::Silent | HandshakeOutcome::Admits => {}
         }
     }
 }
 
-impl Admission for Guard {
+impl HostGuard for Guard {
     fn hello(&self, peer: u32) -> Bytes {
         self.record.hello(peer)
     }
@@ -180,17 +182,17 @@ impl Admission for Guard {
             })?;
         match (own, theirs) {
             (Ok(()), Ok(_)) => {
-                self.verdicts.lock().set_restoring(peer, is_restoring);
-                self.heed(peer, Verdict::Admits);
+                self.handshakes.lock().set_restoring(peer, is_restoring);
+                self.handle_outcome(peer, HandshakeOutcome::Admits);
             }
             (Ok(()), Err(_)) => {} // the right host may still answer at its URL
-            (Err(found), Ok(_)) => self.heed(peer, Verdict::Objects(found)),
-            (Err(found), Err(_)) => self.heed(peer, Verdict::Disputes(found)),
+            (Err(found), Ok(_)) => self.handle_outcome(peer, HandshakeOutcome::Objects(found)),
+            (Err(found), Err(_)) => self.handle_outcome(peer, HandshakeOutcome::Disputes(found)),
         }
         let start = theirs.map_err(|found| found.refusal(peer, own.is_ok()))?;
         let host = self.host;
         own.map(|()| start).map_err(|found| {
-            if found == Break::Lost {
+            if found == Objection::Lost {
                 return Refusal::Stopping;
             }
             Refusal::rejected(format!(
@@ -208,10 +210,13 @@ impl Admission for Guard {
     }
 
     fn refused(&self, peer: u32, refusal: &Refusal) {
-        self.heed(peer, Verdict::of_refusal(refusal, self.host, self.record.has_met(peer)));
+        self.handle_outcome(
+            peer,
+            HandshakeOutcome::of_refusal(refusal, self.host, self.record.has_met(peer)),
+        );
     }
 
     fn unreachable(&self, peer: u32) {
-        self.heed(peer, Verdict::Silent);
+        self.handle_outcome(peer, HandshakeOutcome::Silent);
     }
 }

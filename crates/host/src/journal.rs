@@ -204,15 +204,27 @@ impl Journal {
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
-        self.inherited.iter().for_each(|(key, it)| add(Kind::Inherited(*it), key.1, key.0));
-        self.origins
-            .iter()
-            .for_each(|(key, it)| add(Kind::Origin(it.clone().into()), key.1, key.0));
-        self.booted.iter().for_each(|key| add(Kind::Booted(()), key.1, key.0));
-        self.leaving.iter().for_each(|(group, it)| add(Kind::Leaving(it.0), *group, it.1));
-        self.discarded.iter().for_each(|(group, it)| add(Kind::Discarded(*it), *group, 0));
-        self.pauses.iter().for_each(|(group, it)| add(Kind::Pause(it.0), *group, it.1));
-        self.deleted.iter().for_each(|it| add(Kind::Deleted(it.2), it.0, it.1));
+        for (&(cluster, group), &index) in &self.inherited {
+            add(Kind::Inherited(index), group, cluster);
+        }
+        for (&(cluster, group), origin) in &self.origins {
+            add(Kind::Origin(origin.clone().into()), group, cluster);
+        }
+        for &(cluster, group) in &self.booted {
+            add(Kind::Booted(()), group, cluster);
+        }
+        for (&group, &(member, cluster)) in &self.leaving {
+            add(Kind::Leaving(member), group, cluster);
+        }
+        for (&group, &member) in &self.discarded {
+            add(Kind::Discarded(member), group, 0);
+        }
+        for (&group, &(pause, cluster)) in &self.pauses {
+            add(Kind::Pause(pause), group, cluster);
+        }
+        for &(group, cluster, history) in &self.deleted {
+            add(Kind::Deleted(history), group, cluster);
+        }
         for (&(group, cluster), hosts) in &self.undelivered {
             add(Kind::Undelivered(true), group, cluster);
             if !hosts.is_empty() {
@@ -262,7 +274,10 @@ impl Journal {
                     _ = self.pauses.insert(group, (pause, cluster));
                 }
                 Some(Kind::Pause(over))
-                    if self.pauses.get(&group).is_some_and(|it| it.0.index == over.index) =>
+                    if self
+                        .pauses
+                        .get(&group)
+                        .is_some_and(|(pause, _)| pause.index == over.index) =>
                 {
                     self.pauses.remove(&group);
                 }
@@ -327,7 +342,9 @@ impl Journal {
 
     /// The ids of the histories in which the group was deleted.
     pub(crate) fn deletions(&self, group: u64, cluster: u64) -> impl Iterator<Item = u64> {
-        self.deleted.range((group, cluster, 0)..=(group, cluster, u64::MAX)).map(|it| it.2)
+        self.deleted
+            .range((group, cluster, 0)..=(group, cluster, u64::MAX))
+            .map(|(.., history)| *history)
     }
 
     pub(crate) fn is_deleted(&self, group: u64, cluster: u64, history: Option<History>) -> bool {

@@ -32,6 +32,8 @@ mod groups;
 
 mod guard;
 
+mod handshakes;
+
 mod host;
 pub use host::Host;
 
@@ -53,6 +55,7 @@ mod metrics;
 pub use metrics::Metrics;
 
 mod peers;
+mod permits;
 mod queue;
 mod record;
 
@@ -65,6 +68,4 @@ pub use status::{GroupStatus, HostStatus};
 
 mod stayed;
 pub use stayed::Stayed;
-
 mod threads;
-mod verdicts;

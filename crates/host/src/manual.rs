@@ -56,7 +56,7 @@ impl<M: Machines> ManualHost<M> {
     /// `create` only once this returns `false`.
     #[must_use]
     pub fn is_probing(&self) -> bool {
-        self.groups.engine.guard.verdicts.lock().is_probing()
+        self.groups.engine.guard.handshakes.lock().is_probing()
     }
 
     /// Does the work that is due at the present time. Call it about ten times in a heartbeat interval.

@@ -29,45 +29,53 @@ mod recording {
 
     /// The counters of a node that are summed over the groups. A registry accepts only one help text for each name.
     pub(crate) const NODE_COUNTERS: [Counter; 13] = [
-        ("etcd_server_leader_changes_seen_total", "Leader changes seen.", |it| it.leader_changes),
-        ("etcd_server_proposals_failed_total", "Proposals that ended without a result.", |it| {
-            it.proposals_failed
+        ("etcd_server_leader_changes_seen_total", "Leader changes seen.", |stats| {
+            stats.leader_changes
         }),
-        ("etcd_server_heartbeat_send_failures_total", "Heartbeats that left late.", |it| {
-            it.heartbeats_late
+        ("etcd_server_proposals_failed_total", "Proposals that ended without a result.", |stats| {
+            stats.proposals_failed
+        }),
+        ("etcd_server_heartbeat_send_failures_total", "Heartbeats that left late.", |stats| {
+            stats.heartbeats_late
         }),
         (
             "etcd_server_slow_read_indexes_total",
             "Linearizable reads that had to ask again.",
-            |it| it.read_retries,
+            |stats| stats.read_retries,
         ),
-        ("etcd_server_read_indexes_failed_total", "Linearizable reads that failed.", |it| {
-            it.reads_failed
+        ("etcd_server_read_indexes_failed_total", "Linearizable reads that failed.", |stats| {
+            stats.reads_failed
         }),
-        ("oarlock_proposals_forwarded_total", "Proposals sent on to the leader.", |it| it.forwards),
-        ("oarlock_entries_applied_total", "Entries applied.", |it| it.applied),
-        ("oarlock_log_writes_total", "Writes to the log.", |it| it.writes),
+        ("oarlock_proposals_forwarded_total", "Proposals sent on to the leader.", |stats| {
+            stats.forwards
+        }),
+        ("oarlock_entries_applied_total", "Entries applied.", |stats| stats.applied),
+        ("oarlock_log_writes_total", "Writes to the log.", |stats| stats.writes),
         (
             "oarlock_disk_stalls_total",
             "Times that the disk stalled for an election timeout.",
-            |it| it.disk_stalls,
+            |stats| stats.disk_stalls,
         ),
-        ("oarlock_snapshots_taken_total", "Snapshots of the own state.", |it| it.snapshots_taken),
-        ("oarlock_snapshots_failed_total", "Snapshots of the own state given up.", |it| {
-            it.snapshots_failed
+        ("oarlock_snapshots_taken_total", "Snapshots of the own state.", |stats| {
+            stats.snapshots_taken
         }),
-        ("oarlock_snapshots_installed_total", "Snapshots received and installed.", |it| {
-            it.snapshots_installed
+        ("oarlock_snapshots_failed_total", "Snapshots of the own state given up.", |stats| {
+            stats.snapshots_failed
         }),
-        ("oarlock_messages_refused_total", "Raft messages that the validator refused.", |it| {
-            it.messages_refused
+        ("oarlock_snapshots_installed_total", "Snapshots received and installed.", |stats| {
+            stats.snapshots_installed
+        }),
+        ("oarlock_messages_refused_total", "Raft messages that the validator refused.", |stats| {
+            stats.messages_refused
         }),
     ];
 
     pub(crate) type Counts = [u64; NODE_COUNTERS.len()];
 
     pub(crate) fn add_counts(sums: &mut Counts, stats: &Stats) {
-        sums.iter_mut().zip(NODE_COUNTERS).for_each(|(sum, (.., count))| *sum += count(stats));
+        for (sum, (.., count)) in sums.iter_mut().zip(NODE_COUNTERS) {
+            *sum += count(stats);
+        }
     }
 
     #[derive(Default)]

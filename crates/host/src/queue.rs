@@ -7,6 +7,8 @@ use std::time::Instant;
 use oarlock_raftnode::hosted::{Job, JobKind, LogScope};
 use parking_lot::{Condvar, Mutex};
 
+use crate::permits::{Permit, Permits};
+
 pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
 
 /// First in, first out. Its users bound its length.
@@ -39,7 +41,9 @@ impl<T> Queue<T> {
     /// Pushes all items, and wakes one thread. That thread [wakes another](Self::wait) if the queue holds more than its
     /// share.
     pub(crate) fn push_all(&self, mut all: impl Iterator<Item = T>) {
-        self.items.lock().iter_mut().for_each(|items| items.extend(&mut all));
+        if let Some(items) = self.items.lock().as_mut() {
+            items.extend(&mut all);
+        }
         all.for_each(drop); // if the queue is closed
         self.arrived.notify_one();
     }
@@ -91,34 +95,34 @@ pub(crate) struct Jobs {
 /// Submits and counts the jobs of one member. Its files and data may be reused only when it has none.
 pub(crate) struct MemberJobs {
     jobs: Arc<Jobs>,
-    /// Each job holds a clone.
-    count: Arc<()>,
+    /// Each job holds a permit.
+    permits: Permits,
 }
 
 impl MemberJobs {
     pub(crate) fn new(jobs: &Arc<Jobs>) -> Self {
-        Self { jobs: Arc::clone(jobs), count: Arc::default() }
+        Self { jobs: Arc::clone(jobs), permits: Permits::default() }
     }
 
     /// Returns `false`, and drops the job, if the host has stopped.
     pub(crate) fn spawn(&self, kind: JobKind, job: impl FnOnce() + Send + 'static) -> bool {
         let is_long = matches!(kind, JobKind::Snapshot | JobKind::Fingerprint);
-        let (queue, counted) =
+        let (queue, permit) =
             (if is_long { &self.jobs.long } else { &self.jobs.short }, self.enter());
         let scope = LogScope::current();
         queue.push(Box::new(move || {
             let _scope = scope.map(LogScope::enter);
             job();
-            drop(counted);
+            drop(permit);
         }))
     }
 
     /// Counts work on the calling thread as a job, until the result is dropped.
-    pub(crate) fn enter(&self) -> Arc<()> {
-        Arc::clone(&self.count)
+    pub(crate) fn enter(&self) -> Permit {
+        self.permits.acquire()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        Arc::strong_count(&self.count) == 1
+        self.permits.in_use() == 0
     }
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use oarlock_grouplog::{GroupLog, GroupStore, LogBatch, LogStore};
-use oarlock_host_core::letters::Stage;
 use oarlock_host_core::members::{GroupMember, token_id};
+use oarlock_host_core::messages::Stage;
 use oarlock_raftnode::Levels;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
@@ -17,8 +17,8 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message;
 
 use crate::Error;
+use crate::handshakes::Objection;
 use crate::journal::{Fact, Journal};
-use crate::verdicts::Break;
 
 const RECORD_VERSION: u32 = 1;
 /// The record's version while a member is leaving or paused (H14), or while state from a rescue must be obeyed (H17). A
@@ -201,31 +201,39 @@ impl Hello {
 impl Start {
     /// Checks that this start, with its `lineage`, descends from `known`. If `known` is older than the lineage, the
     /// check passes.
-    fn follows(self, lineage: &[u64], known: Self) -> Result<(), Break> {
+    fn follows(self, lineage: &[u64], known: Self) -> Result<(), Objection> {
         if self.birth != known.birth {
-            return Err(Break::Wiped);
+            return Err(Objection::Wiped);
         }
-        let back = self.number.checked_sub(known.number).ok_or(Break::RolledBack)?;
+        let back = self.number.checked_sub(known.number).ok_or(Objection::RolledBack)?;
         let nonce = [self.nonce]
             .iter()
             .chain(lineage)
             .nth(usize::try_from(back).unwrap_or(usize::MAX))
             .copied();
-        if nonce.is_none_or(|nonce| nonce == known.nonce) { Ok(()) } else { Err(Break::RolledBack) }
+        if nonce.is_none_or(|nonce| nonce == known.nonce) {
+            Ok(())
+        } else {
+            Err(Objection::RolledBack)
+        }
     }
 }
 
 /// For each of two hosts, whether its start descends from the one that the other host has recorded.
 pub(crate) struct Checked {
-    pub(crate) own: Result<(), Break>,
+    pub(crate) own: Result<(), Objection>,
     /// The number of the peer's start.
-    pub(crate) theirs: Result<u64, Break>,
+    pub(crate) theirs: Result<u64, Objection>,
     /// Whether the peer passes, and waits for the end of a restart from copies.
     pub(crate) is_restoring: bool,
 }
 
 /// The journal and a copy of the lost hosts have locks of their own, so that their readers wait for no sync.
-pub(crate) struct Record(Mutex<(GroupStore, Stored)>, RwLock<Journal>, RwLock<BTreeSet<u32>>);
+pub(crate) struct Record {
+    state: Mutex<(GroupStore, Stored)>,
+    journal: RwLock<Journal>,
+    lost: RwLock<BTreeSet<u32>>,
+}
 
 impl Record {
     /// Reads or creates the record, and makes this start durable. A mark that refuses the directory is cleared if the
@@ -251,7 +259,7 @@ impl Record {
             Stored::decode(metadata).map_err(|_| Error::Foreign)?
         };
         let is_trusted =
-            is_trusted || restore.is_some_and(|it| stored.restore.as_deref() != Some(it));
+            is_trusted || restore.is_some_and(|name| stored.restore.as_deref() != Some(name));
         match stored {
             Stored { version, .. } if !matches!(version, RECORD_VERSION | KEEPING_VERSION) => {
                 return Err(Error::Foreign);
@@ -271,9 +279,13 @@ impl Record {
         journal.retain_kept(|id, member| {
             groups.binary_search(&id).is_ok()
                 && !stored.removals.contains_key(&id)
-                && !log.open_group(id).is_ok_and(|it| it.member() != member)
+                && !log.open_group(id).is_ok_and(|store| store.member() != member)
         });
-        let record = Self(Mutex::new((store, stored)), RwLock::new(journal), RwLock::default());
+        let record = Self {
+            state: Mutex::new((store, stored)),
+            journal: RwLock::new(journal),
+            lost: RwLock::default(),
+        };
         record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
             (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
             lineage.truncate(LINEAGE - 1);
@@ -286,37 +298,38 @@ impl Record {
     /// Changes the record, and returns when the change is durable. After an error, the change may or may not be
     /// durable.
     fn update<T>(&self, change: impl FnOnce(&mut Stored) -> T) -> Result<T, Error> {
-        let (store, stored) = &mut *self.0.lock();
+        let (store, stored) = &mut *self.state.lock();
         let mut next = stored.clone();
         let result = change(&mut next);
-        let keeps = self.1.read().kept().any(|id| !next.removals.contains_key(id));
+        let keeps = self.journal.read().kept().any(|id| !next.removals.contains_key(id));
         next.version =
             if keeps || next.binds_to_rescue() { KEEPING_VERSION } else { RECORD_VERSION };
         if next != *stored {
             let metadata = Some(next.encode_to_vec().into());
-            store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?; // H21
+            // The record has to be written on a full disk too (H21).
+            store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
             store.sync()?;
             *stored = next;
-            *self.2.write() = stored.lost.iter().copied().collect();
+            *self.lost.write() = stored.lost.iter().copied().collect();
         }
         Ok(result)
     }
 
     /// Locks the journal for reading. Call nothing that locks or waits while you hold the guard.
     pub(crate) fn journal(&self) -> RwLockReadGuard<'_, Journal> {
-        self.1.read()
+        self.journal.read()
     }
 
     /// Adds facts to the journal. They are durable before anything that any group appends later.
     pub(crate) fn add(&self, facts: Vec<Fact>) -> Result<(), Error> {
-        let (store, _) = &mut *self.0.lock();
-        Journal::write(store, &facts, false).map(|()| self.1.write().add(facts))
+        let (store, _) = &mut *self.state.lock();
+        Journal::write(store, &facts, false).map(|()| self.journal.write().add(facts))
     }
 
     /// Adds facts to the journal, and returns when they are durable. After an error, they may or may not be durable.
     pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
         if !facts.is_empty() {
-            let (store, stored) = &mut *self.0.lock();
+            let (store, stored) = &mut *self.state.lock();
             let keeps = facts.iter().any(Fact::keeps_member);
             let version = if keeps { KEEPING_VERSION } else { stored.version };
             if version != stored.version {
@@ -326,23 +339,23 @@ impl Record {
             Journal::write(store, &facts, true)?;
             store.sync()?;
             stored.version = version;
-            self.1.write().add(facts);
+            self.journal.write().add(facts);
         }
         Ok(())
     }
 
     /// Rewrites the journal without what it knows of removed members.
     pub(crate) fn compact_journal(&self, log: &GroupLog) -> Result<(), Error> {
-        let (store, _) = &mut *self.0.lock();
+        let (store, _) = &mut *self.state.lock();
         // Hold the record's lock, so that a member that is created meanwhile finds its origin missing, and adds it
         // again.
-        self.1.write().forget(|group| log.tombstone(group).is_some());
-        let facts = self.1.read().facts();
-        Journal::rewrite(store, &facts).map(|()| self.1.write().note_compaction(facts.len()))
+        self.journal.write().forget(|group| log.tombstone(group).is_some());
+        let facts = self.journal.read().facts();
+        Journal::rewrite(store, &facts).map(|()| self.journal.write().note_compaction(facts.len()))
     }
 
     pub(crate) fn has_journal(&self) -> bool {
-        self.0.lock().1.has_journal
+        self.state.lock().1.has_journal
     }
 
     /// Adds facts, marks the journal as up to date, and gives the record the version that it needs then.
@@ -367,18 +380,19 @@ impl Record {
         listed: &BTreeMap<u32, String>,
     ) -> Result<Vec<(u32, String)>, Error> {
         self.update(|Stored { added_hosts, .. }| {
-            added_hosts.retain(|host, it| listed.get(host).map_or("", String::as_str) == it.listed);
-            added_hosts.iter().map(|(host, it)| (*host, it.url.clone())).collect()
+            added_hosts
+                .retain(|host, added| listed.get(host).map_or("", String::as_str) == added.listed);
+            added_hosts.iter().map(|(host, added)| (*host, added.url.clone())).collect()
         })
     }
 
     /// The number of this start.
     pub(crate) fn start_number(&self) -> u64 {
-        self.0.lock().1.start.number
+        self.state.lock().1.start.number
     }
 
     pub(crate) fn hello(&self, peer: u32) -> Bytes {
-        let stored @ Stored { start, peers, lineage, lost, stage, .. } = &self.0.lock().1;
+        let stored @ Stored { start, peers, lineage, lost, stage, .. } = &self.state.lock().1;
         let is_named = |(rank, host): &(usize, &u32)| *rank < LOST_IN_HELLO || **host == peer;
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -393,7 +407,7 @@ impl Record {
     }
 
     pub(crate) fn has_met(&self, peer: u32) -> bool {
-        self.0.lock().1.peers.contains_key(&peer)
+        self.state.lock().1.peers.contains_key(&peer)
     }
 
     /// Checks both hosts against what the other knows. If both pass, the peer's start is recorded.
@@ -404,8 +418,8 @@ impl Record {
             let theirs = peers
                 .get(&peer)
                 .map_or(Ok(()), |known| hello.start.follows(&hello.lineage, *known));
-            let own = if hello.lost.contains(host) { Err(Break::Lost) } else { own };
-            let theirs = if lost.contains(&peer) { Err(Break::Lost) } else { theirs };
+            let own = if hello.lost.contains(host) { Err(Objection::Lost) } else { own };
+            let theirs = if lost.contains(&peer) { Err(Objection::Lost) } else { theirs };
             if own.and(theirs).is_ok() {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
@@ -416,25 +430,25 @@ impl Record {
     }
 
     /// Records durably that `peer`'s objection has ended this host, so that the directory is refused at the next start.
-    pub(crate) fn mark(&self, found: Break, peer: u32) -> Result<(), Error> {
+    pub(crate) fn mark(&self, found: Objection, peer: u32) -> Result<(), Error> {
         self.update(|stored| match found {
-            Break::Wiped => stored.wiped_by = peer,
-            Break::RolledBack => stored.outdated_by = peer,
-            Break::Lost => stored.lost_by = peer,
+            Objection::Wiped => stored.wiped_by = peer,
+            Objection::RolledBack => stored.outdated_by = peer,
+            Objection::Lost => stored.lost_by = peer,
         })
     }
 
     /// The hosts that were declared lost.
     pub(crate) fn lost(&self) -> BTreeSet<u32> {
-        self.2.read().clone()
+        self.lost.read().clone()
     }
 
     pub(crate) fn is_lost(&self, host: u32) -> bool {
-        self.2.read().contains(&host)
+        self.lost.read().contains(&host)
     }
 
     pub(crate) fn stage(&self) -> Stage {
-        self.0.lock().1.stage()
+        self.state.lock().1.stage()
     }
 
     /// Records durably that these hosts are `lost`, and that a restart from copies has reached this `stage`.
@@ -445,12 +459,12 @@ impl Record {
     ) -> Result<(), Error> {
         self.update(|stored| {
             stored.add_lost(lost);
-            stored.stage = stage.map_or(stored.stage, |it| stored.stage.min(it.into()));
+            stored.stage = stage.map_or(stored.stage, |stage| stored.stage.min(stage.into()));
         })
     }
 
     pub(crate) fn has_marks(&self) -> bool {
-        self.0.lock().1.has_marks
+        self.state.lock().1.has_marks
     }
 
     /// Records durably that members are about to be marked, or that none is any more.
@@ -459,7 +473,7 @@ impl Record {
     }
 
     pub(crate) fn has_begun(&self, restore: &str) -> bool {
-        self.0.lock().1.restore.as_deref() == Some(restore)
+        self.state.lock().1.restore.as_deref() == Some(restore)
     }
 
     /// Gives the directory a new identity, and forgets all peers. So the hosts from which the copies were taken refuse
@@ -480,9 +494,13 @@ impl Record {
     ) -> Result<(), Error> {
         self.update(|Stored { removals, .. }| {
             removals.extend(decided.iter().map(|group| (group.id, group.member)));
-            completed.iter().for_each(|group| _ = removals.remove(&group.id));
+            for group in completed {
+                removals.remove(&group.id);
+            }
         })?;
-        decided.iter().for_each(|group| self.1.write().forget_kept(group.id));
+        for group in decided {
+            self.journal.write().forget_kept(group.id);
+        }
         Ok(())
     }
 
@@ -502,11 +520,11 @@ impl Record {
 
     /// The children of the forks that have not ended.
     pub(crate) fn forks(&self) -> Vec<u64> {
-        self.0.lock().1.forks.keys().copied().collect()
+        self.state.lock().1.forks.keys().copied().collect()
     }
 
     pub(crate) fn fork(&self, child: u64) -> Result<Option<Cluster>, Error> {
-        let Some(fork) = self.0.lock().1.forks.get(&child).cloned() else { return Ok(None) };
+        let Some(fork) = self.state.lock().1.forks.get(&child).cloned() else { return Ok(None) };
         let mut cluster = Cluster::decode(&fork.members).map_err(|_| Error::Foreign)?;
         cluster.raise_levels(Levels::new(fork.library_level, fork.machine_level));
         Ok(Some(cluster))
@@ -528,18 +546,26 @@ impl Record {
     }
 
     pub(crate) fn end_reservations(&self, of: &[GroupMember]) -> Result<(), Error> {
-        self.update(|stored| stored.reservations.retain(|it| !of.contains(&it.owner())))
+        self.update(|stored| {
+            stored.reservations.retain(|reservation| !of.contains(&reservation.owner()));
+        })
     }
 
     pub(crate) fn reservations(&self) -> Vec<(GroupMember, Bytes)> {
-        self.0.lock().1.reservations.iter().map(|it| (it.owner(), it.descriptor.clone())).collect()
+        let (_, stored) = &*self.state.lock();
+        stored
+            .reservations
+            .iter()
+            .map(|reservation| (reservation.owner(), reservation.descriptor.clone()))
+            .collect()
     }
 
     pub(crate) fn removals_under_way(&self) -> usize {
-        self.0.lock().1.removals.len()
+        self.state.lock().1.removals.len()
     }
 
     pub(crate) fn removals(&self) -> Vec<GroupMember> {
-        self.0.lock().1.removals.iter().map(|(&id, &member)| GroupMember { id, member }).collect()
+        let (_, stored) = &*self.state.lock();
+        stored.removals.iter().map(|(&id, &member)| GroupMember { id, member }).collect()
     }
 }

@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_host_core::letters::{Answer, Order, Outcome, Request, Stage, page_bytes};
-use oarlock_host_core::rescue::{Judge, Round, Survey, UnknownHost};
+use oarlock_host_core::messages::{Answer, Order, Outcome, Request, Stage, page_bytes};
+use oarlock_host_core::rescue::{Judge, ReportsByGroup, Round, UnknownHost};
 use oarlock_raftnode::hosted::random_id;
 
 use crate::engine::Engine;
+use crate::handshakes::PROBE_TIMEOUT;
 use crate::run::Mode;
-use crate::verdicts::PROBE_TIMEOUT;
 use crate::{Error, Obstacle, RescuePlan};
 
 /// How many election timeouts the hosts that are named as lost get to answer: one for a link to go down, and one for it
@@ -41,7 +41,7 @@ pub(crate) struct Call {
     banned: BTreeSet<u32>,
     /// Empty before the first round.
     hosts: BTreeMap<u32, Exchange>,
-    survey: Survey,
+    survey: ReportsByGroup,
     /// The last round that was judged.
     round: Round,
     rounds: u64,
@@ -86,7 +86,7 @@ impl Call {
             judge: Judge::new(&named | &banned),
             banned,
             hosts: BTreeMap::new(),
-            survey: Survey::new(),
+            survey: ReportsByGroup::new(),
             round: Round::default(),
             rounds: 0,
             settled_rounds: 0,
@@ -121,7 +121,7 @@ impl Call {
             self.begin_round(engine)?;
         }
         answers.into_iter().try_for_each(|(from, answer)| self.take(from, answer, now))?;
-        if self.hosts.values().any(|it| it.report_from.is_some()) {
+        if self.hosts.values().any(|exchange| exchange.report_from.is_some()) {
             return self.ask(engine).map(|()| None);
         }
         self.next_round = Some(now + engine.links.timing.retry());
@@ -158,8 +158,8 @@ impl Call {
                 heard: self.began,
             };
             self.hosts = asked
-                .filter(|it| !self.judge.lost.contains(it))
-                .map(|it| (it, exchange()))
+                .filter(|host| !self.judge.lost.contains(host))
+                .map(|host| (host, exchange()))
                 .collect();
         }
         let now = (engine.scheduler.clock)();
@@ -191,8 +191,8 @@ impl Call {
     }
 
     fn take(&mut self, from: u32, answer: Answer, now: Instant) -> Result<(), Error> {
-        let is_awaited = |it: &&mut Exchange| {
-            it.open.is_some() && (self.id, it.number) == (answer.call, answer.number)
+        let is_awaited = |exchange: &&mut Exchange| {
+            exchange.open.is_some() && (self.id, exchange.number) == (answer.call, answer.number)
         };
         let Some(exchange) = self.hosts.get_mut(&from).filter(is_awaited) else { return Ok(()) };
         exchange.heard = now;
@@ -213,16 +213,16 @@ impl Call {
                 return Err(Error::RescueInterrupted);
             }
         }
-        if let Some(&host) = answer.linked.iter().find(|it| self.judge.lost.contains(it)) {
+        if let Some(&host) = answer.linked.iter().find(|host| self.judge.lost.contains(host)) {
             return Err(Error::HostAnswers { host });
         }
-        if let Some(&host) = answer.linked.iter().find(|it| !self.hosts.contains_key(it)) {
+        if let Some(&host) = answer.linked.iter().find(|host| !self.hosts.contains_key(host)) {
             return Err(Error::UnknownHost { host });
         }
         self.stage = self.stage.max(answer.stage());
         let removed = answer.removed.into_iter();
         self.judge.tombstones.extend(removed.map(|(group, member)| ((group, from), member)));
-        for report in answer.reports.into_iter().filter(|it| it.host() == from) {
+        for report in answer.reports.into_iter().filter(|report| report.host() == from) {
             self.survey.entry(report.group).or_default().push(report);
         }
         Ok(())
@@ -233,11 +233,13 @@ impl Call {
         let now = (engine.scheduler.clock)();
         let page = (page_bytes(engine.links.transport.max_frame()) / ORDER_BYTES).max(1);
         let is_rescue = self.purpose == Purpose::Rescue;
-        for (&host, exchange) in self.hosts.iter_mut().filter(|(_, it)| it.report_from.is_some()) {
+        for (&host, exchange) in
+            self.hosts.iter_mut().filter(|(_, exchange)| exchange.report_from.is_some())
+        {
             if now >= exchange.heard + patience(engine) {
                 return Err(Error::HostSilent { host });
             }
-            let (letter, due) = exchange.open.get_or_insert_with(|| {
+            let (message, due) = exchange.open.get_or_insert_with(|| {
                 let orders = exchange.orders.drain(..page.min(exchange.orders.len())).collect();
                 let request = Request {
                     call: self.id,
@@ -247,11 +249,11 @@ impl Call {
                     report_from: exchange.report_from.filter(|_| exchange.orders.is_empty()),
                     stage: self.next_stage.map(Into::into),
                 };
-                (request.letter(), now)
+                (request.into_message(), now)
             });
             if now >= *due {
                 *due = now + engine.links.timing.election_timeout() / 2;
-                send(engine, host, letter.clone());
+                send(engine, host, message.clone());
             }
         }
         Ok(())
@@ -314,10 +316,10 @@ fn patience(engine: &Engine) -> Duration {
     PROBE_TIMEOUT.max(engine.links.timing.election_timeout() * 5)
 }
 
-pub(crate) fn send(engine: &Engine, to: u32, letter: Bytes) {
+pub(crate) fn send(engine: &Engine, to: u32, message: Bytes) {
     if to == engine.guard.host {
-        engine.router.rescue_letters.lock().push((to, letter));
+        engine.router.rescue_messages.lock().push((to, message));
     } else {
-        engine.links.send_rescue_letter(to, letter);
+        engine.links.send_rescue_message(to, message);
     }
 }

@@ -138,14 +138,14 @@ impl Threads {
             "oarlock-worker",
             workers,
             fixed,
-            |it| it.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
+            |engine| engine.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
             Engine::pass,
         )?;
         pool(
             "oarlock-writer",
             1,
             fixed,
-            |it| it.scheduler.queue(Work::Write).wait(1),
+            |engine| engine.scheduler.queue(Work::Write).wait(1),
             |engine| {
                 let mut round = Round::default();
                 engine.write(&mut round) && engine.sync(&mut round)
@@ -155,12 +155,24 @@ impl Threads {
             "oarlock-apply",
             workers,
             elastic,
-            |it| it.scheduler.queue(Work::Apply).wait(1),
-            |it| it.apply(|_| true),
+            |engine| engine.scheduler.queue(Work::Apply).wait(1),
+            |engine| engine.apply(|_| true),
         )?;
-        pool("oarlock-job", 2, elastic, |it| it.jobs.short.wait(1), |it| run_job(&it.jobs.short))?;
+        pool(
+            "oarlock-job",
+            2,
+            elastic,
+            |engine| engine.jobs.short.wait(1),
+            |engine| run_job(&engine.jobs.short),
+        )?;
         let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
-        pool("oarlock-long-job", 2, slow, |it| it.jobs.long.wait(1), |it| run_job(&it.jobs.long))?;
+        pool(
+            "oarlock-long-job",
+            2,
+            slow,
+            |engine| engine.jobs.long.wait(1),
+            |engine| run_job(&engine.jobs.long),
+        )?;
 
         let (groups, pools, (stop, stopping)) =
             (Arc::clone(groups), Arc::clone(&self.pools), channel());
@@ -175,7 +187,9 @@ impl Threads {
                     grain
                 };
                 groups.tick();
-                pools.lock().iter_mut().for_each(|pool| pool.supervise(Instant::now()));
+                for pool in pools.lock().iter_mut() {
+                    pool.supervise(Instant::now());
+                }
             }
         })?;
         *self.timer.lock() = Some((stop, timer));

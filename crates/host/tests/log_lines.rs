@@ -55,7 +55,9 @@ fn each_line_of_a_hosted_node_names_its_host_and_its_group() {
     log::set_max_level(LevelFilter::Info);
     let sites = Sites::new(3);
     let mut hosts = sites.found(11..=15, |it| it);
-    (11..=15).for_each(|group| _ = append(&hosts[0], group, 1));
+    for group in 11..=15 {
+        _ = append(&hosts[0], group, 1);
+    }
     let node = |host: usize, group| hosts[host - 1].group(group).expect("it runs");
     expect_line(2, 11, "became follower"); // raft-rs
 

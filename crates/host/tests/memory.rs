@@ -98,7 +98,9 @@ fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
             .expect("it starts")
     });
     let memory_after = |rounds: Range<u64>| {
-        rounds.for_each(|at| found_and_write(&hosts, 1 + at * AT_ONCE..1 + (at + 1) * AT_ONCE));
+        for at in rounds {
+            found_and_write(&hosts, 1 + at * AT_ONCE..1 + (at + 1) * AT_ONCE);
+        }
         anonymous_bytes()
     };
     let before = memory_after(0..5); // by then the threads and connections have their buffers

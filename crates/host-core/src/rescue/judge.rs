@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::splits::Splits;
-use super::survey::{Survey, best_of, obstacle};
-use crate::letters::{Action, Condition, Order, Report, Stage};
+use super::survey::{ReportsByGroup, best_of, obstacle};
 use crate::members::{FORK_INDEX, generation_of, member_id, renamed_id};
+use crate::messages::{Action, Condition, Order, Report, Stage};
 use crate::{GroupRescue, Obstacle, RescuePlan, host_of};
 
 /// A group has a member on this host, which is neither asked nor lost.
@@ -25,14 +25,15 @@ pub struct Judge {
     /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
     buried: BTreeSet<(u64, u32)>,
     splits: Splits,
-    /// By group and host, all members of this round, also the leaving ones. Each has what keeps it from running.
+    /// By group and host, all members of this round, also the leaving ones. The value is the obstacle that keeps the
+    /// member from running.
     members: BTreeMap<(u64, u32), Option<Obstacle>>,
 }
 
 /// What follows from one survey.
 #[derive(Default)]
 pub struct Round {
-    /// By host.
+    /// The orders for each host.
     pub orders: BTreeMap<u32, Vec<Order>>,
     /// The groups that have yet to be forced.
     pub rescues: Vec<GroupRescue>,
@@ -41,13 +42,13 @@ pub struct Round {
     pub busy: Vec<(u64, u32)>,
     /// The groups that are on their way to a leader.
     pub unsettled: Vec<u64>,
-    /// Those that need no order for that.
+    /// The groups that will elect a leader without an order.
     pub electing: Vec<u64>,
     /// The groups that are refused if nothing changes for a while.
     pub stalled: Vec<(u64, Obstacle)>,
     /// The hosts on which a member has yet to start.
     awaited: BTreeSet<u32>,
-    /// Those that have a leader, and wait for their other members.
+    /// The groups that have a leader, and wait for their other members.
     pub rejoining: Vec<u64>,
     /// Whether one of those members runs, and so will vote without help.
     pub is_catching_up: bool,
@@ -59,19 +60,23 @@ impl Round {
     }
 
     fn order_each<'a>(&mut self, action: Action, reports: impl IntoIterator<Item = &'a Report>) {
-        reports.into_iter().for_each(|it| self.order(it.host(), it.group, action, it.member));
+        for report in reports {
+            self.order(report.host(), report.group, action, report.member);
+        }
     }
 
     /// Lets the held members go on that still belong to the group of `best`. Copies never do, nor does a member with a
     /// verdict.
     fn release(&mut self, best: &Report, reports: &[Report]) {
-        let belongs = |it: &&Report| {
-            it.condition() == Condition::Held && !it.is_quarantined && !best.supersedes(it)
+        let belongs = |report: &&Report| {
+            report.condition() == Condition::Held
+                && !report.is_quarantined
+                && !best.supersedes(report)
         };
         self.order_each(Action::Release, reports.iter().filter(belongs));
     }
 
-    /// In ascending order, each with one obstacle.
+    /// Takes the refused groups in ascending order, each with one obstacle.
     pub fn take_refused(&mut self) -> Vec<(u64, Obstacle)> {
         self.refused.sort_by_key(|(group, _)| *group);
         self.refused.dedup_by_key(|(group, _)| *group);
@@ -100,27 +105,34 @@ impl Judge {
     /// `survey` has the reports of all `hosts`, the slowest of which is at this `stage`.
     pub fn judge(
         &mut self,
-        survey: &mut Survey,
+        survey: &mut ReportsByGroup,
         hosts: &BTreeSet<u32>,
         stage: Stage,
     ) -> Result<Round, UnknownHost> {
         let mut round = Round::default();
-        let members = survey.values().flatten().map(|it| ((it.group, it.host()), it.stoppage()));
+        let members = survey
+            .values()
+            .flatten()
+            .map(|report| ((report.group, report.host()), report.obstacle_to_running()));
         self.members = members.collect();
-        let leavers = survey.values().flatten().filter(|it| it.is_leaving);
-        let leavers = Vec::from_iter(leavers.map(|it| (it.group, it.host(), it.stoppage())));
+        let leavers = survey.values().flatten().filter(|report| report.is_leaving);
+        let leavers = Vec::from_iter(
+            leavers.map(|leaver| (leaver.group, leaver.host(), leaver.obstacle_to_running())),
+        );
         survey.retain(|_, reports| self.set_leavers_aside(reports, &mut round));
         let obstacles = self.splits.obstacles(survey);
         for (&group, reports) in &*survey {
-            let leads = |it: &&Report| {
-                it.condition() == Condition::Leading
-                    && self.has_majority(it, reports)
-                    && !it.needs_copy(reports)
-                    && self.needed_failure(it, reports).is_none()
+            let leads = |report: &&Report| {
+                report.condition() == Condition::Leading
+                    && self.has_majority(report, reports)
+                    && !report.needs_copy(reports)
+                    && self.needed_failure(report, reports).is_none()
             };
-            if let Some(leader) = reports.iter().filter(leads).max_by_key(|it| it.rank()) {
+            if let Some(leader) = reports.iter().filter(leads).max_by_key(|report| report.rank()) {
                 self.complete(leader, reports, hosts, stage, &mut round);
-            } else if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
+            } else if let Some(busy) =
+                reports.iter().find(|report| report.condition() == Condition::Busy)
+            {
                 round.busy.push((group, busy.host()));
                 round.unsettled.push(group);
             } else if let Some(best) = best_of(reports)
@@ -132,8 +144,10 @@ impl Judge {
         if stage == Stage::Rescuing {
             self.bury_ancestors(survey, hosts, &mut round);
         }
-        // Its keys may be what the new member waits for, and the program does not see it.
-        for (group, host, why) in leavers.into_iter().filter(|it| round.awaited.contains(&it.1)) {
+        // A new member may wait for the keys of a leaving member, which the program does not see.
+        for (group, host, why) in
+            leavers.into_iter().filter(|leaver| round.awaited.contains(&leaver.1))
+        {
             round.stalled.push((group, why.unwrap_or(Obstacle::Leaving { host })));
         }
         Ok(round)
@@ -141,12 +155,14 @@ impl Judge {
 
     /// Gives a tombstone to the absent founders of each first ancestor that is not rescued. An invitation to a
     /// descendant would make them bootstrap it again, with the keys of all its descendants (H19).
-    fn bury_ancestors(&self, survey: &Survey, hosts: &BTreeSet<u32>, round: &mut Round) {
+    fn bury_ancestors(&self, survey: &ReportsByGroup, hosts: &BTreeSet<u32>, round: &mut Round) {
         let refused = BTreeSet::from_iter(round.refused.iter().map(|(group, _)| *group));
-        let creations = survey.values().flatten().filter_map(|it| it.creation.as_ref());
+        let creations = survey.values().flatten().filter_map(|report| report.creation.as_ref());
         let founders = creations
-            .filter(|it| !survey.contains_key(&it.group) || refused.contains(&it.group))
-            .flat_map(|it| it.founders.iter().map(|host| (it.group, *host)));
+            .filter(|creation| {
+                !survey.contains_key(&creation.group) || refused.contains(&creation.group)
+            })
+            .flat_map(|creation| creation.founders.iter().map(|host| (creation.group, *host)));
         for key @ (group, host) in BTreeSet::from_iter(founders) {
             let may_come = self.tombstones.get(&key).is_none_or(|last| *last == 0);
             if hosts.contains(&host) && may_come && !self.members.contains_key(&key) {
@@ -159,31 +175,36 @@ impl Judge {
     /// Notes that a group waits for its member on a host. The host defers that while an ancestor there is down (H13).
     fn await_start(&self, of: &Report, host: u32, round: &mut Round) {
         if !self.members.contains_key(&(of.group, host)) {
-            let first = of.creation.as_ref().map(|it| it.group);
-            let mut ancestors = of.split.map(|it| it.parent).into_iter().chain(first);
-            round
-                .refused
-                .extend(ancestors.find_map(|it| Some((it, (*self.members.get(&(it, host))?)?))));
+            let first = of.creation.as_ref().map(|creation| creation.group);
+            let mut ancestors = of.split.map(|split| split.parent).into_iter().chain(first);
+            round.refused.extend(
+                ancestors.find_map(|ancestor| {
+                    Some((ancestor, (*self.members.get(&(ancestor, host))?)?))
+                }),
+            );
             round.awaited.insert(host);
         }
     }
 
-    /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. It is not if
-    /// one of them has more than the rest, and cannot apply it: that may be an acknowledged split (H18).
+    /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. The answer is
+    /// no if a leaving member has entries that the rest lacks, and cannot apply them: they may hold an acknowledged
+    /// split (H18).
     fn set_leavers_aside(&self, reports: &mut Vec<Report>, round: &mut Round) -> bool {
         let is_blocking = |leaver: &&Report| {
             let is_busy = leaver.condition() == Condition::Busy;
-            let covers = |it: &Report| {
-                it.condition() == Condition::Leading && self.has_majority(it, reports)
-                    || !is_busy && it.end() >= leaver.end()
+            let covers = |report: &Report| {
+                report.condition() == Condition::Leading && self.has_majority(report, reports)
+                    || !is_busy && report.end() >= leaver.end()
             };
             leaver.is_leaving
                 && (leaver.is_held() || !self.has_majority(leaver, reports))
-                && !reports.iter().filter(|it| !it.is_leaving).any(covers)
+                && !reports.iter().filter(|report| !report.is_leaving).any(covers)
         };
-        if let Some(leaver) = reports.iter().filter(is_blocking).max_by_key(|it| it.rank()) {
+        if let Some(leaver) = reports.iter().filter(is_blocking).max_by_key(|report| report.rank())
+        {
             let (group, host) = (leaver.group, leaver.host());
-            if let Some(busy) = reports.iter().find(|it| it.condition() == Condition::Busy) {
+            if let Some(busy) = reports.iter().find(|report| report.condition() == Condition::Busy)
+            {
                 round.busy.push((group, busy.host()));
                 round.unsettled.push(group);
             } else {
@@ -191,7 +212,7 @@ impl Judge {
             }
             return false;
         }
-        reports.retain(|it| !it.is_leaving);
+        reports.retain(|report| !report.is_leaving);
         !reports.is_empty()
     }
 
@@ -202,8 +223,9 @@ impl Judge {
             self.buried.contains(&(group, host))
                 || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
         };
-        let present = reports.iter().find(|it| it.host() == host);
-        !self.lost.contains(&host) && present.map_or_else(may_come, |it| it.member == member)
+        let present = reports.iter().find(|report| report.host() == host);
+        !self.lost.contains(&host)
+            && present.map_or_else(may_come, |report| report.member == member)
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
@@ -220,7 +242,7 @@ impl Judge {
         // A host that has had the child under its first id joins the second only once that has had a leader (H14).
         let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= FORK_INDEX;
         let survives = |id: &&u64| {
-            let report = reports.iter().find(|it| it.member == **id);
+            let report = reports.iter().find(|report| report.member == **id);
             self.survives(of.group, **id, reports)
                 && (!awaits_none || report.is_some())
                 && counts(report)
@@ -231,20 +253,23 @@ impl Judge {
 
     /// What is wrong with a voter that the majority needs (H17).
     fn needed_failure(&self, of: &Report, reports: &[Report]) -> Option<Obstacle> {
-        let is_sound = |it: Option<&Report>| it.is_none_or(|it| of.failure_of(it).is_none());
-        let mut voters = reports.iter().filter(|it| of.has_voter(it.member));
+        let is_sound =
+            |report: Option<&Report>| report.is_none_or(|report| of.failure_of(report).is_none());
+        let mut voters = reports.iter().filter(|report| of.has_voter(report.member));
         voters
-            .find_map(|it| of.failure_of(it))
+            .find_map(|report| of.failure_of(report))
             .filter(|_| !self.has_majority_with(of, reports, is_sound))
     }
 
     /// The host of a voter that the majority needs, and that has yet to start.
     fn needed_absentee(&self, of: &Report, reports: &[Report]) -> Option<u32> {
-        let is_sound = |it: Option<&Report>| it.is_some_and(|it| of.failure_of(it).is_none());
+        let is_sound =
+            |report: Option<&Report>| report.is_some_and(|report| of.failure_of(report).is_none());
         let is_absent = |id: &&u64| {
-            self.survives(of.group, **id, reports) && reports.iter().all(|it| it.member != **id)
+            self.survives(of.group, **id, reports)
+                && reports.iter().all(|report| report.member != **id)
         };
-        let absent = of.quorums.iter().flat_map(|it| &it.ids).find(is_absent)?;
+        let absent = of.quorums.iter().flat_map(|voters| &voters.ids).find(is_absent)?;
         (!self.has_majority_with(of, reports, is_sound)).then(|| host_of(*absent))
     }
 
@@ -259,13 +284,15 @@ impl Judge {
         let is_open = |host: &u32| {
             !self.lost.contains(host)
                 && !self.tombstones.contains_key(&(best.group, *host))
-                && reports.iter().all(|it| it.host() != *host)
+                && reports.iter().all(|report| report.host() != *host)
         };
         let open: BTreeSet<_> = best.members.iter().copied().map(host_of).filter(is_open).collect();
         if let Some(&host) = open.difference(hosts).next() {
             return Err(UnknownHost(host));
         }
-        open.iter().for_each(|host| round.order(*host, best.group, Action::Probe, 0));
+        for host in &open {
+            round.order(*host, best.group, Action::Probe, 0);
+        }
         round.unsettled.extend((!open.is_empty()).then_some(best.group));
         Ok(open.is_empty())
     }
@@ -301,7 +328,7 @@ impl Judge {
             round.release(best, reports); // so that backups can be taken
             return round.refused.push((group, obstacle));
         }
-        let others = reports.iter().filter(|it| !best.removed.contains(&it.member));
+        let others = reports.iter().filter(|report| !best.removed.contains(&report.member));
         let listed = best.members.iter().filter(|id| self.survives(group, **id, reports));
         let mut rejoining: BTreeSet<_> =
             others.map(Report::host).chain(listed.copied().map(host_of)).collect();
@@ -318,13 +345,14 @@ impl Judge {
         round.rescues.push(rescue.clone());
         // Logs are compared only when none of them can change any more, whoever crashes (H18).
         if !reports.iter().all(Report::is_held) {
-            return round.order_each(Action::Hold, reports.iter().filter(|it| !it.is_held()));
+            return round
+                .order_each(Action::Hold, reports.iter().filter(|report| !report.is_held()));
         }
         if !self.bury_founders(best, reports, hosts, round) {
             return;
         }
         round.order_each(Action::Force, [best]);
-        let has_left = |it: &u32| *it != host && !rejoining.contains(it);
+        let has_left = |other: &u32| *other != host && !rejoining.contains(other);
         self.left.insert(group, reports.iter().map(Report::host).filter(has_left).collect());
         self.forced.insert(group, rescue);
         self.incomplete.insert(group, rejoining);
@@ -344,7 +372,7 @@ impl Judge {
             let (group, host) = (best.group, host_of(member));
             if generation_of(member) == 0
                 && hosts.contains(&host)
-                && reports.iter().all(|it| it.host() != host)
+                && reports.iter().all(|report| report.host() != host)
                 && self.tombstones.get(&(group, host)).is_none_or(|last| *last == 0)
             {
                 round.order(host, group, Action::Bury, member);
@@ -367,39 +395,52 @@ impl Judge {
     ) {
         let group = leader.group;
         round.release(leader, reports);
-        let has_left =
-            |it: &&Report| self.left.get(&group).is_some_and(|left| left.contains(&it.host()));
-        let superseded = || reports.iter().filter(|it| it.is_held() && leader.supersedes(it));
+        let has_left = |report: &&Report| {
+            self.left.get(&group).is_some_and(|left| left.contains(&report.host()))
+        };
+        let superseded =
+            || reports.iter().filter(|report| report.is_held() && leader.supersedes(report));
         round.order_each(Action::Retire, superseded().filter(has_left));
-        let outdated = || superseded().filter(|it| !has_left(it));
+        let outdated = || superseded().filter(|report| !has_left(report));
         let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
         let mut hosts = self.incomplete.remove(&group).unwrap_or_default();
         hosts.retain(|host| !member_on(*host).is_some_and(|id| leader.has_voter(id)));
         hosts.extend(outdated().map(Report::host));
-        // An earlier call may have added them.
-        hosts
-            .extend(leader.joining.iter().copied().map(host_of).filter(|it| surveyed.contains(it)));
-        let mut successors = reports.iter().filter(|it| leader.joining.contains(&it.member));
-        round.is_catching_up |= successors.clone().any(|it| leader.failure_of(it).is_none());
-        round.refused.extend(successors.find_map(|it| leader.failure_of(it)).map(|it| (group, it)));
+        // An earlier call may have added the joining members.
+        hosts.extend(
+            leader.joining.iter().copied().map(host_of).filter(|host| surveyed.contains(host)),
+        );
+        let mut successors =
+            reports.iter().filter(|report| leader.joining.contains(&report.member));
+        round.is_catching_up |=
+            successors.clone().any(|report| leader.failure_of(report).is_none());
+        round.refused.extend(
+            successors
+                .find_map(|report| leader.failure_of(report))
+                .map(|obstacle| (group, obstacle)),
+        );
         if hosts.is_empty() {
             return;
         }
         round.rejoining.push(group);
-        hosts.iter().for_each(|host| self.await_start(leader, *host, round));
+        for host in hosts.iter() {
+            self.await_start(leader, *host, round);
+        }
         if stage != Stage::Rescuing {
             // One at a time, so that the group is never more than one copy short (H18).
-            let is_empty =
-                |host: &u32| member_on(*host).is_some() && outdated().all(|it| it.host() != *host);
+            let is_empty = |host: &u32| {
+                member_on(*host).is_some() && outdated().all(|report| report.host() != *host)
+            };
             if !hosts.iter().any(is_empty) {
                 round.order_each(
                     Action::Retire,
-                    outdated().find(|it| member_on(it.host()).is_some()),
+                    outdated().find(|report| member_on(report.host()).is_some()),
                 );
             }
             if let Some(&host) = hosts.iter().find(|host| member_on(**host).is_none()) {
                 // The rescued log may not know the last member there, whose tombstone would refuse the new one.
-                let present = reports.iter().find(|it| it.host() == host).map(|it| it.member);
+                let present =
+                    reports.iter().find(|report| report.host() == host).map(|report| report.member);
                 let last = present.max(self.tombstones.get(&(group, host)).copied()).unwrap_or(0);
                 let lowest = member_id(host, generation_of(last).saturating_add(1));
                 round.order(leader.host(), group, Action::Add, lowest);

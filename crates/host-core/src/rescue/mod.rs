@@ -6,4 +6,4 @@ pub use judge::{Judge, Round, UnknownHost};
 mod splits;
 
 mod survey;
-pub use survey::Survey;
+pub use survey::ReportsByGroup;

@@ -5,21 +5,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::survey::{Survey, best_of};
+use super::survey::{ReportsByGroup, best_of};
 use crate::Obstacle;
-use crate::letters::{Condition, Report};
+use crate::messages::{Condition, Report};
 use crate::origin::{Lineage, Split};
 
-/// Each child with its split and its lineage, which a single report may lack. Namesakes have different splits.
+/// Each child with its split and its lineage, which a single report may lack. Two children with the same id have
+/// different splits.
 #[derive(Default)]
 pub(super) struct Splits(BTreeMap<(u64, Split), Lineage>);
 
 impl Splits {
-    pub(super) fn obstacles(&mut self, survey: &Survey) -> BTreeMap<u64, Obstacle> {
+    pub(super) fn obstacles(&mut self, survey: &ReportsByGroup) -> BTreeMap<u64, Obstacle> {
         for report in survey.values().flatten() {
             let Some(split) = report.split else { continue };
             let known = self.0.entry((report.group, split)).or_default();
-            if let Some(lineage) = report.lineage.as_ref().filter(|it| it.depth > known.depth) {
+            if let Some(lineage) =
+                report.lineage.as_ref().filter(|lineage| lineage.depth > known.depth)
+            {
                 known.clone_from(lineage);
             }
         }
@@ -28,14 +31,19 @@ impl Splits {
         let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
         for (&(child, split), lineage) in &self.0 {
             // A member whose log is not known may have the longest, and may not say its split.
-            let is_unknown =
-                |it: &Report| matches!(it.condition(), Condition::Busy | Condition::Unreadable);
-            let is_own = |it: &&Report| it.split.map_or(is_unknown(it), |it| it == split);
+            let is_unknown = |report: &Report| {
+                matches!(report.condition(), Condition::Busy | Condition::Unreadable)
+            };
+            let is_own = |report: &&Report| {
+                report.split.map_or(is_unknown(report), |reported| reported == split)
+            };
             let own = || survey.get(&child).into_iter().flatten().filter(is_own);
-            let Some(end) = own().map(|it| (is_unknown(it), it.end())).max() else { continue };
-            let has_child = |host| own().any(|it| it.host() == host);
+            let Some(end) = own().map(|report| (is_unknown(report), report.end())).max() else {
+                continue;
+            };
+            let has_child = |host| own().any(|report| report.host() == host);
             ancestors.check(child, split, lineage, has_child, &mut obstacles);
-            with_data.extend(own().any(|it| it.last_index > 0).then_some(split));
+            with_data.extend(own().any(|report| report.last_index > 0).then_some(split));
             let owner = owners.entry(split).or_insert((end, child));
             let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
             *owner = winner;
@@ -45,17 +53,18 @@ impl Splits {
         }
         ancestors.check_distant(&mut obstacles);
         for (&group, reports) in survey {
-            let is_only_copy = |it: &&Report| {
-                it.paused_at != 0
-                    && best_of(reports).is_some_and(|best| best.paused_at != it.paused_at)
+            let is_only_copy = |report: &&Report| {
+                report.paused_at != 0
+                    && best_of(reports).is_some_and(|best| best.paused_at != report.paused_at)
                     && !with_data.contains(&Split {
                         parent: group,
-                        cluster: it.cluster,
-                        index: it.paused_at,
+                        cluster: report.cluster,
+                        index: report.paused_at,
                     })
             };
             let paused = reports.iter().find(is_only_copy);
-            obstacles.extend(paused.map(|it| (group, Obstacle::Paused { host: it.host() })));
+            obstacles
+                .extend(paused.map(|report| (group, Obstacle::Paused { host: report.host() })));
         }
         obstacles
     }
@@ -63,7 +72,7 @@ impl Splits {
 
 /// Checks the surviving ancestors of children.
 struct Ancestors<'a> {
-    survey: &'a Survey,
+    survey: &'a ReportsByGroup,
     /// The groups of each cluster id. A renamed child has two.
     groups: BTreeSet<(u64, u64)>,
     /// By first ancestor: the number of generations that the lineage of some child does not reach, and that child.
@@ -71,8 +80,9 @@ struct Ancestors<'a> {
 }
 
 impl<'a> Ancestors<'a> {
-    fn new(survey: &'a Survey) -> Self {
-        let groups = survey.values().flatten().map(|it| (it.cluster, it.group)).collect();
+    fn new(survey: &'a ReportsByGroup) -> Self {
+        let groups =
+            survey.values().flatten().map(|report| (report.cluster, report.group)).collect();
         Self { survey, groups, unlisted: BTreeMap::new() }
     }
 
@@ -89,15 +99,17 @@ impl<'a> Ancestors<'a> {
             let mut is_checked_itself = false;
             for &(_, group) in self.groups.range((split.cluster, 0)..=(split.cluster, u64::MAX)) {
                 let reports = &self.survey[&group];
-                let has_split =
-                    |it: &Report| it.has_split(split, split == own && has_child(it.host()));
+                let has_split = |report: &Report| {
+                    report.has_split(split, split == own && has_child(report.host()))
+                };
                 if let Some(best) = best_of(reports).filter(|_| !reports.iter().any(has_split)) {
                     obstacles.insert(group, Obstacle::LacksSplit { host: best.host(), child });
                 }
                 // A member that an earlier release has invited may know fewer ancestors.
-                let mut depths = reports.iter().filter_map(|it| Some(it.lineage.as_ref()?.depth));
+                let mut depths =
+                    reports.iter().filter_map(|report| Some(report.lineage.as_ref()?.depth));
                 is_checked_itself |=
-                    depths.any(|it| it.saturating_add(generations) >= lineage.depth);
+                    depths.any(|depth| depth.saturating_add(generations) >= lineage.depth);
             }
             if is_checked_itself {
                 return;
@@ -112,9 +124,12 @@ impl<'a> Ancestors<'a> {
     fn check_distant(&self, obstacles: &mut BTreeMap<u64, Obstacle>) {
         for (&group, reports) in self.survey {
             let Some(best) = best_of(reports) else { continue };
-            let lineage = reports.iter().find_map(|it| it.lineage.as_ref());
-            let (root, depth) = lineage.map_or((best.cluster, 0), |it| (it.root, it.depth));
-            if let Some(&(_, child)) = self.unlisted.get(&root).filter(|it| depth < it.0) {
+            let lineage = reports.iter().find_map(|report| report.lineage.as_ref());
+            let (root, depth) =
+                lineage.map_or((best.cluster, 0), |lineage| (lineage.root, lineage.depth));
+            if let Some(&(_, child)) =
+                self.unlisted.get(&root).filter(|unlisted| depth < unlisted.0)
+            {
                 obstacles.entry(group).or_insert(Obstacle::LacksSplit { host: best.host(), child });
             }
         }
@@ -152,8 +167,10 @@ mod tests {
     }
 
     fn obstacles(reports: impl IntoIterator<Item = Report>) -> Vec<(u64, Obstacle)> {
-        let mut survey = Survey::new();
-        reports.into_iter().for_each(|it| survey.entry(it.group).or_default().push(it));
+        let mut survey = ReportsByGroup::new();
+        for report in reports {
+            survey.entry(report.group).or_default().push(report);
+        }
         Splits::default().obstacles(&survey).into_iter().collect()
     }
 

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::Obstacle;
-use crate::letters::{Condition, Report};
+use crate::messages::{Condition, Report};
 
 /// The reports of one round, by group.
-pub type Survey = BTreeMap<u64, Vec<Report>>;
+pub type ReportsByGroup = BTreeMap<u64, Vec<Report>>;
 
 impl Report {
     pub(super) const fn end(&self) -> (u64, u64) {
@@ -16,7 +16,7 @@ impl Report {
 
     /// Of equal logs, that of a voter goes first, and then that on the lowest host.
     pub(super) fn rank(&self) -> impl Ord + use<> {
-        let votes = self.quorums.iter().all(|it| it.ids.contains(&self.member));
+        let votes = self.quorums.iter().all(|voters| voters.ids.contains(&self.member));
         (self.last_term, self.last_index, votes, Reverse(self.host()))
     }
 
@@ -29,11 +29,11 @@ impl Report {
     }
 
     pub(super) fn has_voter(&self, member: u64) -> bool {
-        self.quorums.iter().any(|it| it.ids.contains(&member))
+        self.quorums.iter().any(|voters| voters.ids.contains(&member))
     }
 
     /// Why the member does not run until an operator acts.
-    pub(super) fn stoppage(&self) -> Option<Obstacle> {
+    pub(super) fn obstacle_to_running(&self) -> Option<Obstacle> {
         let host = self.host();
         match self.condition() {
             _ if self.is_quarantined => Some(Obstacle::Quarantined { host }),
@@ -49,7 +49,9 @@ impl Report {
     pub(super) fn failure_of(&self, other: &Self) -> Option<Obstacle> {
         let is_foreign = other.condition() != Condition::Busy && self.is_foreign(other);
         let hosts = [self.host(), other.host()];
-        other.stoppage().or_else(|| is_foreign.then_some(Obstacle::TwoHistories { hosts }))
+        other
+            .obstacle_to_running()
+            .or_else(|| is_foreign.then_some(Obstacle::TwoHistories { hosts }))
     }
 
     /// Whether the `other` is of another group with the same id.
@@ -60,24 +62,30 @@ impl Report {
 
     /// Whether one of the `reports` is a copy that still counts as a member.
     pub(super) fn needs_copy(&self, reports: &[Self]) -> bool {
-        reports.iter().any(|it| it.condition() == Condition::Copied && !self.supersedes(it))
+        reports
+            .iter()
+            .any(|report| report.condition() == Condition::Copied && !self.supersedes(report))
     }
 }
 
 pub(super) fn best_of(reports: &[Report]) -> Option<&Report> {
-    reports.iter().max_by_key(|it| it.rank())
+    reports.iter().max_by_key(|report| report.rank())
 }
 
 /// Why a group cannot go on from its `best` survivor.
 pub(super) fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
-    if let Some(unreadable) = reports.iter().find(|it| it.condition() == Condition::Unreadable) {
+    if let Some(unreadable) =
+        reports.iter().find(|report| report.condition() == Condition::Unreadable)
+    {
         return Some(Obstacle::Unreadable { host: unreadable.host() });
     }
-    // The rescue would replace it, and it may have acknowledged writes that the best one lacks (M20).
-    if let Some(other) = reports.iter().find(|it| it.is_quarantined && it.member != best.member) {
+    // The rescue would replace a member in quarantine, which may have acknowledged writes that `best` lacks (M20).
+    if let Some(other) =
+        reports.iter().find(|report| report.is_quarantined && report.member != best.member)
+    {
         return Some(Obstacle::Quarantined { host: other.host() });
     }
-    if let Some(other) = reports.iter().find(|it| best.is_foreign(it)) {
+    if let Some(other) = reports.iter().find(|report| best.is_foreign(report)) {
         return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
     }
     // Term 1 is that of the founding. A child or a restored group has its content at index 1.

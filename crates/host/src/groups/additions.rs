@@ -20,7 +20,7 @@ impl<M: Machines> Groups<M> {
         self.check_target(host)?;
         // A member that is replaying its log has an outdated member list. The group then checks for a duplicate itself,
         // after the read below.
-        let is_current = self.replica(group).is_some_and(|it| !it.is_replaying(&node));
+        let is_current = self.replica(group).is_some_and(|replica| !replica.is_replaying(&node));
         if host == self.engine.guard.host
             || is_current && member_on(&node.cluster(), host).is_some()
         {
@@ -30,13 +30,13 @@ impl<M: Machines> Groups<M> {
         let (resolver, added) = pending();
         let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
         self.register_call(move |_, _| {
-            let outcome = match read.take_if(|it| it.is_ready()).map(Pending::wait) {
+            let outcome = match read.take_if(|read| read.is_ready()).map(Pending::wait) {
                 Some(Ok(_)) => {
                     change = Some(node.add_voter(next_member(&node.cluster(), host, None)));
                     None
                 }
                 Some(Err(error)) => Some(Err(not_proposed(error).into())),
-                None => change.take_if(|it| it.is_ready()).map(Pending::wait),
+                None => change.take_if(|change| change.is_ready()).map(Pending::wait),
             };
             let Some(outcome) = outcome else { return true };
             if let Some(resolver) = resolver.take() {

@@ -8,7 +8,7 @@ use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{NodeEnd, Pending, Role};
 
-use super::quotas::{Plan, Seat, Transfer, plan};
+use super::quotas::{GroupView, Plan, Transfer, plan};
 use super::summary::sound_followers;
 use super::table::Groups;
 use crate::{Error, Machines};
@@ -16,18 +16,18 @@ use crate::{Error, Machines};
 /// The most transfers at a time. Each group refuses proposals during its own.
 const MAX_TRANSFERS: usize = 256;
 /// How many election timeouts the call waits for a transfer, or for a group's election.
-const PATIENCE: u32 = 3;
+const WAIT_TIMEOUTS: u32 = 3;
 
 /// A caller that waits until the leaders are even.
 pub(super) struct Balance {
     /// The job that makes the next plan.
-    planning: Option<Pending<(Plan, Notes), Error>>,
+    planning: Option<Pending<(Plan, PlanState), Error>>,
     next_plan: Instant,
     /// The transfers of the last plan that have not begun. The last one goes first.
     waiting: Vec<Transfer>,
     /// The transfers in progress, each with its deadline.
     begun: Vec<(Transfer, Instant)>,
-    notes: Notes,
+    state: PlanState,
     /// The groups whose transfer has failed or timed out.
     failed: BTreeSet<u64>,
     deadline: Instant,
@@ -36,7 +36,7 @@ pub(super) struct Balance {
 
 /// What one plan passes on to the next.
 #[derive(Clone, Default)]
-struct Notes {
+struct PlanState {
     /// No group is tried twice, so the call ends even if something else keeps moving leaders.
     tried: BTreeSet<u64>,
     /// The groups without a leader, each with the deadline for its election. Entries stay after that deadline.
@@ -48,10 +48,10 @@ struct Notes {
 impl<M: Machines> Groups<M> {
     pub(crate) fn balance_leaders(&self, timeout: Duration) -> Pending<(), Error> {
         let (resolver, balanced) = pending();
-        let (planning, waiting, begun, notes, failed) = Default::default();
+        let (planning, waiting, begun, state, failed) = Default::default();
         let (next_plan, deadline) = (self.after(Duration::ZERO), self.after(timeout));
         let balance =
-            Balance { planning, next_plan, waiting, begun, notes, failed, deadline, resolver };
+            Balance { planning, next_plan, waiting, begun, state, failed, deadline, resolver };
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             upkeep.balances.push(balance);
         }
@@ -65,32 +65,34 @@ impl<M: Machines> Groups<M> {
         now: Instant,
     ) -> Option<Balance> {
         let mut is_over = now >= call.deadline;
-        if let Some(planned) = call.planning.take_if(|it| it.is_ready()) {
-            let (Plan { transfers, is_partial }, notes) = planned.wait().ok()?;
+        if let Some(planned) = call.planning.take_if(|planning| planning.is_ready()) {
+            let (Plan { transfers, is_partial }, state) = planned.wait().ok()?;
             if transfers.is_empty() && !is_partial {
                 call.resolver.resolve(self.check_running());
                 return None;
             }
-            is_over |= transfers.is_empty() && !notes.awaits_election;
-            (call.waiting, call.notes) = (transfers, notes);
+            is_over |= transfers.is_empty() && !state.awaits_election;
+            (call.waiting, call.state) = (transfers, state);
             call.waiting.reverse();
             call.next_plan = now + self.pause_between_searches();
         }
         if is_over {
-            let open = call.waiting.iter().chain(call.begun.iter().map(|(it, _)| it));
-            call.failed.extend(open.map(|it| it.group).chain(call.notes.leaderless.into_keys()));
+            let open = call.waiting.iter().chain(call.begun.iter().map(|(transfer, _)| transfer));
+            call.failed.extend(
+                open.map(|transfer| transfer.group).chain(call.state.leaderless.into_keys()),
+            );
             let groups = call.failed.into_iter().collect();
             call.resolver.resolve(Err(Error::NotBalanced { groups }));
             return None;
         }
-        let until = now + PATIENCE * self.engine.links.timing.election_timeout();
+        let until = now + WAIT_TIMEOUTS * self.engine.links.timing.election_timeout();
         while call.begun.len() < MAX_TRANSFERS
             && let Some(transfer) = call.waiting.pop()
         {
-            call.notes.tried.insert(transfer.group);
+            call.state.tried.insert(transfer.group);
             call.begun.push((transfer, until));
         }
-        let _hold = self.engine.links.hold(); // the requests share bundles
+        let _delay = self.engine.links.delay_flush(); // the requests share bundles
         call.begun.retain(|(transfer, until)| {
             let has_moved = self.poll_transfer(transfer, now < *until);
             call.failed.extend((has_moved == Some(false)).then_some(transfer.group));
@@ -101,9 +103,9 @@ impl<M: Machines> Groups<M> {
             && call.planning.is_none()
             && now >= call.next_plan
         {
-            let tried = std::mem::take(&mut call.notes.tried);
-            let notes = Notes { tried, ..call.notes.clone() };
-            call.planning = Some(self.search(move |it| it.plan_balance(notes, now, until)));
+            let tried = std::mem::take(&mut call.state.tried);
+            let state = PlanState { tried, ..call.state.clone() };
+            call.planning = Some(self.search(move |groups| groups.plan_balance(state, now, until)));
         }
         Some(call)
     }
@@ -130,7 +132,9 @@ impl<M: Machines> Groups<M> {
     /// Begins the leadership transfers that other hosts have requested.
     pub(super) fn take_transfer_requests(&self) {
         let requests = std::mem::take(&mut *self.engine.router.transfers.lock());
-        requests.into_iter().for_each(|(group, (term, to))| self.transfer_leader(group, term, to));
+        for (group, (term, to)) in requests {
+            self.transfer_leader(group, term, to);
+        }
     }
 
     /// Begins a transfer, unless the request is outdated, or would wake the group in vain.
@@ -145,31 +149,36 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Makes the next plan. `until` is the election deadline for groups that have newly lost their leader.
-    fn plan_balance(&self, mut notes: Notes, now: Instant, until: Instant) -> (Plan, Notes) {
+    fn plan_balance(
+        &self,
+        mut state: PlanState,
+        now: Instant,
+        until: Instant,
+    ) -> (Plan, PlanState) {
         let linked = self.engine.links.linked();
         let mut slow =
-            Vec::from_iter(linked.iter().copied().filter(|it| self.engine.links.is_slow(*it)));
+            Vec::from_iter(linked.iter().copied().filter(|host| self.engine.links.is_slow(*host)));
         slow.extend(self.is_slow(now).then_some(self.engine.guard.host));
-        let (earlier, mut seats) = (std::mem::take(&mut notes.leaderless), Vec::new());
+        let (earlier, mut views) = (std::mem::take(&mut state.leaderless), Vec::new());
         for group in self.ids() {
-            let Some((seat, is_running)) = self.seat(group, &linked, &slow) else { continue };
-            if is_running && seat.leader == 0 {
-                notes.leaderless.insert(group, earlier.get(&group).copied().unwrap_or(until));
+            let Some((view, is_running)) = self.group_view(group, &linked, &slow) else { continue };
+            if is_running && view.leader == 0 {
+                state.leaderless.insert(group, earlier.get(&group).copied().unwrap_or(until));
             }
-            seats.push(seat);
+            views.push(view);
         }
-        notes.awaits_election = notes.leaderless.values().any(|end| now < *end);
-        let is_electing = |group| notes.leaderless.get(&group).is_some_and(|end| now < *end);
-        (plan(&seats, is_electing, |group| notes.tried.contains(&group)), notes)
+        state.awaits_election = state.leaderless.values().any(|end| now < *end);
+        let is_electing = |group| state.leaderless.get(&group).is_some_and(|end| now < *end);
+        (plan(&views, is_electing, |group| state.tried.contains(&group)), state)
     }
 
     pub(super) fn is_slow(&self, now: Instant) -> bool {
         self.engine.scheduler.elections.slow_until.lock().is_some_and(|until| now < until)
     }
 
-    /// Returns the group's seat if the group has a voter here, and whether that voter runs. A voter that has ended
-    /// still counts for the quotas, because the other hosts count it too.
-    fn seat(&self, group: u64, linked: &[u32], slow: &[u32]) -> Option<(Seat, bool)> {
+    /// Returns the group's leader and candidates if the group has a voter here, and whether that voter runs. A voter
+    /// that has ended still counts for the quotas, because the other hosts count it too.
+    fn group_view(&self, group: u64, linked: &[u32], slow: &[u32]) -> Option<(GroupView, bool)> {
         let node = self.node(group).ok()?;
         let (cluster, vitals, end) = (node.cluster(), node.vitals(), node.end());
         let mut candidates: Vec<_> = cluster.voters().map(|voter| voter.id).collect();
@@ -185,6 +194,6 @@ impl<M: Machines> Groups<M> {
         let highest = candidates.iter().map(priority).max()?;
         candidates.retain(|voter| priority(voter) == highest);
         let leader = if end.is_none() { vitals.leader } else { 0 };
-        Some((Seat { group, hosts, candidates, leader, term: vitals.term }, end.is_none()))
+        Some((GroupView { group, hosts, candidates, leader, term: vitals.term }, end.is_none()))
     }
 }

@@ -321,7 +321,7 @@ impl<M: Machines> Claim<M> {
 
     /// The history that the member here knows.
     pub(super) fn history(&self) -> Option<History> {
-        let logged = self.groups.replica(self.id).and_then(|it| it.endpoint.history());
+        let logged = self.groups.replica(self.id).and_then(|replica| replica.endpoint.history());
         logged.or_else(|| self.groups.started_node(self.id).ok()?.cluster().history())
     }
 
@@ -335,7 +335,7 @@ impl<M: Machines> Claim<M> {
 
     /// The log for a member that this host has never started. The table has no entry for the group.
     pub(super) fn empty_log(&self, member: u64) -> Result<GroupStore, Error> {
-        self.groups.engine.guard.verdicts.lock().has_members = true;
+        self.groups.engine.guard.handshakes.lock().has_members = true;
         let log = &self.groups.engine.log;
         match log.create_group(self.id, member) {
             // An earlier creation was interrupted. If it was for an earlier member, that member's log is removed.
@@ -428,13 +428,15 @@ impl<M: Machines> Claim<M> {
         let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
         let cluster = recovered.identity().cluster;
         let origin = engine.guard.record.journal().origin(group.id, cluster).cloned();
-        origin.into_iter().for_each(|origin| descriptor.set_origin(origin));
+        if let Some(origin) = origin {
+            descriptor.set_origin(origin);
+        }
         let machine =
             (machines.open(Group::attached(group, host.clone(), Arc::clone(&descriptor))))
                 .map_err(|source| Error::Machine { group: group.id, source })?;
         descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
         let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
-            host.upgrade().is_some_and(|it| it.takes_snapshot(group, descriptor))
+            host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))
         });
         let (commit, scheduler) = (recovered.hard_state.commit, Arc::clone(&engine.scheduler));
         let replica = Replica::new(group, commit, scheduler, takes_snapshot, |owner| {

@@ -79,17 +79,19 @@ impl<M: Machines> Groups<M> {
         let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
         self.deletions.lock().orders.entry(key).or_default();
         self.register_call(move |groups, now| {
-            let confirmed = groups.deletions.lock().orders.get(&key).map(|it| it.confirmed.len());
+            let confirmed =
+                groups.deletions.lock().orders.get(&key).map(|order| order.confirmed.len());
             if std::mem::replace(&mut seen, confirmed) == confirmed && now < next.min(deadline) {
                 return true;
             }
             history = history.or_else(|| endpoint.history()).or_else(|| node.cluster().history());
             let order = groups.deletions.lock().orders.get_mut(&key).map(|order| {
-                order.history = history.map_or(order.history, |it| it.id);
+                order.history = history.map_or(order.history, |history| history.id);
                 order.clone()
             });
             let linked = groups.engine.links.linked();
-            let is_replaying = || replica.upgrade().is_some_and(|it| it.is_replaying(&node));
+            let is_replaying =
+                || replica.upgrade().is_some_and(|replica| replica.is_replaying(&node));
             if members.is_none() && (node.end().is_some() || !is_replaying()) {
                 members = Some(node.cluster());
             }
@@ -126,7 +128,14 @@ impl<M: Machines> Groups<M> {
         let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
         let (own, subject) = (self.engine.guard.host, Subject::Delete);
         for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
-            self.tell(Note { subject, group, cluster, history, from: own.into(), to: host.into() });
+            self.deliver_note(Note {
+                subject,
+                group,
+                cluster,
+                history,
+                from: own.into(),
+                to: host.into(),
+            });
         }
     }
 
@@ -165,7 +174,7 @@ impl<M: Machines> Groups<M> {
             let mut visits = orders.range(*next..);
             for (&key, order) in visits.by_ref().take(MAX_PER_VISIT) {
                 let ids = Vec::from_iter(
-                    hosts.iter().copied().filter(|it| !order.confirmed.contains(it)),
+                    hosts.iter().copied().filter(|host| !order.confirmed.contains(host)),
                 );
                 match ids.iter().any(|host| *host == own || linked.contains(host)) {
                     true => due.push(key),
@@ -173,13 +182,14 @@ impl<M: Machines> Groups<M> {
                 }
             }
             *next = visits.next().map(|(key, _)| *key).unwrap_or_default();
-            settled
-                .iter()
-                .filter(|(_, ids)| ids.is_empty())
-                .for_each(|(key, _)| _ = orders.remove(key));
+            for (key, _) in settled.iter().filter(|(_, ids)| ids.is_empty()) {
+                orders.remove(key);
+            }
         }
-        let _hold = (!due.is_empty()).then(|| links.hold());
-        due.into_iter().for_each(|key| self.send_order(key, &linked));
+        let _delay = (!due.is_empty()).then(|| links.delay_flush());
+        for key in due {
+            self.send_order(key, &linked);
+        }
         let journal = self.engine.guard.record.journal();
         let fact = |(key @ (group, cluster), ids): (_, Vec<u32>)| match ids.is_empty() {
             true => Some(Kind::Undelivered(false).about(group, cluster)),
@@ -196,7 +206,7 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Sends a note, or handles it directly if it is addressed to this host.
-    pub(super) fn tell(self: &Arc<Self>, note: Note) {
+    pub(super) fn deliver_note(self: &Arc<Self>, note: Note) {
         if host_of(note.to) == self.engine.guard.host {
             self.take_note(note);
         } else {
@@ -206,8 +216,10 @@ impl<M: Machines> Groups<M> {
 
     pub(super) fn take_notes(self: &Arc<Self>) {
         let notes = std::mem::take(&mut *self.engine.router.notes.lock());
-        let _hold = (!notes.is_empty()).then(|| self.engine.links.hold());
-        notes.into_iter().for_each(|note| self.take_note(note));
+        let _delay = (!notes.is_empty()).then(|| self.engine.links.delay_flush());
+        for note in notes {
+            self.take_note(note);
+        }
     }
 
     fn take_note(self: &Arc<Self>, note: Note) {
@@ -218,7 +230,7 @@ impl<M: Machines> Groups<M> {
                 let histories: Vec<_> = journal.deletions(group, cluster).collect();
                 drop(journal);
                 for history in histories {
-                    self.tell(Note { history, ..note.answer(Subject::Deleted) });
+                    self.deliver_note(Note { history, ..note.answer(Subject::Deleted) });
                 }
             }
             Subject::Delete | Subject::Deleted => self.queue_deletion(note),
@@ -233,7 +245,9 @@ impl<M: Machines> Groups<M> {
                 self.answer_leaver(note);
             }
             Subject::Deferred => {
-                _ = self.replica(group).inspect(|it| it.endpoint.invite_soon(note.from));
+                if let Some(replica) = self.replica(group) {
+                    replica.endpoint.invite_soon(note.from);
+                }
             }
             Subject::RivalWon => self.yield_to_rival(note),
             Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
@@ -275,8 +289,10 @@ impl<M: Machines> Groups<M> {
         let ids: BTreeSet<u64> = notes.iter().map(|note| note.group).collect();
         let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
         // Resume any interrupted fork first, or it would create its member after the deletion.
-        let claims: BTreeMap<_, _> =
-            claims.filter(|it| it.resume_fork().is_ok()).map(|it| (it.id, it)).collect();
+        let claims: BTreeMap<_, _> = claims
+            .filter(|claim| claim.resume_fork().is_ok())
+            .map(|claim| (claim.id, claim))
+            .collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut failed = BTreeMap::new();
         for note @ &Note { subject, group, cluster, history, .. } in notes {
@@ -285,14 +301,14 @@ impl<M: Machines> Groups<M> {
                 .table
                 .read()
                 .get(&group)
-                .map(|it| (it.group, matches!(it.state, State::Removing(_))));
+                .map(|entry| (entry.group, matches!(entry.state, State::Removing(_))));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
             match member {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
                 None if subject != Subject::Delete => continue,
                 Some((own, false)) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
                     // A held member may also have a split to apply, which a rescue reports (H18).
-                    if self.is_able(group) || self.is_held(group) {
+                    if self.can_apply(group) || self.is_held(group) {
                         facts.push(Kind::Leaving(own.member).about(group, cluster));
                         leaving.insert(group, claim);
                     } else {
@@ -313,10 +329,14 @@ impl<M: Machines> Groups<M> {
             recorded.extend((subject == Subject::Delete).then_some(*note));
         }
         record.add_durably(facts)?;
-        leaving.into_values().for_each(|claim| claim.begin_leaving());
+        for claim in leaving.into_values() {
+            claim.begin_leaving();
+        }
         self.discard(&Vec::from_iter(failed.into_values()))?;
-        let _hold = self.engine.links.hold();
-        recorded.into_iter().for_each(|note| self.tell(note.answer(Subject::Confirmed)));
+        let _delay = self.engine.links.delay_flush();
+        for note in recorded {
+            self.deliver_note(note.answer(Subject::Confirmed));
+        }
         Ok(())
     }
 }

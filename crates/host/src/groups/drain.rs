@@ -98,8 +98,9 @@ impl<M: Machines> Groups<M> {
     /// Returns whether there is more to do.
     fn advance_drain(self: &Arc<Self>, drain: &mut Drain, now: Instant) -> bool {
         let ended: Moves;
-        (ended, drain.moves) =
-            std::mem::take(&mut drain.moves).into_iter().partition(|(_, (_, it))| it.is_ready());
+        (ended, drain.moves) = std::mem::take(&mut drain.moves)
+            .into_iter()
+            .partition(|(_, (_, moved))| moved.is_ready());
         for (group, (_, moved)) in ended {
             match moved.wait() {
                 Err(
@@ -116,7 +117,7 @@ impl<M: Machines> Groups<M> {
                 _ => {} // the next round sees what is left to do
             }
         }
-        if let Some(listed) = drain.listing.take_if(|it| it.is_ready()) {
+        if let Some(listed) = drain.listing.take_if(|listing| listing.is_ready()) {
             drain.round = listed.wait().unwrap_or_default();
             drain.round.retain(|(group, _)| !drain.given_up.contains_key(group));
             if drain.round.is_empty() && drain.moves.is_empty() {
@@ -211,10 +212,12 @@ impl<M: Machines> Groups<M> {
         }
         let cluster = node.cluster();
         let old = member_on(&cluster, from)?;
-        let successor = cluster.members().find(|it| replaced_by(&it.peer_urls) == Some(old.id));
-        let is_changing = cluster.members().any(|it| {
-            it.is_learner
-                || replaced_by(&it.peer_urls).is_some_and(|it| cluster.member(it).is_some())
+        let successor =
+            cluster.members().find(|member| replaced_by(&member.peer_urls) == Some(old.id));
+        let is_changing = cluster.members().any(|member| {
+            member.is_learner
+                || replaced_by(&member.peer_urls)
+                    .is_some_and(|replaced| cluster.member(replaced).is_some())
         });
         Some(match (node.end(), successor) {
             (Some(NodeEnd::Removed), _) => return None,

@@ -65,8 +65,11 @@ impl<M: Machines> Fork for Groups<M> {
         }
         if founded.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
-        } else if leads && matches!(founded, Ok(true)) {
-            self.replica(child).inspect(|replica| replica.campaign_first());
+        } else if leads
+            && matches!(founded, Ok(true))
+            && let Some(replica) = self.replica(child)
+        {
+            replica.campaign_first();
         }
         founded
     }
@@ -82,9 +85,9 @@ impl<M: Machines> Groups<M> {
         let journal = self.engine.guard.record.journal();
         let renamed = Some(renamed_id(cluster)).filter(|id| journal.origin(*id, cluster).is_some());
         let creation =
-            journal.origin(split.parent, split.cluster).and_then(|it| it.creation.clone());
+            journal.origin(split.parent, split.cluster).and_then(|origin| origin.creation.clone());
         // With one or two founders, the split's commit needed all of them, so no founder remains to be invited.
-        let creation = creation.filter(|it| it.founders.len() > 2);
+        let creation = creation.filter(|creation| creation.founders.len() > 2);
         let origin = Origin {
             split: Some(split),
             creation,
@@ -154,7 +157,8 @@ impl<M: Machines> Claim<M> {
         drop(journal);
         let Some((group, log)) = self.unfounded(cluster)? else {
             let table = self.groups.table.read();
-            let is_removing = table.get(&self.id).map(|it| matches!(it.state, State::Removing(_)));
+            let is_removing =
+                table.get(&self.id).map(|entry| matches!(entry.state, State::Removing(_)));
             drop(table);
             let is_taken = match is_removing {
                 Some(false) => !self.is_of(cluster),
@@ -196,7 +200,7 @@ impl<M: Machines> Claim<M> {
                 snapshots,
                 group.member,
                 cluster,
-                state.as_deref_mut().map(|it| it as _),
+                state.as_deref_mut().map(|view| view as _),
             )
         })?;
         drop(state);

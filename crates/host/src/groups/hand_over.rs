@@ -49,8 +49,9 @@ impl<M: Machines> Groups<M> {
 
     /// Whether this host leads the group, and it has another voter.
     fn is_transferable(&self, group: u64) -> bool {
-        self.node(group)
-            .is_ok_and(|it| it.vitals().role == Role::Leader && it.cluster().voters().count() > 1)
+        self.node(group).is_ok_and(|node| {
+            node.vitals().role == Role::Leader && node.cluster().voters().count() > 1
+        })
     }
 
     /// Begins further transfers, or answers the caller. Returns the hand-over if it is not finished.
@@ -85,8 +86,10 @@ impl<M: Machines> Groups<M> {
         while transfers.len() < MAX_TRANSFERS
             && let Some(group) = waiting.pop()
         {
-            let voters =
-                self.replica(group).map(|it| it.endpoint.following_voters()).unwrap_or_default();
+            let voters = self
+                .replica(group)
+                .map(|replica| replica.endpoint.following_voters())
+                .unwrap_or_default();
             // Spread the leaders evenly over the other hosts, and try a different host in each round.
             let position =
                 shuffled(group, 0).wrapping_add(*rounds).checked_rem(voters.len() as u64);

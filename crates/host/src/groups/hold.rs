@@ -4,7 +4,7 @@
 //! boot that rescues or releases a member drops the mark in the same batch.
 
 use oarlock_grouplog::{GroupLog, GroupStore};
-use oarlock_host_core::letters::{Condition, Stage};
+use oarlock_host_core::messages::{Condition, Stage};
 use oarlock_raftnode::bootstrap::Metadata;
 use oarlock_raftnode::{LogBatch, LogError, LogStore};
 use prost::Message;
@@ -58,7 +58,7 @@ impl<M: Machines> Groups<M> {
         if mark_of(store)?.is_none() {
             let state = store.state()?;
             let is_new_child = state.snapshot.is_some()
-                && Metadata::decode(state.metadata).is_ok_and(|it| it.incarnation == 1);
+                && Metadata::decode(state.metadata).is_ok_and(|metadata| metadata.incarnation == 1);
             if !is_new_child || self.engine.guard.record.stage() != Stage::Rescuing {
                 return Ok(());
             }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use oarlock_grouplog::GroupStore;
-use oarlock_host_core::letters::{Condition, Report, Voters};
 use oarlock_host_core::members::{GroupMember, replaced_by};
+use oarlock_host_core::messages::{Condition, Report, Voters};
 use oarlock_raftnode::bootstrap::{
     NoState, Standalone, plan_standalone_with_data, replay, stored_verdict,
 };
@@ -36,7 +36,8 @@ impl<M: Machines> Claim<M> {
                 mode.with_ids(|| plan_standalone_with_data(store, &*snapshots, rescue, commit))?;
             for end in plan.iter().map(|plan| &plan.configuration) {
                 quorums.extend(
-                    [end.voters(), end.voters_outgoing()].map(|it| Vec::from_iter(it.clone())),
+                    [end.voters(), end.voters_outgoing()]
+                        .map(|voters| Vec::from_iter(voters.clone())),
                 );
             }
         }
@@ -61,10 +62,10 @@ pub(super) fn describe(
     quorums.dedup();
     let listed = cluster.members().map(|member| member.id);
     let members: BTreeSet<_> = listed.chain(quorums.iter().flatten().copied()).collect();
-    let rejoins = |it: &&Member| {
+    let rejoins = |learner: &&Member| {
         cluster.epoch() > 0
-            && cluster.awaits_promotion(it.id)
-            && replaced_by(&it.peer_urls).is_none()
+            && cluster.awaits_promotion(learner.id)
+            && replaced_by(&learner.peer_urls).is_none()
     };
     Report {
         group: group.id,
@@ -74,7 +75,7 @@ pub(super) fn describe(
         quorums: quorums.into_iter().map(|ids| Voters { ids }).collect(),
         members: members.into_iter().collect(),
         removed: cluster.removed().iter().copied().collect(),
-        joining: cluster.learners().filter(rejoins).map(|it| it.id).collect(),
+        joining: cluster.learners().filter(rejoins).map(|learner| learner.id).collect(),
         ..Report::default()
     }
 }

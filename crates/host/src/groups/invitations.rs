@@ -43,7 +43,9 @@ impl<M: Machines> Groups<M> {
         let node = self.create(id, hosts, founding)?;
         // The member may be from an earlier call of `create`.
         self.engine.log.sync()?;
-        self.replica(id).inspect(|replica| replica.endpoint.descriptor.set_origin(origin));
+        if let Some(replica) = self.replica(id) {
+            replica.endpoint.descriptor.set_origin(origin);
+        }
         Ok(node)
     }
 
@@ -64,18 +66,18 @@ impl<M: Machines> Groups<M> {
         }
         let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
         // A founder begins with the keys of all its group's descendants, so it must start before any of them.
-        let missed = invitation.origin.creation.clone().filter(|it| {
-            (it.group == id) == is_founder
-                && it.founders.contains(&own)
-                && !self.table.read().contains_key(&it.group)
+        let missed = invitation.origin.creation.clone().filter(|creation| {
+            (creation.group == id) == is_founder
+                && creation.founders.contains(&own)
+                && !self.table.read().contains_key(&creation.group)
         });
         let Some(Creation { group: first, founders }) = missed else {
             return self.queue_join(id, invitation);
         };
         self.in_unclaimed_job(id, move |groups| {
-            let is_new = |it: Cluster| it.birth(own.into()).is_none();
+            let is_new = |cluster: Cluster| cluster.birth(own.into()).is_none();
             if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
-                return; // it has run, on another directory
+                return; // the founder has run before, on another directory
             }
             match groups.create_everywhere(
                 first,
@@ -146,16 +148,25 @@ impl<M: Machines> Claim<M> {
     pub(super) fn awaits_split(&self, origin: &Origin) -> bool {
         let is_down = |id| matches!(self.groups.started_node(id), Err(Error::Down { .. }));
         let is_behind = origin.split.is_some_and(|split| {
-            let cluster = self.groups.replica(split.parent).map(|it| it.endpoint.cluster_id());
-            let applied = self.groups.started_node(split.parent).map(|it| it.vitals().applied);
+            let cluster =
+                self.groups.replica(split.parent).map(|parent| parent.endpoint.cluster_id());
+            let applied =
+                self.groups.started_node(split.parent).map(|parent| parent.vitals().applied);
             is_down(split.parent)
-                || cluster == Some(split.cluster) && applied.is_ok_and(|it| it < split.index)
+                || cluster == Some(split.cluster)
+                    && applied.is_ok_and(|applied| applied < split.index)
         });
-        let first = origin.creation.as_ref().map(|it| it.group).filter(|it| *it != self.id);
+        let first = origin
+            .creation
+            .as_ref()
+            .map(|creation| creation.group)
+            .filter(|first| *first != self.id);
         let awaits = is_behind || first.is_some_and(is_down);
         if awaits {
             let parent = origin.split.and_then(|split| self.groups.replica(split.parent));
-            parent.inspect(|parent| parent.endpoint.wake_if_dormant());
+            if let Some(parent) = parent {
+                parent.endpoint.wake_if_dormant();
+            }
             self.groups.deferrals.fetch_add(1, Relaxed);
             let (host, id) = (self.groups.engine.guard.host, self.id);
             log::info!("host {host} defers group {id}, because its parent here has yet to split");
@@ -177,7 +188,8 @@ impl<M: Machines> Claim<M> {
             && winner.id() == cluster.id()
             && has_committed(&node)
         {
-            let (subject, history) = (Subject::RivalWon, winner.history().map_or(0, |it| it.id));
+            let (subject, history) =
+                (Subject::RivalWon, winner.history().map_or(0, |history| history.id));
             let (group, cluster, from) = (self.id, cluster.id(), node.id());
             self.groups.engine.links.send_note(Note {
                 subject,

@@ -60,7 +60,7 @@ impl<R: Send + 'static> Started<R> {
             .endpoint
             .history()
             .or_else(|| self.node.cluster().history())
-            .map_or(0, |it| it.id)
+            .map_or(0, |history| history.id)
     }
 }
 
@@ -72,10 +72,11 @@ impl<M: Machines> Groups<M> {
             let has_failed = !self.runs(id) && !self.collisions.lock().contains_key(&id);
             return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
-        let is_alone_and_done = |it: Started<Output<M>>| {
-            it.node.cluster().members().len() == 1 && it.node.vitals().applied >= it.last_index
+        let is_alone_and_done = |member: Started<Output<M>>| {
+            member.node.cluster().members().len() == 1
+                && member.node.vitals().applied >= member.last_index
         };
-        let stays = self.is_able(id) && !self.started_member(id).is_some_and(is_alone_and_done);
+        let stays = self.can_apply(id) && !self.started_member(id).is_some_and(is_alone_and_done);
         let member = self.table.read().get(&id).map(|entry| entry.group.member);
         let (true, Some(member), Some(cluster)) = (stays, member, claim.cluster_id()) else {
             return claim.begin_removal();
@@ -86,11 +87,11 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(super) fn runs(&self, id: u64) -> bool {
-        self.started_member(id).is_some_and(|it| it.node.end().is_none())
+        self.started_member(id).is_some_and(|member| member.node.end().is_none())
     }
 
     /// Whether the member can still apply entries. Only such a member stays after its removal.
-    pub(super) fn is_able(&self, id: u64) -> bool {
+    pub(super) fn can_apply(&self, id: u64) -> bool {
         // Check `runs` first, because a pause is recorded before the node ends.
         self.runs(id) || self.is_paused(id)
     }
@@ -103,7 +104,7 @@ impl<M: Machines> Groups<M> {
     pub(super) fn resume_leaving(self: &Arc<Self>) -> Result<(), Error> {
         let leaving = self.engine.guard.record.journal().leaving();
         for (id, member, cluster) in leaving {
-            if self.table.read().get(&id).is_some_and(|it| it.group.member == member) {
+            if self.table.read().get(&id).is_some_and(|entry| entry.group.member == member) {
                 let claim = self.claim(id)?;
                 if claim.cluster_id().is_none_or(|own| own == cluster) {
                     claim.begin_leaving();
@@ -124,7 +125,7 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Whether a local child has yet to commit an entry. Until it has, its data may exist on this host alone.
-    fn has_young_child(&self, parent: u64) -> bool {
+    fn has_uncommitted_child(&self, parent: u64) -> bool {
         let children = self.engine.guard.record.journal().children(parent);
         let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
         nodes.any(|node| node.end().is_none() && node.vitals().commit <= Group::FORK_INDEX)
@@ -157,7 +158,7 @@ impl<M: Machines> Groups<M> {
             |member| member == node.id() || is_gone(member) || leaver.unconcerned.contains(&member);
         let is_released = leaver.quiet_visits >= QUIET_VISITS
             || cluster.members().all(|member| is_unconcerned(member.id));
-        is_released && vitals.applied >= awaited && !self.has_young_child(id)
+        is_released && vitals.applied >= awaited && !self.has_uncommitted_child(id)
     }
 
     /// Queues the removal of the members that may leave. Each visited member also asks its peers whether they need it.
@@ -169,9 +170,11 @@ impl<M: Machines> Groups<M> {
             *next = due.next().unwrap_or(0);
             ids
         };
-        let _hold = (!ids.is_empty()).then(|| self.engine.links.hold());
+        let _delay = (!ids.is_empty()).then(|| self.engine.links.delay_flush());
         let ready: Vec<_> = ids.iter().copied().filter(|id| self.may_leave(*id)).collect();
-        ids.into_iter().for_each(|id| self.ask_peers(id));
+        for id in ids {
+            self.ask_peers(id);
+        }
         if !ready.is_empty() {
             let groups = Arc::clone(self);
             self.engine.jobs.short.push(Box::new(move || {
@@ -185,7 +188,7 @@ impl<M: Machines> Groups<M> {
 
     fn ask_peers(self: &Arc<Self>, group: u64) {
         let own = self.started_member(group);
-        let vitals = own.as_ref().map(|it| it.node.vitals()).unwrap_or_default();
+        let vitals = own.as_ref().map(|own| own.node.vitals()).unwrap_or_default();
         let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
             // After a restart, the member knows its peers only once it has applied its log.
             let knows_peers = vitals.applied >= vitals.commit.min(leaver.last_index);
@@ -210,7 +213,14 @@ impl<M: Machines> Groups<M> {
         // The history may have begun since the deletion.
         let history = if known == 0 { deleted.unwrap_or(0) } else { known };
         if deleted == Some(0) && history != 0 {
-            self.tell(Note { subject: Subject::Deleted, group, cluster, history, from, to: from });
+            self.deliver_note(Note {
+                subject: Subject::Deleted,
+                group,
+                cluster,
+                history,
+                from,
+                to: from,
+            });
         }
         for to in node.cluster().members().map(|member| member.id).filter(|id| *id != from) {
             self.engine.links.send_note(Note { subject, group, cluster, history, from, to });
@@ -228,15 +238,15 @@ impl<M: Machines> Groups<M> {
         let is_here = self.table.read().get(&note.group).is_some_and(is_here);
         let (own, is_leaving) = (self.started_member(note.group), self.is_leaving(note.group));
         // A group that was founded twice has the same member ids twice (H12).
-        let is_namesake = note.history != 0
-            && own.as_ref().is_some_and(|it| ![0, note.history].contains(&it.history()));
+        let is_other_history = note.history != 0
+            && own.as_ref().is_some_and(|own| ![0, note.history].contains(&own.history()));
         let leaves_too = note.subject == Subject::LeavingDeleted || is_leaving;
-        let needs = |it: Started<_>| {
-            leaves_too && it.node.vitals().applied < it.last_index
-                || self.has_young_child(note.group)
+        let needs = |own: Started<_>| {
+            leaves_too && own.node.vitals().applied < own.last_index
+                || self.has_uncommitted_child(note.group)
         };
-        let subject = match (is_leaving || self.is_able(note.group)) && own.is_none_or(needs) {
-            _ if !is_here || is_namesake => Subject::Gone,
+        let subject = match (is_leaving || self.can_apply(note.group)) && own.is_none_or(needs) {
+            _ if !is_here || is_other_history => Subject::Gone,
             true => Subject::Needed,
             false => Subject::NotNeeded,
         };
@@ -244,8 +254,9 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
-        let is_asker =
-            |it: Arc<Replica>| (it.group.member, it.endpoint.cluster_id()) == (to, cluster);
+        let is_asker = |replica: Arc<Replica>| {
+            (replica.group.member, replica.endpoint.cluster_id()) == (to, cluster)
+        };
         if self.replica(group).is_some_and(is_asker)
             && let Some(leaver) = self.leavers.write().members.get_mut(&group)
         {
@@ -276,7 +287,11 @@ impl<M: Machines> Groups<M> {
                 pause(claim.id, false);
             }
         }
-        self.discard(&decided).inspect_err(|_| decided.iter().for_each(|it| pause(it.id, false)))
+        self.discard(&decided).inspect_err(|_| {
+            for claim in &decided {
+                pause(claim.id, false);
+            }
+        })
     }
 }
 
@@ -285,7 +300,8 @@ impl<M: Machines> Claim<M> {
     pub(super) fn begin_leaving(&self) {
         let is_kept = |entry: &Entry<_>| !matches!(entry.state, State::Removing(_));
         if self.groups.table.read().get(&self.id).is_some_and(is_kept) {
-            let last_index = self.groups.started_member(self.id).map_or(0, |it| it.last_index);
+            let last_index =
+                self.groups.started_member(self.id).map_or(0, |member| member.last_index);
             let leaver = Leaver { last_index, ..Leaver::default() };
             self.groups.leavers.write().members.insert(self.id, leaver);
         }

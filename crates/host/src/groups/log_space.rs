@@ -9,6 +9,7 @@ use oarlock_raftnode::{LogError, NodeError, Space};
 
 use super::table::Groups;
 use super::upkeep::VISIT_INTERVAL;
+use crate::permits::Permits;
 use crate::{Error, Machines};
 
 /// The most groups that one visit asks to compact.
@@ -25,8 +26,8 @@ pub(super) struct LogSpace {
     full_visits: Option<u64>,
     /// The groups that are down because their log found no space; `None` before the first visit.
     down: Option<BTreeSet<u64>>,
-    /// The job that restarts those groups holds a clone, so that only one such job exists at a time.
-    restarts: Option<Arc<()>>,
+    /// The job that restarts those groups holds a permit, so that only one such job exists at a time.
+    restarts: Permits,
 }
 
 impl<M: Machines> Groups<M> {
@@ -46,7 +47,7 @@ impl<M: Machines> Groups<M> {
         space.full_visits = is_full.then(|| space.full_visits.map_or(0, |visits| visits + 1));
         match space.full_visits {
             Some(visits) if visits.is_multiple_of(FULL_DISK_VISITS) => {
-                let segment = log.wal().batch_limit().min(log.wal().size() / 8); // the first ones are smaller
+                let segment = log.wal().batch_limit().min(log.wal().size() / 8); // early segments are smaller
                 self.settings.log_bytes.min((log.live_bytes() / 2).max(segment))
             }
             _ => self.settings.log_bytes,
@@ -77,13 +78,15 @@ impl<M: Machines> Groups<M> {
             }
             Err(_) => false,
         });
-        if !due.is_empty() && space.restarts.as_ref().is_none_or(|job| Arc::strong_count(job) == 1)
+        if !due.is_empty()
+            && let Some(permit) = space.restarts.try_acquire(1)
         {
-            let (groups, job) =
-                (Arc::clone(self), Arc::clone(space.restarts.get_or_insert_default()));
+            let groups = Arc::clone(self);
             self.engine.jobs.long.push(Box::new(move || {
-                due.into_iter().for_each(|id| drop(groups.restart(id))); // the table has the error
-                drop(job);
+                for id in due {
+                    drop(groups.restart(id)); // the table has the error
+                }
+                drop(permit);
             }));
         }
     }
@@ -111,7 +114,7 @@ impl<M: Machines> Groups<M> {
             if excess == 0 {
                 return;
             }
-            drop(node.compact_log(applied, VISIT_INTERVAL)); // it goes on without a caller
+            drop(node.compact_log(applied, VISIT_INTERVAL)); // the compaction goes on without a caller
             excess = excess.saturating_sub(bytes);
         }
     }

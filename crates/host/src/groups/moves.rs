@@ -129,8 +129,8 @@ impl<R: Send + 'static> Move<R> {
         let Self { group, from, to, ref node, .. } = *self;
         let cluster = node.cluster();
         let (old, new) = (member_on(&cluster, from), member_on(&cluster, to));
-        let is_replacing = |it: &Member| {
-            replaced_by(&it.peer_urls).is_some_and(|old| cluster.member(old).is_some())
+        let is_replacing = |member: &Member| {
+            replaced_by(&member.peer_urls).is_some_and(|old| cluster.member(old).is_some())
         };
         let read_again = || Step::Reading(node.read_index());
         match &self.step {

@@ -11,7 +11,7 @@ use oarlock_host_core::members::{host_of, shuffled};
 
 /// A group, as one of its voters sees it.
 #[derive(Clone, Debug)]
-pub(super) struct Seat {
+pub(super) struct GroupView {
     pub(super) group: u64,
     /// The hosts of its voters, ascending.
     pub(super) hosts: Vec<u32>,
@@ -37,45 +37,47 @@ pub(super) struct Transfer {
     pub(super) to: u64,
 }
 
-/// Plans the transfers for `seats`, which are sorted by group. A class is skipped while one of its groups
+/// Plans the transfers for `views`, which are sorted by group. A class is skipped while one of its groups
 /// `is_electing`, because that group's leader changes the plan. A group that `is_fixed` keeps its leader.
 pub(super) fn plan(
-    seats: &[Seat],
+    views: &[GroupView],
     is_electing: impl Fn(u64) -> bool,
     is_fixed: impl Fn(u64) -> bool,
 ) -> Plan {
-    let mut classes = BTreeMap::<_, Vec<&Seat>>::new();
-    for seat in seats {
-        let candidates: Vec<_> = seat.candidates.iter().copied().map(host_of).collect();
-        classes.entry((&seat.hosts, candidates)).or_default().push(seat);
+    let mut classes = BTreeMap::<_, Vec<&GroupView>>::new();
+    for view in views {
+        let candidates: Vec<_> = view.candidates.iter().copied().map(host_of).collect();
+        classes.entry((&view.hosts, candidates)).or_default().push(view);
     }
     let mut plan = Plan::default();
     for class in classes.into_values() {
-        if class.iter().any(|seat| is_electing(seat.group)) {
+        if class.iter().any(|view| is_electing(view.group)) {
             plan.is_partial = true;
             continue;
         }
         // How many groups each host leads beyond its quota.
         let mut surplus: BTreeMap<u32, i64> =
-            quotas(&class).map(|(host, it)| (host, -it)).collect();
-        let led = || class.iter().filter(|seat| seat.leader != 0);
-        led().for_each(|seat| *surplus.entry(host_of(seat.leader)).or_default() += 1);
-        for &&Seat { group, leader, term, ref candidates, .. } in led() {
-            let taker = candidates.iter().copied().find(|it| surplus[&host_of(*it)] < 0);
+            quotas(&class).map(|(host, quota)| (host, -quota)).collect();
+        let led = || class.iter().filter(|view| view.leader != 0);
+        for view in led() {
+            *surplus.entry(host_of(view.leader)).or_default() += 1;
+        }
+        for &&GroupView { group, leader, term, ref candidates, .. } in led() {
+            let taker = candidates.iter().copied().find(|voter| surplus[&host_of(*voter)] < 0);
             if let Some(to) = taker.filter(|_| surplus[&host_of(leader)] > 0 && !is_fixed(group)) {
-                surplus.entry(host_of(leader)).and_modify(|it| *it -= 1);
-                surplus.entry(host_of(to)).and_modify(|it| *it += 1);
+                surplus.entry(host_of(leader)).and_modify(|count| *count -= 1);
+                surplus.entry(host_of(to)).and_modify(|count| *count += 1);
                 plan.transfers.push(Transfer { group, leader, term, to });
             }
         }
-        plan.is_partial |= surplus.values().any(|it| *it > 0);
+        plan.is_partial |= surplus.values().any(|count| *count > 0);
     }
     plan
 }
 
 /// How many groups of a class each candidate's host should lead. The remainder is assigned in the campaign order of the
 /// first group (H8). That order differs from class to class, and lets a class of one group keep its first leader.
-fn quotas(class: &[&Seat]) -> impl Iterator<Item = (u32, i64)> + use<> {
+fn quotas(class: &[&GroupView]) -> impl Iterator<Item = (u32, i64)> + use<> {
     let (mut order, groups) = (class[0].candidates.clone(), class.len());
     order.sort_by_key(|member| Reverse(shuffled(class[0].group, *member)));
     let hosts = order.len();
@@ -87,13 +89,13 @@ fn quotas(class: &[&Seat]) -> impl Iterator<Item = (u32, i64)> + use<> {
 mod tests {
     use super::*;
 
-    fn seat(group: u64, hosts: &[u32], leader: u32) -> Seat {
+    fn view(group: u64, hosts: &[u32], leader: u32) -> GroupView {
         let candidates = hosts.iter().copied().map(u64::from).collect();
-        Seat { group, hosts: hosts.to_vec(), candidates, leader: leader.into(), term: 1 }
+        GroupView { group, hosts: hosts.to_vec(), candidates, leader: leader.into(), term: 1 }
     }
 
-    fn leading(seats: &[Seat], host: u64) -> usize {
-        seats.iter().filter(|seat| seat.leader == host).count()
+    fn leading(views: &[GroupView], host: u64) -> usize {
+        views.iter().filter(|view| view.leader == host).count()
     }
 
     #[test]
@@ -104,19 +106,20 @@ mod tests {
             let mut any = |group| {
                 let hosts = lists[random.usize(..2)];
                 let most = random.usize(..hosts.len());
-                seat(group, hosts, hosts[random.usize(..=most)])
+                view(group, hosts, hosts[random.usize(..=most)])
             };
-            let mut seats: Vec<_> = (0..count).map(&mut any).collect();
-            let mut left = plan(&seats, |_| false, |_| false);
+            let mut views: Vec<_> = (0..count).map(&mut any).collect();
+            let mut left = plan(&views, |_| false, |_| false);
             while !left.transfers.is_empty() {
                 let done = left.transfers.remove(random.usize(..left.transfers.len()));
-                seats[done.group as usize].leader = done.to;
-                assert_eq!(plan(&seats, |_| false, |_| false), left, "seed {seed} (H23)");
+                views[done.group as usize].leader = done.to;
+                assert_eq!(plan(&views, |_| false, |_| false), left, "seed {seed} (H23)");
             }
             for hosts in lists {
-                let class: Vec<_> = seats.iter().filter(|it| it.hosts == hosts).cloned().collect();
+                let class: Vec<_> =
+                    views.iter().filter(|view| view.hosts == hosts).cloned().collect();
                 let led = || hosts.iter().map(|host| leading(&class, (*host).into()));
-                assert!(led().max() <= led().min().map(|it| it + 1), "seed {seed}");
+                assert!(led().max() <= led().min().map(|fewest| fewest + 1), "seed {seed}");
             }
         }
     }
@@ -127,24 +130,27 @@ mod tests {
         let any = |group| {
             let mut hosts = random.choose_multiple(1..=20, 3);
             hosts.sort_unstable();
-            seat(group, &hosts, hosts[0])
+            view(group, &hosts, hosts[0])
         };
-        let mut seats: Vec<_> = (0..2000).map(any).collect();
-        for done in plan(&seats, |_| false, |_| false).transfers {
-            seats[done.group as usize].leader = done.to;
+        let mut views: Vec<_> = (0..2000).map(any).collect();
+        for done in plan(&views, |_| false, |_| false).transfers {
+            views[done.group as usize].leader = done.to;
         }
-        let led: Vec<_> = (1..=20).map(|host| leading(&seats, host)).collect();
-        assert!(led.iter().all(|it| (75..=125).contains(it)), "{led:?}");
+        let led: Vec<_> = (1..=20).map(|host| leading(&views, host)).collect();
+        assert!(led.iter().all(|count| (75..=125).contains(count)), "{led:?}");
     }
 
     #[test]
     fn a_class_waits_for_an_election_and_goes_round_a_group_that_is_fixed() {
-        let seats: Vec<_> = (0..4).map(|group| seat(group, &[1, 2], 1)).collect();
+        let views: Vec<_> = (0..4).map(|group| view(group, &[1, 2], 1)).collect();
         let moved = |plan: Plan| {
-            (plan.transfers.iter().map(|it| it.group).collect::<Vec<_>>(), plan.is_partial)
+            (
+                plan.transfers.iter().map(|transfer| transfer.group).collect::<Vec<_>>(),
+                plan.is_partial,
+            )
         };
-        assert_eq!(moved(plan(&seats, |it| it == 3, |_| false)), (vec![], true));
-        assert_eq!(moved(plan(&seats, |_| false, |it| it == 0)), (vec![1, 2], false));
-        assert_eq!(moved(plan(&seats, |_| false, |it| it < 3)), (vec![3], true));
+        assert_eq!(moved(plan(&views, |group| group == 3, |_| false)), (vec![], true));
+        assert_eq!(moved(plan(&views, |_| false, |group| group == 0)), (vec![1, 2], false));
+        assert_eq!(moved(plan(&views, |_| false, |group| group < 3)), (vec![3], true));
     }
 }

@@ -53,9 +53,10 @@ impl<R: Send + 'static> Entry<R> {
                 is_removed.then_some(Step::Decide)
             }
             State::Removing(Removal::Journaled(_)) => Some(Step::Decide),
-            State::Removing(Removal::Decided(replica)) => {
-                replica.as_ref().is_none_or(|it| it.is_finished()).then_some(Step::Destroy)
-            }
+            State::Removing(Removal::Decided(replica)) => replica
+                .as_ref()
+                .is_none_or(|replica| replica.is_finished())
+                .then_some(Step::Destroy),
             State::Removing(Removal::Destroyed) => Some(Step::Complete),
             State::Down(_) => None,
         }
@@ -120,7 +121,9 @@ impl<M: Machines> Groups<M> {
         }
         self.delayed_visits.store(0, Relaxed);
         record.change_removals(&decided, &completed)?;
-        decided.iter().for_each(|group| self.stop_for_removal(*group, Removal::Decided));
+        for group in decided.iter() {
+            self.stop_for_removal(*group, Removal::Decided);
+        }
         for group in completed {
             self.set(group.id, None);
             log::info!("group {} was removed from host {}", group.id, self.engine.guard.host);
@@ -144,7 +147,9 @@ impl<M: Machines> Groups<M> {
             members.push(group);
         }
         self.engine.guard.record.add_durably(facts)?;
-        members.into_iter().for_each(|group| self.stop_for_removal(group, Removal::Journaled));
+        for group in members {
+            self.stop_for_removal(group, Removal::Journaled);
+        }
         Ok(())
     }
 
@@ -155,7 +160,9 @@ impl<M: Machines> Groups<M> {
         for (id, member) in discarded {
             self.stop_for_removal(GroupMember { id, member }, Removal::Journaled);
         }
-        record.removals().into_iter().for_each(|it| self.stop_for_removal(it, Removal::Decided));
+        for group in record.removals() {
+            self.stop_for_removal(group, Removal::Decided);
+        }
     }
 
     /// No compaction is due on a full disk, because removals need the remaining space.
@@ -198,7 +205,7 @@ impl<M: Machines> Claim<M> {
             _ => return true,
         };
         let Some(store) = self.stopped_log() else {
-            drop(node.map(|it| it.request_shutdown(Duration::ZERO)));
+            drop(node.map(|node| node.request_shutdown(Duration::ZERO)));
             return false;
         };
         let verdict = store.state().ok().as_ref().and_then(stored_verdict);

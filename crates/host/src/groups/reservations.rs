@@ -35,7 +35,7 @@ impl<M: Machines> Groups<M> {
         if node.vitals().applied > 0 {
             return true;
         }
-        match descriptor.filter(|it| self.accepts(group, it)) {
+        match descriptor.filter(|descriptor| self.accepts(group, descriptor)) {
             None => false,
             Some([]) => true,
             Some(descriptor) => {
@@ -53,7 +53,7 @@ impl<M: Machines> Groups<M> {
             if matches!(self.node(group.id), Err(Error::Down { .. }))
                 && !self.needs_no_reservation(group)
             {
-                self.accepts(group, &descriptor); // a refusal means that it has restored, and split since
+                self.accepts(group, &descriptor); // a refusal means that the member has restored, and split since
             }
         }
     }
@@ -72,8 +72,10 @@ impl<M: Machines> Groups<M> {
     pub(super) fn end_reservations(self: &Arc<Self>) {
         let mut reserved = self.reserved.lock();
         let ended: Vec<_> =
-            reserved.iter().copied().filter(|it| self.needs_no_reservation(*it)).collect();
-        ended.iter().for_each(|group| _ = reserved.remove(group));
+            reserved.iter().copied().filter(|group| self.needs_no_reservation(*group)).collect();
+        for group in &ended {
+            reserved.remove(group);
+        }
         drop(reserved);
         if ended.is_empty() {
             return;

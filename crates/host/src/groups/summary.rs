@@ -28,7 +28,7 @@ pub(super) fn missing_voters<R: Send + 'static>(
     let has_ended = node.end().is_some() || node.vitals().is_quarantined;
     let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
     let serves = |voter: u64| match &followers {
-        _ if has_ended => voter != own, // it hears nothing of the others
+        _ if has_ended => voter != own, // an ended member hears nothing of the others
         _ if voter == own => true,
         Some(followers) => followers.contains(&voter),
         None => replica.endpoint.reaches(voter),

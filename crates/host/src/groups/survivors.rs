@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_grouplog::GroupStore;
-use oarlock_host_core::letters::{
+use oarlock_host_core::members::{GroupMember, member_on, next_member};
+use oarlock_host_core::messages::{
     Action, Answer, Condition, Order, Outcome, Report, Request, Stage, page_bytes,
 };
-use oarlock_host_core::members::{GroupMember, member_on, next_member};
 use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::membership::{ChangeRequest, UncommittedTail};
@@ -37,7 +37,7 @@ pub(super) const RESCUE: Standalone =
 
 /// The call that this host serves.
 #[derive(Default)]
-pub(crate) struct Session {
+pub(crate) struct ServedCall {
     call: u64,
     /// The number of the last request, and its answer.
     last: Option<(u64, Bytes)>,
@@ -53,8 +53,8 @@ pub(crate) struct Session {
     statuses: BTreeMap<u64, Pending<Status, WaitError>>,
 }
 
-impl Session {
-    /// Returns whether the session was idle for long enough to drop its caches.
+impl ServedCall {
+    /// Returns whether the call was idle for long enough to drop its caches.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let is_idle = self.served.is_none_or(|served| now >= served + CACHE_TIME);
         if is_idle {
@@ -72,7 +72,7 @@ impl Session {
         let interrupted = || Answer::to(request, Outcome::Interrupted);
         match &self.last {
             _ if request.call != self.call && request.number > 0 => {
-                return Some(interrupted().letter());
+                return Some(interrupted().into_message());
             }
             _ if request.call != self.call => {
                 self.call = request.call;
@@ -87,7 +87,7 @@ impl Session {
             interrupted()
         });
         self.served = Some((groups.engine.scheduler.clock)());
-        Some(self.last.insert((request.number, answer.letter())).1.clone())
+        Some(self.last.insert((request.number, answer.into_message())).1.clone())
     }
 
     fn answer<M: Machines>(
@@ -102,7 +102,7 @@ impl Session {
         }
         record.record_rescue_progress(&request.lost, request.stage.map(|_| request.stage()))?;
         if request.stage == Some(Stage::Complete.into()) {
-            groups.engine.guard.verdicts.lock().end_restore();
+            groups.engine.guard.handshakes.lock().end_restore();
         }
         self.carry_out(groups, &request.orders, &mut answer.removed)?;
         // Do this only once per round, because both calls look at many members.
@@ -155,11 +155,13 @@ impl Session {
             };
             match order.action() {
                 Action::Probe => {
-                    removed.extend(groups.last_removed(group.id).map(|it| (group.id, it)));
+                    removed.extend(groups.last_removed(group.id).map(|member| (group.id, member)));
                 }
-                Action::Bury => removed.extend(groups.bury(group)?.map(|it| (group.id, it))),
+                Action::Bury => {
+                    removed.extend(groups.bury(group)?.map(|member| (group.id, member)));
+                }
                 Action::Hold => {
-                    self.stopping.extend(groups.ask_to_stop(group).map(|it| (group, it)));
+                    self.stopping.extend(groups.ask_to_stop(group).map(|replica| (group, replica)));
                 }
                 Action::Add => groups.add_successor(group),
                 Action::Retire => retired.extend(claim_held()),
@@ -187,8 +189,9 @@ impl Session {
         let mut marked = Vec::new();
         for (group, asked) in self.stopping.clone() {
             let Some(claim) = groups.try_claim(group.id) else { continue };
-            let has_restarted =
-                groups.replica(group.id).is_some_and(|it| Arc::as_ptr(&it) != asked.as_ptr());
+            let has_restarted = groups
+                .replica(group.id)
+                .is_some_and(|replica| Arc::as_ptr(&replica) != asked.as_ptr());
             if has_restarted
                 || groups.member_from(group.id) != Some(group)
                 || groups.is_held(group.id)
@@ -246,15 +249,16 @@ impl Session {
     ) -> Option<Report> {
         let (vitals, asked) = (node.vitals(), self.statuses.remove(&group.id));
         let cluster = node.cluster();
-        let mut quorums = vec![cluster.voters().map(|it| it.id).collect()];
+        let mut quorums = vec![cluster.voters().map(|voter| voter.id).collect()];
         if vitals.leader == 0 {
             let (status, next) = match asked {
                 Some(asked) if !asked.is_ready() => (None, asked),
-                asked => (asked.and_then(|it| it.wait().ok()), node.request_status()),
+                asked => (asked.and_then(|asked| asked.wait().ok()), node.request_status()),
             };
             self.statuses.insert(group.id, next);
             // A member that is replaying its log, such as a rescued one, has an outdated member list.
-            let status = status.filter(|it| it.applied >= it.commit.max(vitals.commit))?;
+            let status =
+                status.filter(|status| status.applied >= status.commit.max(vitals.commit))?;
             quorums = vec![status.voters, status.voters_outgoing];
         }
         let log = match &groups.table.read().get(&group.id)?.state {
@@ -292,7 +296,11 @@ impl<M: Machines> Groups<M> {
     /// The first [kept](Self::is_kept) member whose group id is at least `id`.
     fn member_from(&self, id: u64) -> Option<GroupMember> {
         let table = self.table.read();
-        table.range(id..).map(|(_, entry)| entry).find(|it| self.is_kept(it)).map(|it| it.group)
+        table
+            .range(id..)
+            .map(|(_, entry)| entry)
+            .find(|entry| self.is_kept(entry))
+            .map(|entry| entry.group)
     }
 
     /// Like [`member_from`](Self::member_from), but also finds a leaving member that is not known to have applied its
@@ -305,7 +313,12 @@ impl<M: Machines> Groups<M> {
             State::Down(_) => true,
             State::Removing(_) => false,
         };
-        self.table.read().range(id..).map(|(_, entry)| entry).find(is_reported).map(|it| it.group)
+        self.table
+            .read()
+            .range(id..)
+            .map(|(_, entry)| entry)
+            .find(is_reported)
+            .map(|entry| entry.group)
     }
 
     /// Asks a member to stop, and returns its replica. The `Weak` is empty if the member is down. `None` if the member
@@ -372,7 +385,7 @@ impl<M: Machines> Groups<M> {
 impl<M: Machines> Claim<M> {
     /// The member's log, unless its node or its jobs may still use it.
     pub(super) fn stopped_log(&self) -> Option<GroupStore> {
-        let is_stopped = self.groups.replica(self.id).is_none_or(|it| it.is_finished());
+        let is_stopped = self.groups.replica(self.id).is_none_or(|replica| replica.is_finished());
         is_stopped.then(|| self.groups.engine.log.open_group(self.id).ok())?
     }
 

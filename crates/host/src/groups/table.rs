@@ -148,7 +148,8 @@ impl<M: Machines> Groups<M> {
 
     /// Records durably that a host was added with this URL, or removed.
     pub(crate) fn remember_host(&self, host: u32, url: Option<&str>) -> Result<(), Error> {
-        let listed = self.listed.get().and_then(|it| it.get(&host)).map_or("", String::as_str);
+        let listed =
+            self.listed.get().and_then(|listed| listed.get(&host)).map_or("", String::as_str);
         self.engine.guard.record.set_host(host, url, listed)
     }
 
@@ -176,7 +177,7 @@ impl<M: Machines> Groups<M> {
             calls.drain(..calls.len().min(MAX_CALLS_PER_TICK)).collect::<VecDeque<_>>()
         };
         let Some(mut due) = self.calls.lock().as_mut().map(take) else { return };
-        let _hold = (!due.is_empty()).then(|| self.engine.links.hold());
+        let _delay = (!due.is_empty()).then(|| self.engine.links.delay_flush());
         due.retain_mut(|call| call(self, now));
         if let Some(calls) = &mut *self.calls.lock() {
             calls.append(&mut due);
@@ -324,7 +325,11 @@ impl<M: Machines> Groups<M> {
         self.rescues.abandon();
         let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
         let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
-        stopping.into_iter().filter(|_| wait).for_each(|stopping| _ = stopping.wait());
+        if wait {
+            for shutdown in stopping {
+                _ = shutdown.wait();
+            }
+        }
     }
 
     /// Stops all work, and drops all nodes without waiting for them.

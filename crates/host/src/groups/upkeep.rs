@@ -65,7 +65,7 @@ impl<M: Machines> Groups<M> {
             return self.stop_nodes(false);
         }
         if let Err(error) = self.engine.log.check() {
-            return self.engine.guard.fail(error.into()); // by a sync that was no round's (H3)
+            return self.engine.guard.fail(error.into()); // a sync outside the rounds has failed (H3)
         }
         let (round, last_round) = engine.scheduler.rounds.times(now);
         let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
@@ -86,7 +86,7 @@ impl<M: Machines> Groups<M> {
 
         // Release the lock during the work, because a caller's waker may call the host.
         let Some(mut due) =
-            self.upkeep.lock().as_mut().map(|it| std::mem::replace(it, Upkeep::new(now)))
+            self.upkeep.lock().as_mut().map(|upkeep| std::mem::replace(upkeep, Upkeep::new(now)))
         else {
             return;
         };
@@ -102,17 +102,18 @@ impl<M: Machines> Groups<M> {
 
     fn advance_upkeep(self: &Arc<Self>, upkeep: &mut Upkeep<Output<M>>, now: Instant) {
         let hand_overs = std::mem::take(&mut upkeep.hand_overs).into_iter();
-        upkeep.hand_overs = hand_overs.filter_map(|it| self.advance_hand_over(it, now)).collect();
+        upkeep.hand_overs =
+            hand_overs.filter_map(|call| self.advance_hand_over(call, now)).collect();
         self.engine.scheduler.elections.is_draining.store(!upkeep.hand_overs.is_empty(), Relaxed);
         self.take_transfer_requests();
         if now >= upkeep.next_moves {
             upkeep.next_moves = now + self.engine.links.timing.retry();
             let moves = std::mem::take(&mut upkeep.moves).into_iter();
-            upkeep.moves = moves.filter_map(|it| self.advance_move(it, now)).collect();
+            upkeep.moves = moves.filter_map(|call| self.advance_move(call, now)).collect();
             self.remove_replaced(&mut upkeep.removals);
             self.advance_drains(&mut upkeep.drains, now);
             let balances = std::mem::take(&mut upkeep.balances).into_iter();
-            upkeep.balances = balances.filter_map(|it| self.advance_balance(it, now)).collect();
+            upkeep.balances = balances.filter_map(|call| self.advance_balance(call, now)).collect();
         }
         if now >= upkeep.next_visit {
             upkeep.next_visit = now + VISIT_INTERVAL;
@@ -122,10 +123,11 @@ impl<M: Machines> Groups<M> {
             for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
                 let groups = Arc::clone(self);
                 // The job waits for the claim, because an invitation may hold it without settling the fork.
-                self.engine
-                    .jobs
-                    .long
-                    .push(Box::new(move || _ = groups.claim(child).map(|it| it.settle_fork())));
+                self.engine.jobs.long.push(Box::new(move || {
+                    if let Ok(claim) = groups.claim(child) {
+                        claim.settle_fork();
+                    }
+                }));
             }
             self.end_passed_pauses();
             self.advance_leavers();

@@ -53,12 +53,12 @@ impl<M: Machines> Host<M> {
 
 fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) -> Reading {
     let (engine, meters) = (&groups.engine, &groups.engine.meters);
-    // Before the nodes, so that one which retires meanwhile is not counted twice.
+    // Read the sums of the stopped nodes first, so that a node that stops meanwhile is not counted twice.
     let mut nodes = Nodes { counts: *meters.retired.lock(), ..Nodes::default() };
     for node in groups.nodes() {
         add_counts(&mut nodes.counts, &node.stats());
         if node.end().is_some() {
-            continue; // what it has published is outdated
+            continue; // the gauges of an ended node are outdated
         }
         nodes.pending += node.proposals_pending() as u64;
         for (follower, since) in node.followers_stuck() {
@@ -70,7 +70,7 @@ fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) 
             nodes.differing.extend(difference.members.is_empty().then_some(0));
         }
     }
-    // It may have been missed instead, and a counter that falls would be taken for a restart.
+    // A node that stops during this scan may go uncounted, and a counter that falls would be taken for a restart.
     for (count, reported) in nodes.counts.iter_mut().zip(&mut *meters.reported.lock()) {
         *reported = (*reported).max(*count);
         *count = *reported;

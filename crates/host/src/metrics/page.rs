@@ -34,7 +34,7 @@ pub(super) struct Nodes {
     pub(super) differing: BTreeSet<u32>,
 }
 
-/// With etcd's buckets.
+/// The histogram of the log's syncs, with etcd's buckets.
 pub(super) fn sync_histogram(labels: &Labels) -> Histogram {
     let help = "The time of each write to the log, with its sync.";
     let options = HistogramOpts::new("etcd_disk_wal_fsync_duration_seconds", help)

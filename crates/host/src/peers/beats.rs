@@ -195,7 +195,7 @@ impl Beats {
 
     /// Handles a beat, and delivers its new notices in order. Returns whether the link has come up, or the peer's link
     /// id has changed.
-    pub(super) fn receive(&self, beat: &Beat, deliver: impl FnMut(&Notice)) -> bool {
+    pub(super) fn receive(&self, beat: &Beat, mut deliver: impl FnMut(&Notice)) -> bool {
         let mut received = self.received.lock();
         if beat.link < received.link {
             return false;
@@ -209,7 +209,9 @@ impl Beats {
         let known = received.notices.saturating_sub(beat.first_notice);
         let news =
             beat.notices.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();
-        news.iter().for_each(deliver);
+        for notice in news {
+            deliver(notice);
+        }
         let is_newest = beat.number > received.beat;
         received.beat = received.beat.max(beat.number);
         received.notices =
@@ -265,7 +267,9 @@ mod tests {
     fn a_link_ends_at_both_ends_after_an_election_timeout_of_a_one_way_cut() {
         let (ends, start) = ([Beats::new(1), Beats::new(1)], Instant::now());
         let at = |tick| start + TIMING.tick * tick;
-        (0..3).for_each(|tick| drop(exchange(&ends, at(tick), || true)));
+        for tick in 0..3 {
+            drop(exchange(&ends, at(tick), || true));
+        }
         // A pause counts as one tick.
         for tick in 100..111 {
             assert!(tick > 109 || ends.iter().all(Beats::is_up), "tick {tick}");

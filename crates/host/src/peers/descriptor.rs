@@ -4,36 +4,39 @@ use bytes::Bytes;
 use oarlock_host_core::origin::Origin;
 use parking_lot::Mutex;
 
-/// The bytes of the descriptor, and the index from which they hold; and the origin of the group.
 #[derive(Debug, Default)]
-pub(crate) struct Descriptor(Mutex<(Bytes, u64)>, Mutex<Option<Box<Origin>>>);
+pub(crate) struct Descriptor {
+    /// The bytes of the descriptor, and the index from which they hold.
+    current: Mutex<(Bytes, u64)>,
+    origin: Mutex<Option<Box<Origin>>>,
+}
 
 impl Descriptor {
     pub(crate) fn set(&self, bytes: Bytes) {
-        self.0.lock().0 = bytes;
+        self.current.lock().0 = bytes;
     }
 
     pub(crate) fn set_origin(&self, origin: Origin) {
-        *self.1.lock() = Some(Box::new(origin));
+        *self.origin.lock() = Some(Box::new(origin));
     }
 
     pub(crate) fn origin(&self) -> Option<Box<Origin>> {
-        self.1.lock().clone()
+        self.origin.lock().clone()
     }
 
     /// Records that the descriptor may change at `index`. An earlier state may cover more than the present one.
     pub(crate) fn changes_at(&self, index: u64) {
-        let since = &mut self.0.lock().1;
+        let since = &mut self.current.lock().1;
         *since = index.max(*since);
     }
 
     pub(crate) fn since(&self) -> u64 {
-        self.0.lock().1
+        self.current.lock().1
     }
 
     /// The descriptor of the state at an applied index, unless it has changed since.
     pub(super) fn at(&self, index: u64) -> Option<Bytes> {
-        let (bytes, since) = &*self.0.lock();
+        let (bytes, since) = &*self.current.lock();
         (index >= *since).then(|| bytes.clone())
     }
 }

@@ -64,9 +64,9 @@ pub(crate) struct Endpoint {
     pub(super) is_paused: AtomicBool,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
-    /// The number of snapshots that were sent in rows.
+    /// The number of snapshots that were sent inline.
     pub(super) snapshots_sent: AtomicU64,
-    /// Whether a job stores a snapshot that came in a row.
+    /// Whether a job stores a snapshot that came inline.
     pub(super) is_storing: AtomicBool,
     pub(super) this: Weak<Self>,
 }
@@ -78,7 +78,7 @@ pub(crate) struct Seen(AtomicU64);
 impl Endpoint {
     /// Returns whether anything has changed since `seen`, and marks the change as seen. The caller must then redo its
     /// work.
-    pub(crate) fn take_news(&self, seen: &Seen) -> bool {
+    pub(crate) fn take_change(&self, seen: &Seen) -> bool {
         let version = self.links.version();
         seen.0.load(Relaxed) != version && seen.0.swap(version, SeqCst) != version
     }
@@ -164,7 +164,7 @@ impl Endpoint {
             &self.row(to, session, body),
             Vec::new(),
         );
-        self.links.flush_unless_held();
+        self.links.flush_unless_delayed();
     }
 
     /// Calls `change` on the session with `member`, which is created if necessary. `None` if there are too many
@@ -223,15 +223,15 @@ impl Endpoint {
         }
     }
 
-    /// Sends the hellos that are due, and reports lost messages. Call it after a pass if there is
-    /// [news](Self::take_news). Returns when the next call is due even without news.
+    /// Sends the hellos that are due, and reports lost messages. Call it after a pass if there is a
+    /// [change](Self::take_change). Returns when the next call is due even without a change.
     pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
         let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
         let mut due = None;
         for (&member, session) in self.sessions.lock().iter_mut() {
             let link = self.links.get(host_of(member));
             let next_hello =
-                |it: &mut Session| it.next_hello(link.as_ref()?, now, self.links.timing);
+                |session: &mut Session| session.next_hello(link.as_ref()?, now, self.links.timing);
             let mut hello = next_hello(session);
             if let Some(link) = link.as_ref().filter(|_| hello.is_some_and(|at| at <= now)) {
                 session.hello_sent(link, now);
@@ -244,7 +244,9 @@ impl Endpoint {
             let slot = self.expire_idle_slot(session, now);
             due = [due, hello, outcome, slot].into_iter().flatten().min();
         }
-        overdue.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
+        for sent in overdue {
+            (sent.done)(Err(SnapshotSendError::NoAnswer));
+        }
         if greeted.is_empty() && lost.is_empty() {
             return due;
         }
@@ -254,7 +256,9 @@ impl Endpoint {
             self.invite(&*handler, member, &mut greeting);
             self.send_row(member, self.run, Body::Hello(greeting));
         }
-        lost.into_iter().for_each(|member| handler.unreachable(member));
+        for member in lost {
+            handler.unreachable(member);
+        }
         due
     }
 
@@ -262,9 +266,12 @@ impl Endpoint {
     /// invited only if its group was made by `create_everywhere`.
     fn invite(&self, handler: &dyn Handler, member: u64, greeting: &mut Greeting) {
         let origin = self.descriptor.origin();
-        let created = origin.as_ref().and_then(|it| it.creation.as_ref()).map(|it| it.group);
+        let created = origin
+            .as_ref()
+            .and_then(|origin| origin.creation.as_ref())
+            .map(|creation| creation.group);
         if generation_of(member) > 0 || created == Some(self.group) {
-            let is_renamed = origin.as_ref().is_some_and(|it| it.is_renamed);
+            let is_renamed = origin.as_ref().is_some_and(|origin| origin.is_renamed);
             let members =
                 if is_renamed { &mut greeting.renamed_members } else { &mut greeting.members };
             *members = handler.members().unwrap_or_default();
@@ -275,7 +282,9 @@ impl Endpoint {
 
     /// Repeats the invitation of `member` soon, because its host has deferred it.
     pub(crate) fn invite_soon(&self, member: u64) {
-        self.sessions.lock().get_mut(&member).into_iter().for_each(|session| session.hasten());
+        if let Some(session) = self.sessions.lock().get_mut(&member) {
+            session.hasten();
+        }
         self.wake();
     }
 
@@ -289,10 +298,13 @@ impl Endpoint {
     /// Answers a removal query: refuses the member `from` if it was removed from `cluster`. `run` is that member's run.
     pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
         self.wake_if_dormant(); // for the next query, since it may not have applied the removal yet
-        let members =
-            self.handler().filter(|_| cluster == self.identity.cluster).and_then(|it| it.members());
-        if members.is_some_and(|it| Cluster::decode(&it).is_ok_and(|known| known.is_removed(from)))
-        {
+        let members = self
+            .handler()
+            .filter(|_| cluster == self.identity.cluster)
+            .and_then(|handler| handler.members());
+        if members.is_some_and(|members| {
+            Cluster::decode(&members).is_ok_and(|known| known.is_removed(from))
+        }) {
             self.refuse(from, run, &Refusal::Removed);
         }
     }
@@ -373,7 +385,8 @@ impl Endpoint {
             }
             Body::Refused(refused) if row.session == self.run => {
                 let refusal = self.read_refusal(refused);
-                if self.sessions.lock().get_mut(&from).is_some_and(|it| it.note_refusal()) {
+                if self.sessions.lock().get_mut(&from).is_some_and(|session| session.note_refusal())
+                {
                     let (group, host) = (self.group, host_of(from));
                     let level = if refusal == Refusal::Removed {
                         log::Level::Info
@@ -395,11 +408,11 @@ impl Endpoint {
             | Body::RemovalQuery(_)
             | Body::Note(_)
             | Body::Rescue(_)
-            | Body::Transfer(_) => {} // the router's
+            | Body::Transfer(_) => {} // the router handles these
             _ if !self.is_admitted(from, row.session) => {}
             Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),
-            Body::Snapshot(snapshot) => self.store_from_row(from, row.session, snapshot, payloads),
+            Body::Snapshot(snapshot) => self.store_inline(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
         }
         self.wake(); // a session has begun, has ended, or is needed
@@ -420,7 +433,7 @@ impl Transport for Endpoint {
             };
             self.links.push(host_of(to), (lane, shed), &row, payloads);
         }
-        self.links.flush_unless_held();
+        self.links.flush_unless_delayed();
     }
 
     fn send_snapshot(
@@ -462,8 +475,11 @@ impl Transport for Endpoint {
     fn remove_peer(&self, id: u64) {
         let session = self.sessions.lock().remove(&id);
         self.touch();
-        let sent = session.inspect(|it| self.withdraw(id, it)).and_then(|session| session.snapshot);
-        sent.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::PeerRemoved)));
+        let Some(session) = session else { return };
+        self.withdraw(id, &session);
+        if let Some(sent) = session.snapshot {
+            (sent.done)(Err(SnapshotSendError::PeerRemoved));
+        }
     }
 
     fn max_frame(&self) -> usize {
@@ -490,9 +506,12 @@ impl Transport for Endpoint {
         self.is_running.store(false, SeqCst);
         let handler = self.handler.write().take();
         let sessions = std::mem::take(&mut *self.sessions.lock());
-        sessions.iter().for_each(|(member, session)| self.withdraw(*member, session));
-        let sent = sessions.into_values().filter_map(|session| session.snapshot);
-        sent.for_each(|sent| (sent.done)(Err(SnapshotSendError::Stopped)));
+        for (member, session) in &sessions {
+            self.withdraw(*member, session);
+        }
+        for sent in sessions.into_values().filter_map(|session| session.snapshot) {
+            (sent.done)(Err(SnapshotSendError::Stopped));
+        }
         drop(handler);
     }
 

@@ -16,6 +16,7 @@ use prost::Message;
 use super::beats::{Beats, Health, Timing};
 use super::catalog::Catalog;
 use super::row::{Body, Row};
+use crate::permits::Permits;
 use crate::queue::Jobs;
 
 /// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
@@ -37,7 +38,7 @@ pub(crate) struct Links {
     /// never 0.
     version: AtomicU64,
     /// The number of threads that will flush soon.
-    holds: AtomicUsize,
+    flush_delays: AtomicUsize,
     pub(crate) rows_sent: AtomicU64,
     pub(crate) bundles_sent: AtomicU64,
 }
@@ -45,8 +46,8 @@ pub(crate) struct Links {
 /// Another host.
 pub(super) struct Link {
     pub(super) beats: Beats,
-    /// Each snapshot that is being taken for the host, or sent to it, holds a clone.
-    pub(super) snapshot_slots: Arc<()>,
+    /// Each snapshot that is being taken for the host, or sent to it, holds a permit.
+    pub(super) snapshot_slots: Permits,
     /// The number of the host's newest admitted start.
     pub(super) start: AtomicU64,
     /// How often the transport has reported lost messages to it.
@@ -86,11 +87,11 @@ impl Bundles {
 }
 
 /// A guard that delays flushes, so that rows share bundles. Dropping any such guard flushes all rows.
-pub(crate) struct Hold<'a>(&'a Links);
+pub(crate) struct FlushDelay<'a>(&'a Links);
 
-impl Drop for Hold<'_> {
+impl Drop for FlushDelay<'_> {
     fn drop(&mut self) {
-        self.0.holds.fetch_sub(1, SeqCst);
+        self.0.flush_delays.fetch_sub(1, SeqCst);
         self.0.flush();
     }
 }
@@ -102,7 +103,7 @@ impl Links {
         timing: Timing,
         start: u64,
     ) -> Self {
-        let (hosts, changed, holds, rows_sent, bundles_sent) = Default::default();
+        let (hosts, changed, flush_delays, rows_sent, bundles_sent) = Default::default();
         let next_id = AtomicU64::new(start << 32);
         let version = AtomicU64::new(1);
         Self {
@@ -113,7 +114,7 @@ impl Links {
             next_id,
             changed,
             version,
-            holds,
+            flush_delays,
             rows_sent,
             bundles_sent,
         }
@@ -182,10 +183,10 @@ impl Links {
         self.get(host).is_some_and(|link| link.catalog.lock().is_reachable(host, &*self.transport))
     }
 
-    pub(crate) fn send_rescue_letter(&self, host: u32, letter: Bytes) {
-        let row = Row { body: Some(Body::Rescue(letter)), ..Row::default() };
+    pub(crate) fn send_rescue_message(&self, host: u32, message: Bytes) {
+        let row = Row { body: Some(Body::Rescue(message)), ..Row::default() };
         self.push(host, (Lane::Append, Shed::Normal), &row, Vec::new());
-        self.flush_unless_held();
+        self.flush_unless_delayed();
     }
 
     pub(crate) fn contains(&self, host: u32) -> bool {
@@ -232,19 +233,19 @@ impl Links {
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));
         }
-        let _hold = (!beats.is_empty()).then(|| self.hold());
+        let _delay = (!beats.is_empty()).then(|| self.delay_flush());
         for (host, beat) in beats {
             let row = Row { body: Some(Body::Beat(Box::new(beat))), ..Row::default() };
             self.push(host, (Lane::Message, Shed::Last), &row, Vec::new());
         }
     }
 
-    pub(crate) fn hold(&self) -> Hold<'_> {
-        self.holds.fetch_add(1, SeqCst);
-        Hold(self)
+    pub(crate) fn delay_flush(&self) -> FlushDelay<'_> {
+        self.flush_delays.fetch_add(1, SeqCst);
+        FlushDelay(self)
     }
 
-    /// Adds a row to the open bundle. Call [`flush_unless_held`](Self::flush_unless_held) after the last one.
+    /// Adds a row to the open bundle. Call [`flush_unless_delayed`](Self::flush_unless_delayed) after the last one.
     pub(super) fn push(
         &self,
         host: u32,
@@ -255,7 +256,7 @@ impl Links {
         let hosts = self.hosts.read();
         let Some(link) = hosts.get(&host) else { return };
         let len = row.encoded_len();
-        let bytes = len + payloads.iter().map(|it| it.len() + 4).sum::<usize>();
+        let bytes = len + payloads.iter().map(|payload| payload.len() + 4).sum::<usize>();
         let mut bundles = link.lanes[lane as usize].lock();
         if bundles.bytes + bytes > BUNDLE_BYTES.min(self.transport.max_frame() / 2)
             || bundles.payloads.len() + payloads.len() > BUNDLE_PAYLOADS
@@ -274,8 +275,8 @@ impl Links {
         bundles.rows += 1;
     }
 
-    pub(super) fn flush_unless_held(&self) {
-        if self.holds.load(SeqCst) == 0 {
+    pub(super) fn flush_unless_delayed(&self) {
+        if self.flush_delays.load(SeqCst) == 0 {
             self.flush();
         }
     }

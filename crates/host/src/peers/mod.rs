@@ -20,7 +20,7 @@ mod notes;
 pub(crate) use notes::{Note, Subject};
 
 mod router;
-pub(crate) use router::{Admission, Invitation, Router};
+pub(crate) use router::{HostGuard, Invitation, Router};
 
 mod row;
 mod session;

@@ -68,6 +68,6 @@ impl Links {
         let row =
             Row { group, from: generation_of(from), to: generation_of(to), body, ..Row::default() };
         self.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());
-        self.flush_unless_held();
+        self.flush_unless_delayed();
     }
 }

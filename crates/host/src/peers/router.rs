@@ -26,15 +26,15 @@ const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
 /// The most queued notes. Further ones are dropped, and their senders repeat them.
 const MAX_NOTES: usize = 32_768;
-/// The most queued letters of rescues. Further ones are dropped, and their senders repeat them.
-const MAX_LETTERS: usize = 1024;
+/// The most queued messages of rescues. Further ones are dropped, and their senders repeat them.
+const MAX_RESCUE_MESSAGES: usize = 1024;
 /// The most large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
 /// The most groups that one tick looks at, to find those that it has to wake.
 pub(super) const MAX_VISITS: usize = 8192;
 
 /// The handshake between hosts.
-pub(crate) trait Admission: Send + Sync + 'static {
+pub(crate) trait HostGuard: Send + Sync + 'static {
     fn hello(&self, peer: u32) -> Bytes;
     /// Returns the number of the peer's start.
     fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal>;
@@ -60,9 +60,9 @@ pub(super) type Batch = fn(&mut dyn FnMut());
 
 pub(crate) struct Router {
     host: u32,
-    /// `links` and `admission` are weak, because the transport keeps its handler even after it has stopped.
+    /// `links` and `guard` are weak, because the transport keeps its handler even after it has stopped.
     links: Weak<Links>,
-    admission: Weak<dyn Admission>,
+    guard: Weak<dyn HostGuard>,
     /// Runs the delivery of a bundle, so that its groups are woken together.
     pub(super) batch: Batch,
     /// By group.
@@ -71,8 +71,8 @@ pub(crate) struct Router {
     pub(crate) notes: Mutex<Vec<Note>>,
     /// The requested leadership transfers, by group: the local leader's term, and the member that is to lead.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
-    /// The received letters of rescues, each with its sending host.
-    pub(crate) rescue_letters: Mutex<Vec<(u32, Bytes)>>,
+    /// The received messages of rescues, each with its sending host.
+    pub(crate) rescue_messages: Mutex<Vec<(u32, Bytes)>>,
     /// For each host whose link has changed, the first group that has not been woken for it.
     unwoken: Mutex<BTreeMap<u32, u64>>,
     pub(super) warm_up: Mutex<WarmUp>,
@@ -83,19 +83,19 @@ impl Router {
     pub(crate) fn new(
         host: u32,
         links: Weak<Links>,
-        admission: Weak<dyn Admission>,
+        guard: Weak<dyn HostGuard>,
         batch: Batch,
     ) -> Self {
         Self {
             host,
             links,
-            admission,
+            guard,
             batch,
             endpoints: RwLock::default(),
             invitations: Mutex::default(),
             notes: Mutex::default(),
             transfers: Mutex::default(),
-            rescue_letters: Mutex::default(),
+            rescue_messages: Mutex::default(),
             unwoken: Mutex::default(),
             warm_up: Mutex::default(),
             receiving: AtomicUsize::new(0),
@@ -139,9 +139,13 @@ impl Router {
         });
         drop(unwoken);
         if has_ended {
-            self.warm_up(); // for the dormant ones, which were passed over
+            self.warm_up(); // for the dormant members, which the scan has skipped
         }
-        (self.batch)(&mut || affected.drain(..).for_each(|endpoint| endpoint.wake()));
+        (self.batch)(&mut || {
+            for endpoint in affected.drain(..) {
+                endpoint.wake();
+            }
+        });
     }
 
     fn receive_beat(&self, from: u32, beat: &Beat) {
@@ -167,21 +171,25 @@ impl Router {
         let sender = member_id(from, row.from);
         match &row.body {
             Some(Body::Beat(beat)) => self.receive_beat(from, beat),
-            Some(Body::Rescue(letter)) => {
-                let mut letters = self.rescue_letters.lock();
-                if letters.len() < MAX_LETTERS {
-                    letters.push((from, letter.clone()));
+            Some(Body::Rescue(message)) => {
+                let mut messages = self.rescue_messages.lock();
+                if messages.len() < MAX_RESCUE_MESSAGES {
+                    messages.push((from, message.clone()));
                 }
             }
             Some(Body::RemovalQuery(cluster)) => {
                 let endpoint = self.endpoints.read().get(&row.group).cloned();
-                endpoint.inspect(|it| it.answer_removal_query(sender, *cluster, row.session));
+                if let Some(endpoint) = endpoint {
+                    endpoint.answer_removal_query(sender, *cluster, row.session);
+                }
                 self.keep_note(from, &row, NoteBody { cluster: *cluster, ..NoteBody::default() });
             }
             Some(Body::Note(note)) => self.keep_note(from, &row, *note),
             Some(Body::Transfer(request)) => {
                 let endpoint = self.endpoint(row.group, row.to);
-                endpoint.inspect(|it| self.receive_transfer(it, sender, row.session, *request));
+                if let Some(endpoint) = endpoint {
+                    self.receive_transfer(&endpoint, sender, row.session, *request);
+                }
             }
             _ => match self.endpoint(row.group, row.to) {
                 Some(endpoint) => return endpoint.receive(sender, lane, row, payloads),
@@ -206,7 +214,7 @@ impl Router {
             let body = Some(Body::Absent(()));
             let answer = Row { from: row.to, to: row.from, payloads: 0, body, ..row };
             links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
-            return links.flush_unless_held();
+            return links.flush_unless_delayed();
         }
         let Some(Body::Hello(greeting)) = &row.body else { return };
         self.keep_note(from, &row, NoteBody { cluster: greeting.cluster, ..NoteBody::default() });
@@ -218,7 +226,7 @@ impl Router {
             && invitations.len() < MAX_INVITATIONS
         {
             let [members, descriptor] =
-                [members, &greeting.descriptor].map(|it| Bytes::copy_from_slice(it));
+                [members, &greeting.descriptor].map(|bytes| Bytes::copy_from_slice(bytes));
             let (from, member) = (member_id(from, row.from), member_id(self.host, row.to));
             invitations.insert(row.group, Invitation { from, member, members, descriptor, origin });
         }
@@ -232,15 +240,15 @@ const fn host(peer: u64) -> u32 {
 
 impl Handler for Router {
     fn hello(&self, peer: u64) -> Bytes {
-        self.admission.upgrade().map(|it| it.hello(host(peer))).unwrap_or_default()
+        self.guard.upgrade().map(|guard| guard.hello(host(peer))).unwrap_or_default()
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        let (links, admission) =
-            self.links.upgrade().zip(self.admission.upgrade()).ok_or(Refusal::Stopping)?;
+        let (links, guard) =
+            self.links.upgrade().zip(self.guard.upgrade()).ok_or(Refusal::Stopping)?;
         let link = u32::try_from(peer.id).ok().and_then(|id| links.get(id));
-        let link = link.ok_or_else(|| admission.refuse_unlisted(peer))?;
-        let start = admission.admit(host(peer.id), peer.hello.clone())?;
+        let link = link.ok_or_else(|| guard.refuse_unlisted(peer))?;
+        let start = guard.admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
         links.touch();
         link.beats.hasten();
@@ -271,7 +279,7 @@ impl Handler for Router {
         mut bundles: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
         let (mut faults, links) = (Vec::new(), self.links.upgrade());
-        let _hold = links.as_ref().map(|links| links.hold()); // answers share bundles too
+        let _delay = links.as_ref().map(|links| links.delay_flush()); // answers share bundles too
         (self.batch)(&mut || {
             let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
             faults.extend(bundles.drain(..).filter_map(receive));
@@ -309,11 +317,15 @@ impl Handler for Router {
             links.read(host(peer), |link| link.losses.fetch_add(1, Relaxed));
             links.touch();
         }
-        self.admission.upgrade().inspect(|it| it.unreachable(host(peer)));
+        if let Some(guard) = self.guard.upgrade() {
+            guard.unreachable(host(peer));
+        }
     }
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
-        self.admission.upgrade().inspect(|it| it.refused(host(peer), refusal));
+        if let Some(guard) = self.guard.upgrade() {
+            guard.refused(host(peer), refusal);
+        }
     }
 
     fn members(&self) -> Option<Bytes> {

@@ -44,7 +44,8 @@ impl Row {
                 encode_varint(head.len() as u64, bundle);
                 bundle.extend_from_slice(head);
             }
-            body => body.iter().for_each(|body| body.encode(bundle)),
+            Some(body) => body.encode(bundle),
+            None => {}
         }
     }
 }
@@ -79,7 +80,7 @@ pub(super) enum Body {
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
     Note(NoteBody),
-    /// A letter of a rescue, from host to host, in a row without a group.
+    /// A message of a rescue, from host to host, in a row without a group.
     #[prost(bytes = "bytes", tag = "20")]
     Rescue(Bytes),
     /// Asks the leader to hand over.
@@ -188,7 +189,7 @@ pub(super) struct Refused {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Snapshot {
-    /// Counts the sender's snapshots in rows, so that it can tell their outcomes apart.
+    /// Counts the sender's inline snapshots, so that it can tell their outcomes apart.
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -216,8 +217,10 @@ impl From<&Refusal> for Refused {
 impl From<Refused> for Refusal {
     fn from(Refused { is_removed, reason, .. }: Refused) -> Self {
         // The reason goes into log lines.
-        let reason =
-            reason.chars().take(MAX_REASON).map(|it| if it.is_control() { ' ' } else { it });
+        let reason = reason
+            .chars()
+            .take(MAX_REASON)
+            .map(|character| if character.is_control() { ' ' } else { character });
         if is_removed { Self::Removed } else { Self::rejected(reason.collect::<String>()) }
     }
 }
@@ -260,7 +263,7 @@ mod tests {
 
     fn rows(head: &[u8], payloads: &[&'static str]) -> Result<Vec<(Row, Vec<Bytes>)>, FrameFault> {
         let (mut rows, payloads) =
-            (Vec::new(), payloads.iter().map(|it| Bytes::from(*it)).collect());
+            (Vec::new(), payloads.iter().map(|payload| Bytes::from(*payload)).collect());
         unbundle(Bytes::copy_from_slice(head), payloads, |row, own| rows.push((row, own)))?;
         Ok(rows)
     }
@@ -294,7 +297,9 @@ mod tests {
         assert_eq!(beat.received, Received { link: 3, beat: 4, notices: 5 });
         assert_eq!(beat.notices, [Notice { group: 7, from: 1, to: 2, session, term: 9 }]);
         let mut written = Vec::new();
-        read.iter().for_each(|(row, _)| row.append_to(&mut written, row.encoded_len()));
+        for (row, _) in read.iter() {
+            row.append_to(&mut written, row.encoded_len());
+        }
         assert_eq!(written, BUNDLE);
     }
 

@@ -1,6 +1,5 @@
 //! What a member knows of its handshake with another member (H1).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -8,6 +7,7 @@ use oarlock_raftnode::transport::SnapshotDone;
 
 use super::beats::Timing;
 use super::links::Link;
+use crate::permits::Permit;
 
 /// The most times that the pause between two hellos to a member doubles. A member that starts sends its own hello at
 /// once.
@@ -26,8 +26,8 @@ pub(super) struct Session {
     pub(super) is_voter: bool,
     last_greeting: Option<LastGreeting>,
     /// The last notice to the member, and the last from it, unless they were withdrawn.
-    pub(super) announced: Option<Stance>,
-    pub(super) heard: Option<Stance>,
+    pub(super) announced: Option<Announcement>,
+    pub(super) heard: Option<Announcement>,
     /// Whether the other member has refused this one since their last handshake.
     was_refused: bool,
     /// Whether a message of the node was dropped, and the node does not know yet.
@@ -35,19 +35,19 @@ pub(super) struct Session {
     /// The link's count of losses when the node was last told of one.
     losses: u64,
     /// The slot of a snapshot that is being taken for the member.
-    pub(super) slot: Option<Arc<()>>,
+    pub(super) slot: Option<Permit>,
     /// With a slot, when it was last used. Without one, the earliest time at which the member may get one.
     pub(super) slot_time: Option<Instant>,
-    /// The snapshot that was sent in a row and has no outcome yet.
+    /// The snapshot that was sent inline, in one message, and has no outcome yet.
     pub(super) snapshot: Option<Box<SentSnapshot>>,
 }
 
-/// A member leads or follows another in this term.
+/// A member's announcement that it leads or follows another in this term.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stance {
+pub(super) struct Announcement {
     pub(super) session: u64,
     pub(super) term: u64,
-    /// The id of the sender's link. The stance holds only for that link, because a later link may never carry the
+    /// The id of the sender's link. The announcement holds only for that link, because a later link may never carry the
     /// withdrawal.
     pub(super) link: u64,
 }
@@ -123,9 +123,9 @@ impl Session {
 
     /// Shortens the pause before the next hello, so that a deferred member starts soon after its host is ready for it.
     pub(super) fn hasten(&mut self) {
-        self.last_greeting
-            .iter_mut()
-            .for_each(|last| last.repeats = last.repeats.min(DEFERRED_DOUBLINGS));
+        if let Some(last) = &mut self.last_greeting {
+            last.repeats = last.repeats.min(DEFERRED_DOUBLINGS);
+        }
     }
 
     pub(super) fn hello_sent(&mut self, link: &Link, now: Instant) {

@@ -1,8 +1,7 @@
-//! A member's snapshots. Large ones take turns on the transport's connection for snapshots. Small ones travel in rows,
-//! so that they wait neither for a large one nor for a connection.
+//! A member's snapshots. Large ones take turns on the transport's connection for snapshots. Small ones are sent inline,
+//! in one row each, so that they wait neither for a large one nor for a connection.
 
 use std::io::{self, Read};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
 use std::time::{Duration, Instant};
 
@@ -19,8 +18,8 @@ use super::endpoint::Endpoint;
 use super::row::{Body, Row, Snapshot, SnapshotOutcome};
 use super::session::{SentSnapshot, Session};
 
-/// The most bytes of a snapshot in a row, with its head.
-const MAX_IN_ROW: u64 = 64 << 10;
+/// The most bytes of an inline snapshot, with its head.
+const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// How long the outcome of such a snapshot is awaited. The row or its answer may be lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and then a file.
@@ -40,12 +39,8 @@ impl Endpoint {
             if session.slot.is_none()
                 && session.slot_time.is_none_or(|barred_until| barred_until <= now)
             {
-                // Count after cloning, so that two concurrent callers cannot exceed the limit.
-                let (slot, most) = (
-                    Arc::clone(&link.snapshot_slots),
-                    if session.is_voter { SLOTS } else { LEARNER_SLOTS },
-                );
-                session.slot = (Arc::strong_count(&slot) <= most + 1).then_some(slot);
+                let limit = if session.is_voter { SLOTS } else { LEARNER_SLOTS };
+                session.slot = link.snapshot_slots.try_acquire(limit);
                 session.slot_time = session.slot.as_ref().map(|_| now);
             }
             session.slot.is_some()
@@ -79,26 +74,29 @@ impl Endpoint {
             let source = io::ErrorKind::NotConnected.into();
             return done(Err(SnapshotSendError::Unreachable { id: to, source }));
         };
-        let slot = self.sessions.lock().get_mut(&to).and_then(|it| it.slot.take());
+        let slot = self.sessions.lock().get_mut(&to).and_then(|session| session.slot.take());
         let done: SnapshotDone = Box::new(move |outcome| {
             drop(slot);
             done(outcome);
         });
         let bytes = len.saturating_add(head.len() as u64);
         let number = self.snapshots_sent.fetch_add(1, Relaxed);
-        let index =
-            decode_snapshot(head.clone()).map_or(0, |it| it.get_snapshot().get_metadata().index);
+        let index = decode_snapshot(head.clone())
+            .map_or(0, |message| message.get_snapshot().get_metadata().index);
         let descriptor = self.descriptor.at(index);
         let row = self.row(to, session, Body::Snapshot(Snapshot { number, head, descriptor }));
-        if bytes > MAX_IN_ROW.min(self.max_frame() as u64 / 2) {
+        if bytes > MAX_INLINE_BYTES.min(self.max_frame() as u64 / 2) {
             let envelope = SnapshotEnvelope::new(host_of(to).into(), row.encode_to_vec(), len);
-            let is_for_voter = self.sessions.lock().get(&to).is_some_and(|it| it.is_voter);
+            let is_for_voter =
+                self.sessions.lock().get(&to).is_some_and(|session| session.is_voter);
             return self.links.queue_snapshot(link, is_for_voter, (envelope, content, done));
         }
         let sent = SentSnapshot { number, deadline: (self.clock)() + OUTCOME_TIMEOUT, done };
         let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(Box::new(sent));
         self.touch();
-        earlier.into_iter().for_each(|sent| (sent.done)(Err(SnapshotSendError::NoAnswer)));
+        if let Some(sent) = earlier {
+            (sent.done)(Err(SnapshotSendError::NoAnswer));
+        }
         let Some(this) = self.this.upgrade() else { return };
         self.jobs.spawn(JobKind::Read, move || {
             let mut read = Vec::with_capacity(len as usize);
@@ -108,7 +106,7 @@ impl Endpoint {
             }
             let row = Row { payloads: 1, ..row };
             this.links.push(host_of(to), (Lane::Append, Shed::Normal), &row, vec![read.into()]);
-            this.links.flush_unless_held();
+            this.links.flush_unless_delayed();
         });
     }
 
@@ -117,22 +115,24 @@ impl Endpoint {
         from: u64,
         SnapshotOutcome { number, refused }: SnapshotOutcome,
     ) {
-        let outcome = refused.map_or(Ok(()), |it| Err(SnapshotSendError::Refused(it.into())));
+        let outcome =
+            refused.map_or(Ok(()), |refused| Err(SnapshotSendError::Refused(refused.into())));
         self.finish_snapshot(from, number, outcome);
     }
 
     fn finish_snapshot(&self, to: u64, number: u64, outcome: Result<(), SnapshotSendError>) {
         let mut sessions = self.sessions.lock();
-        let sent =
-            sessions.get_mut(&to).and_then(|it| it.snapshot.take_if(|sent| sent.number == number));
+        let sent = sessions
+            .get_mut(&to)
+            .and_then(|session| session.snapshot.take_if(|sent| sent.number == number));
         drop(sessions);
         if let Some(sent) = sent {
             (sent.done)(outcome);
         }
     }
 
-    /// Stores a snapshot that came in a row, in a job, and answers with the outcome.
-    pub(super) fn store_from_row(
+    /// Stores a snapshot that came inline, in a job, and answers with the outcome.
+    pub(super) fn store_inline(
         &self,
         from: u64,
         session: u64,

@@ -11,7 +11,7 @@ use oarlock_raftnode::hosted::{Liveness, Standing};
 
 use super::endpoint::Endpoint;
 use super::row::Notice;
-use super::session::{Session, Stance};
+use super::session::{Announcement, Session};
 
 impl Endpoint {
     /// Announces changes of the node's term and leader to its peers. Returns which peers support the node, and which
@@ -32,14 +32,16 @@ impl Endpoint {
             };
             let admitted =
                 session.admitted(&link).filter(|_| is_related && !self.is_paused.load(Relaxed));
-            let stance_on = |link| admitted.map(|it| Stance { session: it.session, term, link });
-            let own = stance_on(link.beats.id);
+            let announcement_on = |link| {
+                admitted.map(|admitted| Announcement { session: admitted.session, term, link })
+            };
+            let own = announcement_on(link.beats.id);
             if std::mem::replace(&mut session.announced, own) != own {
                 link.beats.announce(self.notice(member, own));
             }
             if !link.beats.is_up() {
                 liveness.silent.push(member);
-            } else if own.is_some() && session.heard == stance_on(link.beats.peer_id()) {
+            } else if own.is_some() && session.heard == announcement_on(link.beats.peer_id()) {
                 liveness.supporters.push(member);
             }
         }
@@ -47,8 +49,9 @@ impl Endpoint {
         liveness
     }
 
-    fn notice(&self, to: u64, stance: Option<Stance>) -> Notice {
-        let (session, term) = stance.map_or((0, 0), |it| (it.session, it.term));
+    fn notice(&self, to: u64, announcement: Option<Announcement>) -> Notice {
+        let (session, term) =
+            announcement.map_or((0, 0), |announcement| (announcement.session, announcement.term));
         let (from, to) = (generation_of(self.member()), generation_of(to));
         Notice { group: self.group, from, to, session, term }
     }
@@ -63,7 +66,9 @@ impl Endpoint {
     /// Takes a notice of the member `from`, which came over the other host's `link`.
     pub(super) fn hear(&self, from: u64, &Notice { session, term, .. }: &Notice, link: u64) {
         if term > 0 {
-            self.with_session(from, |it| it.heard = Some(Stance { session, term, link }));
+            self.with_session(from, |known| {
+                known.heard = Some(Announcement { session, term, link });
+            });
         } else if let Some(known) = self.sessions.lock().get_mut(&from) {
             known.heard = None;
         }
@@ -74,16 +79,21 @@ impl Endpoint {
     pub(crate) fn reaches(&self, member: u64) -> bool {
         let link = self.links.get(host_of(member)).filter(|link| link.beats.is_up());
         link.is_some_and(|link| {
-            self.sessions.lock().get(&member).is_some_and(|it| it.admitted(&link).is_some())
+            self.sessions
+                .lock()
+                .get(&member)
+                .is_some_and(|session| session.admitted(&link).is_some())
         })
     }
 
     /// The voters that follow this leader, by their notices.
     pub(crate) fn following_voters(&self) -> Vec<u64> {
-        let follows = |it: &Session| it.is_voter && it.heard.is_some() && it.announced.is_some();
+        let follows = |session: &Session| {
+            session.is_voter && session.heard.is_some() && session.announced.is_some()
+        };
         let sessions = self.sessions.lock();
         let mut voters: Vec<u64> =
-            sessions.iter().filter(|(_, it)| follows(it)).map(|(id, _)| *id).collect();
+            sessions.iter().filter(|(_, session)| follows(session)).map(|(id, _)| *id).collect();
         drop(sessions);
         voters.retain(|voter| self.reaches(*voter));
         voters

@@ -95,7 +95,7 @@ impl Router {
     pub(crate) fn wake_dormant(&self, window: usize, now: Instant, until: Instant) {
         let mut warm_up = self.warm_up.lock();
         let WarmUp { next, is_due, electing, .. } = &mut *warm_up;
-        let is_electing = |it: Arc<Endpoint>| it.wakefulness.is(Leadership::Electing);
+        let is_electing = |endpoint: Arc<Endpoint>| endpoint.wakefulness.is(Leadership::Electing);
         electing.retain(|(endpoint, until)| {
             now < *until && endpoint.upgrade().is_some_and(is_electing)
         });
@@ -103,12 +103,19 @@ impl Router {
         let most = window.saturating_sub(electing.len()).min(window.div_ceil(TICKS_PER_WINDOW));
         let endpoints = self.endpoints.read();
         let mut rest = endpoints.range(first..).map(|(_, endpoint)| endpoint);
-        let dormant = rest.by_ref().take(MAX_VISITS).filter(|it| it.wakefulness.is_dormant());
+        let dormant =
+            rest.by_ref().take(MAX_VISITS).filter(|endpoint| endpoint.wakefulness.is_dormant());
         let mut woken: Vec<_> = dormant.take(most).cloned().collect();
         *next = rest.next().map(|endpoint| endpoint.group);
-        woken.iter().for_each(|endpoint| endpoint.wakefulness.set(Leadership::Electing));
+        for endpoint in &woken {
+            endpoint.wakefulness.set(Leadership::Electing);
+        }
         electing.extend(woken.iter().map(|endpoint| (Arc::downgrade(endpoint), until)));
         drop((endpoints, warm_up));
-        (self.batch)(&mut || woken.drain(..).for_each(|endpoint| endpoint.wake()));
+        (self.batch)(&mut || {
+            for endpoint in woken.drain(..) {
+                endpoint.wake();
+            }
+        });
     }
 }

@@ -51,7 +51,9 @@ impl Elections {
             granted.push(replica);
         }
         drop(slots);
-        granted.iter().filter_map(Weak::upgrade).for_each(|replica| replica.wake(Work::Pass));
+        for replica in granted.iter().filter_map(Weak::upgrade) {
+            replica.wake(Work::Pass);
+        }
     }
 
     /// Takes a slot until `until`, or queues for one.
@@ -186,7 +188,9 @@ impl Candidacy {
         let queued = self.queued.take();
         if queued.is_some() || is_over && self.has_slot {
             let (mut slots, group) = (replica.scheduler.elections.slots.lock(), replica.group.id);
-            queued.inspect(|due| _ = slots.waiting.remove(&(*due, group)));
+            if let Some(due) = queued {
+                slots.waiting.remove(&(due, group));
+            }
             slots.taken.remove(&group);
             self.has_slot = false;
         }

@@ -57,8 +57,11 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
             {
                 // A caller's waker may have woken the groups of another host.
                 let mut woken = woken.into_iter().peekable();
-                while let Some(scheduler) = woken.peek().map(|it| Arc::clone(&it.scheduler)) {
-                    let is_same = |it: &Arc<Replica>| Arc::ptr_eq(&it.scheduler, &scheduler);
+                while let Some(scheduler) =
+                    woken.peek().map(|replica| Arc::clone(&replica.scheduler))
+                {
+                    let is_same =
+                        |replica: &Arc<Replica>| Arc::ptr_eq(&replica.scheduler, &scheduler);
                     scheduler.queue(work).push_all(std::iter::from_fn(|| woken.next_if(is_same)));
                 }
             }
@@ -130,16 +133,25 @@ impl Scheduler {
     /// Wakes up to `most` of the groups whose next pass is due, the longest overdue first.
     pub(crate) fn fire_timers(&self, now: Instant, most: usize) {
         let next = || {
-            Some(self.timers.lock().first_entry().filter(|it| it.key().0 <= now)?.remove_entry())
+            let mut timers = self.timers.lock();
+            Some(timers.first_entry().filter(|timer| timer.key().0 <= now)?.remove_entry())
         };
-        let fire = |((armed, _), replica): &(_, Weak<Replica>)| {
-            replica.upgrade().is_some_and(|replica| replica.fire(*armed, now))
-        };
-        batch_wakes(&mut || std::iter::from_fn(next).filter(fire).take(most).for_each(drop));
+        batch_wakes(&mut || {
+            let mut woken = 0;
+            while woken < most
+                && let Some(((armed, _), replica)) = next()
+            {
+                if replica.upgrade().is_some_and(|replica| replica.fire(armed, now)) {
+                    woken += 1;
+                }
+            }
+        });
     }
 
     pub(crate) fn close(&self) {
-        self.queues.iter().for_each(Queue::close);
+        for queue in &self.queues {
+            queue.close();
+        }
     }
 }
 
@@ -247,10 +259,9 @@ impl Replica {
     fn enqueue(self: Arc<Self>, work: Work) {
         let mut replica = Some(self);
         let _ = BATCH.try_with(|batch| {
-            batch
-                .borrow_mut()
-                .iter_mut()
-                .for_each(|woken| woken[work as usize].extend(replica.take()));
+            if let Some(woken) = batch.borrow_mut().as_mut() {
+                woken[work as usize].extend(replica.take());
+            }
         });
         if let Some(replica) = replica {
             Arc::clone(&replica.scheduler).queue(work).push(replica);
@@ -286,7 +297,7 @@ impl Replica {
     fn schedule(self: &Arc<Self>, due: Instant) {
         let mut timer = self.timer.lock();
         let is_overdue = timer.upkeep.is_some_and(|at| at <= (self.scheduler.clock)());
-        if self.endpoint.take_news(&self.endpoint.upkeep) || is_overdue {
+        if self.endpoint.take_change(&self.endpoint.upkeep) || is_overdue {
             timer.upkeep = MutexGuard::unlocked(&mut timer, || {
                 self.endpoint.maintain((self.scheduler.clock)())
             });
@@ -306,8 +317,9 @@ impl Replica {
     fn arm(self: &Arc<Self>, timer: &mut Timer) {
         if timer.armed != timer.due {
             let (mut timers, id) = (self.scheduler.timers.lock(), self.group.id);
-            std::mem::replace(&mut timer.armed, timer.due)
-                .inspect(|earlier| _ = timers.remove(&(*earlier, id)));
+            if let Some(earlier) = std::mem::replace(&mut timer.armed, timer.due) {
+                timers.remove(&(earlier, id));
+            }
             timers.extend(timer.due.map(|due| ((due, id), Arc::downgrade(self))));
         }
     }
@@ -315,7 +327,7 @@ impl Replica {
     /// Handles the expired deadline `armed`, which the scheduler has already removed. Returns whether a pass is due.
     fn fire(self: &Arc<Self>, armed: Instant, now: Instant) -> bool {
         let mut timer = self.timer.lock();
-        timer.armed.take_if(|it| *it == armed);
+        timer.armed.take_if(|deadline| *deadline == armed);
         let is_due = timer.due.is_some_and(|due| due <= now);
         if is_due {
             drop(timer);
@@ -407,7 +419,8 @@ impl Runtime for NodeRuntime {
     }
 
     fn spawn(&self, kind: JobKind, job: Job) -> io::Result<()> {
-        let is_queued = self.replica.upgrade().is_some_and(|it| it.endpoint.jobs.spawn(kind, job));
+        let is_queued =
+            self.replica.upgrade().is_some_and(|replica| replica.endpoint.jobs.spawn(kind, job));
         if is_queued { Ok(()) } else { Err(io::Error::other("the host has stopped")) }
     }
 
@@ -417,7 +430,7 @@ impl Runtime for NodeRuntime {
     }
 
     fn has_liveness_changed(&self) -> bool {
-        self.endpoint.take_news(&self.endpoint.liveness)
+        self.endpoint.take_change(&self.endpoint.liveness)
     }
 
     fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {

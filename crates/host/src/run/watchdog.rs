@@ -1,25 +1,26 @@
 //! Notices a worker that is stuck in a turn, and times the rounds of the writer.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Detects stuck workers. Each turn holds a clone of the token of the period in which it began.
+use crate::permits::{Permit, Permits};
+
+/// Detects stuck workers. Each turn holds a permit of the period in which it began.
 #[derive(Default)]
 pub(crate) struct Watchdog(Mutex<Periods>);
 
 #[derive(Default)]
 struct Periods {
-    current: Arc<()>,
-    previous: Arc<()>,
+    current: Permits,
+    previous: Permits,
     current_ends: Option<Instant>,
 }
 
 impl Watchdog {
     /// A turn lasts until the result is dropped.
-    pub(crate) fn enter(&self) -> Arc<()> {
-        Arc::clone(&self.0.lock().current)
+    pub(crate) fn enter(&self) -> Permit {
+        self.0.lock().current.acquire()
     }
 
     /// Whether a turn has lasted for a whole period.
@@ -28,7 +29,7 @@ impl Watchdog {
         if periods.current_ends.is_some_and(|ends| now < ends) {
             return false;
         }
-        if Arc::strong_count(&periods.previous) > 1 {
+        if periods.previous.in_use() > 0 {
             return true;
         }
         std::mem::swap(&mut periods.previous, &mut periods.current);

@@ -17,11 +17,15 @@ use crate::support::{
 fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
     let sites = Sites::new(3);
     let hosts = sites.found(1..=40, |it| it);
-    (1..=40).for_each(|group| _ = append(&hosts[group as usize % 3], group, group));
+    for group in 1..=40 {
+        _ = append(&hosts[group as usize % 3], group, group);
+    }
     let before = hosts[0].status();
     let propose = |group: u64| hosts[0].group(group).expect("it runs").propose(vec![0; 8]);
     let proposals: Vec<_> = (0..10).flat_map(|_| 1..=40).map(propose).collect();
-    proposals.into_iter().for_each(|proposal| _ = proposal.wait());
+    for proposal in proposals {
+        _ = proposal.wait();
+    }
     let status = hosts[0].status();
     assert_eq!((status.groups, status.down.len()), (40, 0));
     assert!(
@@ -54,7 +58,9 @@ fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
     assert!(matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 })));
     assert!(matches!(host.group(1), Err(Error::NotFound { group: 1 })));
     std::thread::scope(|scope| {
-        (0..4).for_each(|_| _ = scope.spawn(|| host.create(1, [1]).expect("one wins")));
+        for _ in 0..4 {
+            _ = scope.spawn(|| host.create(1, [1]).expect("one wins"));
+        }
     });
     assert_eq!(append(&host, 1, 5), 1);
     assert_eq!(host.create(1, [1, 1]).expect("it exists").vitals().leader, 1);
@@ -156,9 +162,9 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
 fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
     let sites = Sites::new(1);
     let host = sites.start(1);
-    (1..=2).for_each(|group| {
+    for group in 1..=2 {
         _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded");
-    });
+    }
     assert!(matches!(host.restart(1), Err(Error::Running { group: 1 })));
     drop(host);
     sites.lists(1).set(1, Quirk::FailsToOpen, true);
@@ -178,7 +184,9 @@ fn hosts_speak_tls_and_do_not_hear_one_of_another_authority() {
     use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
 
     let mut sites = Sites::new(3);
-    sites.urls.iter_mut().for_each(|(_, url)| *url = url.replace("http", "https"));
+    for (_, url) in &mut sites.urls {
+        *url = url.replace("http", "https");
+    }
     let [ours, theirs] = ["ours", "theirs"].map(|name| Authority::new(name).expect("a CA"));
     let start = |host: u32, issuer: &Authority| {
         let [ca, cert, key] =
@@ -204,9 +212,13 @@ fn hosts_speak_tls_and_do_not_hear_one_of_another_authority() {
 fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=5, |it| it);
-    (1..=5).for_each(|group| _ = append(&hosts[0], group, 5));
+    for group in 1..=5 {
+        _ = append(&hosts[0], group, 5);
+    }
     drop(hosts.remove(host_of(leader(&hosts, 1).id()) as usize - 1));
-    (1..=5).for_each(|group| assert!(append(&hosts[0], group, 6) >= 2));
+    for group in 1..=5 {
+        assert!(append(&hosts[0], group, 6) >= 2);
+    }
     wait_until("all are led", || {
         hosts.iter().map(|host| host.status().leading).sum::<usize>() == 5
     });
@@ -364,9 +376,13 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
 fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
     let sites = Sites::new(3);
     let hosts = sites.found(1..=1, |it| it);
-    hosts.iter().for_each(|host| _ = append(host, 1, 5));
+    for host in hosts.iter() {
+        _ = append(host, 1, 5);
+    }
     wait_until("all are linked", || hosts[0].status().linked.len() == 2);
-    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, true));
+    for host in 2..=3 {
+        sites.lists(host).set(1, Quirk::HangsInApply, true);
+    }
     append(&hosts[0], 1, 6);
     let parent = hosts[0].group(1).expect("it runs");
     wait_until("it splits", || {

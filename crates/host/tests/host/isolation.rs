@@ -35,7 +35,9 @@ fn more_hung_state_machines_than_threads_hold_up_no_other_group_and_no_shutdown(
         matches!(host.restart(1), Err(Error::Running { group: 1 })),
         "a second machine beside the hung one (H4)"
     );
-    (1..=5).for_each(|group| lists.set(group, Quirk::HangsInApply, false));
+    for group in 1..=5 {
+        lists.set(group, Quirk::HangsInApply, false);
+    }
     wait_until("their threads end", || host.status().stuck_threads == 1);
     wait_for("it restarts", || host.restart(1).ok());
     drop(host);
@@ -88,7 +90,9 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
     }
     let backlogs = [1, 2, 3].map(|group| host.group_status(group).expect("it runs").memory.backlog);
     assert!(host.status().memory.backlog < BUDGET && backlogs[0] > BUDGET / 4, "{backlogs:?} (H5)");
-    (1..=20).for_each(|count| assert_eq!(append(&host, 4, count), count));
+    for count in 1..=20 {
+        assert_eq!(append(&host, 4, count), count);
+    }
 }
 
 #[test]
@@ -159,7 +163,9 @@ fn groups_that_hang_leave_a_sound_one_a_backlog() {
     let burst: Vec<_> = (0..16).map(|_| sound.propose(vec![0; 8])).collect();
     lists.set(100, Quirk::HangsInApply, false);
     let errors: Vec<_> = burst.into_iter().filter_map(|it| it.wait().err()).collect();
-    (1..=20).for_each(|group| lists.set(group, Quirk::HangsInApply, false));
+    for group in 1..=20 {
+        lists.set(group, Quirk::HangsInApply, false);
+    }
     assert_eq!(errors, [], "(H5)");
 }
 
@@ -199,7 +205,9 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
 fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=2, steady);
-    (1..=2).for_each(|group| _ = append(&hosts[2], group, 5));
+    for group in 1..=2 {
+        _ = append(&hosts[2], group, 5);
+    }
     drop(hosts.pop());
     sites.lists(1).set(2, Quirk::IsLarge, true);
     for group in 1..=2 {
@@ -247,15 +255,17 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
             .collect::<Vec<_>>()
     };
     let _hung = [1, 2].map(compact);
-    (3..=6)
-        .flat_map(compact)
-        .for_each(|compacted| _ = compacted.wait().expect("spare threads write it (H6)"));
+    for compacted in (3..=6).flat_map(compact) {
+        _ = compacted.wait().expect("spare threads write it (H6)");
+    }
 
     // One host sends them all, and the small ones are asked for while a large one is on its way.
     for group in 3..=6 {
         wait_until("host 1 leads", || leader(&hosts, group).transfer_leader(1).wait().is_ok());
     }
-    (5..=6).for_each(|group| sites.lists(3).set(group, Quirk::FailsToOpen, true));
+    for group in 5..=6 {
+        sites.lists(3).set(group, Quirk::FailsToOpen, true);
+    }
     let impatient = TcpOptions::new().snapshot_grace(Duration::ZERO); // the senders will stop
     let late = sites.builder(3).transport(impatient).start(sites.lists(3)).expect("it starts");
     let is_received = |dir| sites.path(3).join("snapshots").join(dir).exists();
@@ -272,9 +282,9 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
     wait_until("the restore is counted", || installed() > 0);
     assert_eq!(installed(), 1);
     for host in [1, 2] {
-        [1, 2]
-            .into_iter()
-            .for_each(|group| sites.lists(host).set(group, Quirk::HangsInSnapshot, false));
+        for group in [1, 2] {
+            sites.lists(host).set(group, Quirk::HangsInSnapshot, false);
+        }
     }
     drop(hosts);
     let _hosts = [1, 2].map(|host| sites.start(host));

@@ -37,7 +37,9 @@ fn serve(settings: &str) {
         .hosts((1..).zip(settings[2..].iter().copied()));
     let host =
         builder.config(config).log(log_options()).start(Lists::default()).expect("it starts");
-    (1..=groups()).for_each(|group| drop(host.create(group, 1..=3).expect("it is founded")));
+    for group in 1..=groups() {
+        drop(host.create(group, 1..=3).expect("it is founded"));
+    }
     let (sender, requests) = channel();
     thread::spawn(move || {
         io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -217,14 +219,20 @@ fn hosts_that_are_killed_lose_no_write_of_any_group() {
     let (processes, calls, waiting) = Default::default();
     let (sites, began, random) = (Sites::new(3), Instant::now(), fastrand::Rng::with_seed(1));
     let mut run = Run { sites, processes, answers: channel(), began, calls, waiting, random };
-    (1..=3).for_each(|host| run.start(host));
+    for host in 1..=3 {
+        run.start(host);
+    }
     run.load(3);
     for victims in [&[1][..], &[1, 2, 3], &[2], &[1, 2, 3]] {
-        victims.iter().for_each(|host| run.kill(*host));
+        for host in victims.iter() {
+            run.kill(*host);
+        }
         if victims.len() == 1 {
             run.load(10);
         }
-        victims.iter().for_each(|host| run.start(*host));
+        for host in victims.iter() {
+            run.start(*host);
+        }
         run.load(3);
     }
     run.list(1); // the calls in progress end
@@ -232,7 +240,9 @@ fn hosts_that_are_killed_lose_no_write_of_any_group() {
     assert_eq!(lists.len() as u64, groups());
     assert!(run.list(1) == lists && run.list(3) == lists, "the hosts differ");
     let mut histories = BTreeMap::<u64, Vec<ListCall>>::new();
-    run.calls.into_iter().for_each(|(group, call)| histories.entry(group).or_default().push(call));
+    for (group, call) in run.calls {
+        histories.entry(group).or_default().push(call);
+    }
     for (group, history) in histories {
         check_history(history, &lists[&group], began.elapsed())
             .unwrap_or_else(|error| panic!("group {group}: {error}"));

@@ -88,9 +88,13 @@ fn the_metrics_count_all_groups_in_as_many_series_as_one_and_no_counter_falls() 
     wait_until("all are linked", || hosts[0].status().linked.len() == 2);
     let few = series(&hosts[0]);
     for group in 2..=30 {
-        hosts.iter().for_each(|host| drop(host.create(group, 1..=3).expect("it is founded")));
+        for host in hosts.iter() {
+            drop(host.create(group, 1..=3).expect("it is founded"));
+        }
     }
-    (1..=30).for_each(|group| _ = append(&hosts[0], group, 1));
+    for group in 1..=30 {
+        _ = append(&hosts[0], group, 1);
+    }
     drop(hosts.pop());
     wait_until("all are short of a copy", || {
         series(&hosts[0])["oarlock_host_groups_short_of_copies"] == 30.0
@@ -108,7 +112,9 @@ fn the_metrics_count_all_groups_in_as_many_series_as_one_and_no_counter_falls() 
     assert!(many["etcd_network_peer_sent_bytes_totalTo=\"2\""] > 0.0);
 
     // What a group has done since the last request counts too.
-    (0..5).for_each(|command| _ = append(&hosts[0], 7, command));
+    for command in 0..5 {
+        _ = append(&hosts[0], 7, command);
+    }
     hosts[0].remove(7).expect("it exists");
     let applied = "oarlock_entries_applied_total";
     assert!(many[applied] >= 30.0 && series(&hosts[0])[applied] >= many[applied] + 5.0);

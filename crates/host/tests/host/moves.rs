@@ -127,8 +127,12 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
     let passes = hosts[0].status().passes;
     wait_until("they ask again", || hosts[0].status().passes > passes + 500);
     assert_eq!(lists.viewed(), 12, "(H10)");
-    (1..=24).for_each(|group| lists.set(group, Quirk::HangsInSnapshot, false));
-    moves.into_iter().for_each(|moving| moving.wait().expect("it gets a slot"));
+    for group in 1..=24 {
+        lists.set(group, Quirk::HangsInSnapshot, false);
+    }
+    for moving in moves {
+        moving.wait().expect("it gets a slot");
+    }
     wait_until("host 1 is empty", || hosts[0].groups().is_empty());
 }
 

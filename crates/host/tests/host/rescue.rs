@@ -41,7 +41,9 @@ fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
 fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
     let sites = Sites::new(4);
     let (mut hosts, spare) = (sites.found(1..=3, |it| it), sites.start(4));
-    (1..=3).for_each(|group| _ = append(&hosts[0], group, 5));
+    for group in 1..=3 {
+        _ = append(&hosts[0], group, 5);
+    }
     drop(hosts.pop());
     assert!(matches!(rescue(&spare, &[2, 3]), Err(Error::HostAnswers { host: 2 })));
     drop(hosts.pop());
@@ -92,7 +94,9 @@ fn a_lost_host_whose_url_is_taken_is_rescued_at_an_unused_one() {
 fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
     let sites = Sites::new(3);
     let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
-    [0, 2].into_iter().for_each(|it| drop(hosts[it].create(1, [1, 3]).expect("it is founded")));
+    for at in [0, 2] {
+        drop(hosts[at].create(1, [1, 3]).expect("it is founded"));
+    }
     append(&hosts[0], 1, 5);
     hosts[0].create(2, 1..=3).expect("it is founded");
     hosts.truncate(2);
@@ -110,7 +114,9 @@ fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
 #[test]
 fn a_host_whose_certificate_is_refused_is_not_lost() {
     let mut sites = Sites::new(2);
-    sites.urls.iter_mut().for_each(|(_, url)| *url = url.replace("http", "https"));
+    for (_, url) in &mut sites.urls {
+        *url = url.replace("http", "https");
+    }
     let hosts = [1, 2].map(|host| {
         let [ca, cert, key] =
             ["ca", "pem", "key"].map(|it| sites.dir.path().join(format!("{host}.{it}")));

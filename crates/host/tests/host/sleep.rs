@@ -18,7 +18,9 @@ fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
     let sites = Sites::new(3);
     let hosts = sites.found(1..=30, steady);
     for round in 1..=2 {
-        (1..=30).for_each(|group| assert!(append(&hosts[round], group, 5) >= round as u64));
+        for group in 1..=30 {
+            assert!(append(&hosts[round], group, 5) >= round as u64);
+        }
         wait_asleep(&hosts);
         let passes = || hosts.iter().map(|host| host.status().passes).sum::<u64>();
         wait_until("ten beats pass without a pass (H7)", || {
@@ -55,13 +57,15 @@ fn a_leader_that_is_cut_off_in_its_sleep_steps_down_and_is_replaced() {
     let old = leader(&hosts, 1);
     let (cut, others): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|it| u64::from(it.id()) == old.id());
-    others.iter().for_each(|other| cut[0].remove_host(other.id()));
+    for other in others.iter() {
+        cut[0].remove_host(other.id());
+    }
     wait_until("it steps down (H7)", || old.vitals().role != Role::Leader);
     leader(&others, 1);
     wait_asleep(&others);
-    sites.urls.iter().filter(|(id, _)| *id != cut[0].id()).for_each(|(id, url)| {
+    for (id, url) in sites.urls.iter().filter(|(id, _)| *id != cut[0].id()) {
         cut[0].add_host(*id, url).expect("its URL");
-    });
+    }
     wait_asleep(&[cut, others].concat());
 }
 
@@ -98,8 +102,9 @@ impl Unanswered {
                 .log(log)
                 .start_manual(sites.lists(id), clock, connect)
                 .expect("it starts");
-            (1..=groups)
-                .for_each(|group| drop(host.host().create(group, [1, 2]).expect("it is founded")));
+            for group in 1..=groups {
+                drop(host.host().create(group, [1, 2]).expect("it is founded"));
+            }
             transport.expect("it has connected").start(host.handler());
             host
         };
@@ -125,7 +130,9 @@ impl Unanswered {
     }
 
     fn work(&mut self) {
-        self.hosts.iter().for_each(ManualHost::tick);
+        for host in &self.hosts {
+            host.tick();
+        }
         let host = &mut self.hosts[0];
         while host.pass() | host.write() | host.sync() | host.job() | host.apply(|_| true) {}
     }

@@ -13,9 +13,11 @@ use crate::support::{
 fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
-    (1..=3).for_each(|host| {
-        (2..=4).for_each(|it| sites.lists(host).set(it, Quirk::RefusesInvitation, true));
-    });
+    for host in 1..=3 {
+        for group in 2..=4 {
+            sites.lists(host).set(group, Quirk::RefusesInvitation, true);
+        }
+    }
     append(&hosts[0], 1, 5);
     hosts.pop();
     for parent in 1..=3 {
@@ -263,8 +265,12 @@ fn collide_on_host_3(sites: &Sites) -> Vec<Host<Lists>> {
 fn a_paused_member_keeps_its_data_although_it_is_removed_and_all_others_are_gone() {
     let sites = Sites::new(3);
     let host = collide_on_host_3(&sites).remove(2);
-    (1..=2).for_each(|other| host.remove_host(other));
-    (0..2).for_each(|_| host.remove(1).expect("it exists"));
+    for other in 1..=2 {
+        host.remove_host(other);
+    }
+    for _ in 0..2 {
+        host.remove(1).expect("it exists");
+    }
     outlast_removals(&sites, &host);
     assert!(!sites.lists(3).has_destroyed(1), "(H14)");
     let child = host.rename_child(1).expect("it is paused");
@@ -294,8 +300,12 @@ fn hosts_hand_out_ids_that_differ_whatever_the_program_seeds() {
 /// Host 1 has split the child 2 off group 1. The state machines of the other two hang before that entry.
 fn split_on_one_of_three(sites: &Sites) -> Vec<Host<Lists>> {
     let hosts = sites.found(1..=1, |it| it);
-    hosts.iter().for_each(|host| _ = append(host, 1, 5));
-    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, true));
+    for host in hosts.iter() {
+        _ = append(host, 1, 5);
+    }
+    for host in 2..=3 {
+        sites.lists(host).set(1, Quirk::HangsInApply, true);
+    }
     append(&hosts[0], 1, 6);
     let parent = hosts[0].group(1).expect("it runs");
     wait_until("it splits", || {
@@ -307,7 +317,9 @@ fn split_on_one_of_three(sites: &Sites) -> Vec<Host<Lists>> {
 
 fn assert_child_outlives_host_1(sites: &Sites, mut hosts: Vec<Host<Lists>>) {
     drop(hosts.remove(0));
-    (2..=3).for_each(|host| sites.lists(host).set(1, Quirk::HangsInApply, false));
+    for host in 2..=3 {
+        sites.lists(host).set(1, Quirk::HangsInApply, false);
+    }
     for host in &hosts {
         wait_until("the others split too (H13)", || host.group(2).is_ok());
         append(host, 2, 7);

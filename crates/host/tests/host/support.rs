@@ -261,9 +261,9 @@ impl Sites {
     ) -> Vec<Host<Lists>> {
         let start = |id| {
             let host = change(self.builder(id)).start(self.lists(id)).expect("it starts");
-            groups
-                .clone()
-                .for_each(|group| drop(host.create(group, 1..=3).expect("it is founded")));
+            for group in groups.clone() {
+                drop(host.create(group, 1..=3).expect("it is founded"));
+            }
             host
         };
         (1..=3).map(start).collect()

@@ -182,7 +182,9 @@ fn a_removed_member_does_not_wait_for_a_namesake_of_another_history() {
     fleet.network.0.lock().cuts = [(2, 3), (3, 2)].into_iter().collect();
     fleet.start(&[1, 2, 3]);
     fleet.found(1, &[1]);
-    (2..=3).for_each(|host| fleet.add_voter(1, 1, host));
+    for host in 2..=3 {
+        fleet.add_voter(1, 1, host);
+    }
     let node = fleet.node(3, 1).expect("it runs");
     let _transfer = fleet.node(1, 1).expect("it runs").transfer_leader(node.id());
     fleet.until("host 3 leads", |it| it.leader(&[3], 1).is_some());

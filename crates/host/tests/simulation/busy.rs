@@ -116,16 +116,24 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
     let first = leaders[0].propose(encode(ORIGINAL, 7));
     fleet.processes[&leader].pass();
     fleet.network.step(fleet.now, |_| true);
-    fleet.processes.values().for_each(|it| _ = it.pass());
+    for process in fleet.processes.values() {
+        _ = process.pass();
+    }
     let last = leaders[0].propose(encode(ORIGINAL, 7));
     fleet.processes[&leader].pass();
-    fleet.processes.values_mut().for_each(|it| _ = it.write());
+    for process in fleet.processes.values_mut() {
+        _ = process.write();
+    }
     paused.extend(
         HOSTS.iter().filter(|it| **it != leader).flat_map(|it| fleet.processes.remove_entry(it)),
     );
-    fleet.processes.values_mut().for_each(|it| _ = it.sync());
+    for process in fleet.processes.values_mut() {
+        _ = process.sync();
+    }
     fleet.steps(TIMEOUT - 2 * TICK);
-    paused.values_mut().for_each(|it| _ = it.sync());
+    for process in paused.values_mut() {
+        _ = process.sync();
+    }
     fleet.step();
     assert_eq!((first.is_ready(), last.is_ready()), (true, false));
     fleet.processes.append(&mut paused);
@@ -198,7 +206,9 @@ fn after_a_restart_a_group_with_a_caller_goes_first_and_all_others_follow() {
     const GROUPS: u64 = 360;
     let (mut fleet, _) = asleep(GROUPS);
     for head_start in [0, 3 * TIMEOUT] {
-        HOSTS.into_iter().for_each(|host| fleet.stop(host));
+        for host in HOSTS {
+            fleet.stop(host);
+        }
         fleet.start(&[1]);
         fleet.steps(head_start);
         fleet.start(&[2, 3]);

@@ -108,7 +108,9 @@ impl Fleet {
 
     /// Starts these hosts, or restarts them.
     pub(crate) fn start(&mut self, hosts: &[u32]) {
-        hosts.iter().for_each(|host| self.try_start(*host).expect("it starts"));
+        for host in hosts {
+            self.try_start(*host).expect("it starts");
+        }
     }
 
     /// Cuts these hosts off from all others, and mends earlier cuts.
@@ -145,10 +147,14 @@ impl Fleet {
     pub(crate) fn step(&mut self) {
         self.now += STEP;
         *self.clock.lock() += STEP;
-        self.processes.values().for_each(ManualHost::tick);
+        for process in self.processes.values() {
+            process.tick();
+        }
         let is_turn = |pause| self.now.as_nanos().is_multiple_of((STEP * pause).as_nanos());
         if self.worker_pause.is_some_and(is_turn) {
-            self.processes.values().for_each(|it| _ = it.pass());
+            for process in self.processes.values() {
+                _ = process.pass();
+            }
         }
         // Several exchanges in a step, since each step costs ticks and beats.
         for _ in 0..4 {
@@ -172,7 +178,9 @@ impl Fleet {
     }
 
     pub(crate) fn steps(&mut self, count: u32) {
-        (0..count).for_each(|_| self.step());
+        for _ in 0..count {
+            self.step();
+        }
     }
 
     #[track_caller]

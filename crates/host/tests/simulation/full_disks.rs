@@ -19,7 +19,9 @@ impl Disks {
         let mut fleet = Fleet::new(3, 1);
         fleet.start(&HOSTS);
         fleet.meet();
-        (1..=2).for_each(|group| fleet.found(group, &HOSTS));
+        for group in 1..=2 {
+            fleet.found(group, &HOSTS);
+        }
         let mut disks = Self(fleet);
         disks.step();
         disks
@@ -82,7 +84,9 @@ fn command() -> Vec<u8> {
 #[test]
 fn full_disks_refuse_by_name_elect_read_and_go_on_when_a_group_is_removed() {
     let mut disks = Disks::new();
-    HOSTS.into_iter().for_each(|host| disks.limit(host, Some(4 * SEGMENT))); // nothing is left for a snapshot
+    for host in HOSTS {
+        disks.limit(host, Some(4 * SEGMENT)); // nothing is left for a snapshot
+    }
     disks.fill(1, 2);
     disks.until("all refuse", |it| HOSTS.iter().all(|host| it.write(*host, 1) == Err(FULL)));
     let leader = host_of(disks.0.leader(&HOSTS, 1).expect("it has one").id());
@@ -107,7 +111,9 @@ fn full_disks_refuse_by_name_elect_read_and_go_on_when_a_group_is_removed() {
 #[test]
 fn a_disk_that_is_full_of_entries_is_freed_by_compaction() {
     let mut disks = Disks::new();
-    HOSTS.into_iter().for_each(|host| disks.limit(host, Some(4 * SEGMENT + SEGMENT / 2)));
+    for host in HOSTS {
+        disks.limit(host, Some(4 * SEGMENT + SEGMENT / 2));
+    }
     for _ in 0..600 {
         disks.until("it takes a write (H21)", |it| it.write(1, 1).is_ok());
     }
@@ -123,7 +129,9 @@ fn one_full_disk_gives_up_its_leaderships_and_catches_up_when_it_has_room() {
     disks.limit(full, Some(0));
     disks.fill(other, 1);
     disks.until("another host leads (O50)", |it| it.write(other, 1).is_ok());
-    (0..200).for_each(|_| disks.write(other, 1).expect("two hosts have room"));
+    for _ in 0..200 {
+        disks.write(other, 1).expect("two hosts have room");
+    }
     assert_eq!(disks.write(full, 2), Err(FULL));
     assert!(follower.end().is_none(), "its write has failed (O50)");
     disks.limit(full, None);
@@ -156,7 +164,9 @@ fn join_after(limit: u64) -> u64 {
         .take_while(|index| filler.append(&LogBatch::of(&[entry(*index)])).is_ok())
         .count();
     let added = disks.0.host(1).add_member(3, 3);
-    (0..40).for_each(|_| disks.0.step());
+    for _ in 0..40 {
+        disks.0.step();
+    }
     disks.limit(3, None);
     disks.until("the new member runs (H21)", |it| {
         it.0.node(3, 3).is_some_and(|node| node.vitals().applied > 0)
@@ -168,7 +178,9 @@ fn join_after(limit: u64) -> u64 {
 #[test]
 fn a_new_member_starts_wherever_in_its_boot_the_space_has_run_out() {
     let most = join_after(u64::MAX);
-    (most - 12..most).for_each(|limit| _ = join_after(limit));
+    for limit in most - 12..most {
+        _ = join_after(limit);
+    }
 }
 
 #[test]

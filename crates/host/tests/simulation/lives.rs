@@ -72,7 +72,9 @@ fn assert_child_outlives(fleet: &mut Fleet, first: u32, others: &[u32]) {
     for &host in others {
         fleet.host(host).remove_host(first);
     }
-    others.iter().for_each(|host| write(fleet, *host, CHILD, "the child serves (H13)"));
+    for host in others {
+        write(fleet, *host, CHILD, "the child serves (H13)");
+    }
     fleet.until("the parent is gone (H15)", |it| {
         let is_done =
             |host| it.host(host).groups() == [CHILD] && it.host(host).status().removals == 0;
@@ -93,7 +95,9 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
     let is_cut_off = random.bool();
     split(&mut fleet, first, is_cut_off);
     if is_cut_off || random.bool() {
-        hosts.iter().for_each(|host| fleet.host(*host).remove(PARENT).expect("it exists"));
+        for host in hosts.iter() {
+            fleet.host(*host).remove(PARENT).expect("it exists");
+        }
         seen.insert("deletions on each host", 1);
     } else {
         let caller = [first, others[0]][random.usize(..2)];

@@ -83,7 +83,9 @@ fn run_seeds(
         let Ok(run) = catch_unwind(|| run(seed)) else {
             panic!("repeat it with OARLOCK_SEEDS={seed}..{}", seed + 1);
         };
-        run.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
+        for (what, count) in run {
+            *seen.entry(what).or_default() += count;
+        }
         if is_enough(&seen) {
             break;
         }

@@ -20,7 +20,9 @@ fn fleet_of(hosts: u32, founders: u32, groups: RangeInclusive<u64>, seed: u64) -
     fleet.meet();
     let founders = &all[..founders as usize];
     for group in groups {
-        founders.iter().for_each(|host| drop(fleet.create(*host, group, founders).expect("new")));
+        for host in founders.iter() {
+            drop(fleet.create(*host, group, founders).expect("new"));
+        }
     }
     rest(&mut fleet);
     fleet
@@ -184,7 +186,9 @@ fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_gr
                 woken.extend((1..=42).filter(|it| !host.group_status(*it).expect("up").is_asleep));
             }
         }
-        calls.into_iter().for_each(|call| finish(&mut fleet, call).expect("all run"));
+        for call in calls {
+            finish(&mut fleet, call).expect("all run");
+        }
         let (even, after) = (leading(&fleet), terms(&fleet, 1));
         assert!(even.iter().all(|it| matches!(it, 10 | 11)), "{led:?} to {even:?} (H23)");
         let moved: BTreeSet<u64> =

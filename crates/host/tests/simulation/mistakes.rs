@@ -73,7 +73,9 @@ impl Run {
         if self.random.bool() {
             self.fleet.add_voter(2, GROWN, 3);
         }
-        (0..4).for_each(|_| self.step());
+        for _ in 0..4 {
+            self.step();
+        }
     }
 
     fn swap(&mut self) {
@@ -116,8 +118,12 @@ impl Run {
         self.grow(witnesses, true);
         if witnesses == FOUNDERS {
             drop(self.fleet.host(2).add_member(GROWN, self.random.u32(4..=5)));
-            (0..2).for_each(|_| self.step());
-            SPARES.into_iter().for_each(|spare| _ = self.fleet.wipe(spare));
+            for _ in 0..2 {
+                self.step();
+            }
+            for spare in SPARES {
+                _ = self.fleet.wipe(spare);
+            }
         }
         let wiped =
             [&[1][..], &[1], &[1], &[2], &[1, 3], &[1, 2], &FOUNDERS][self.random.usize(..7)];
@@ -168,7 +174,9 @@ impl Run {
             if self.fleet.processes.contains_key(&host) && self.fleet.failure(host).is_none() {
                 self.fleet.start(&[host]);
             }
-            [GROWN, SHARED].into_iter().for_each(|group| self.change_members(new, group));
+            for group in [GROWN, SHARED] {
+                self.change_members(new, group);
+            }
             self.step();
         }
     }
@@ -193,7 +201,9 @@ impl Run {
         while let Some((host, right)) = self.set_aside.pop_first() {
             self.fleet.mount(host, right);
             self.fleet.start(&[host]);
-            (0..3).for_each(|_| self.step());
+            for _ in 0..3 {
+                self.step();
+            }
         }
         let mended = self.fleet.now;
         let is_new_write =

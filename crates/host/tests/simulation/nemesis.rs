@@ -22,7 +22,11 @@ impl World {
         let pair = (u64::from(host), u64::from(other));
         match self.random.u8(..25) {
             0 | 1 => self.crash(host, until),
-            2 => (1..=HOSTS).for_each(|host| self.crash(host, self.now)),
+            2 => {
+                for host in 1..=HOSTS {
+                    self.crash(host, self.now);
+                }
+            }
             3 | 4 => self.site(host).faulty_disk().cut_power_after(few),
             5 => self.site(host).faulty_disk().fail_nth(Op::Sync, few, Fault::Io),
             6 => {

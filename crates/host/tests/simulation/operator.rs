@@ -104,7 +104,9 @@ impl World {
             }
         }
         let changed: Vec<_> = self.changes.extract_if(.., |(_, it)| it.is_ready()).collect();
-        changed.into_iter().for_each(|(what, it)| self.count(what, it.wait().is_ok().into()));
+        for (what, change) in changed {
+            self.count(what, change.wait().is_ok().into());
+        }
         let ended: Vec<_> =
             self.operations.extract_if(.., |(_, pending)| pending.is_ready()).collect();
         for (what, pending) in ended {

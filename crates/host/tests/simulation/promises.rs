@@ -156,7 +156,9 @@ impl Promises {
         if has(1) {
             let (index, _term) = (number(input), number(input));
             for _list in 0..4 {
-                (0..number(input)).for_each(|_| _ = number(input));
+                for _ in 0..number(input) {
+                    _ = number(input);
+                }
             }
             let _auto_leave = number(input);
             last = Some(index);

@@ -28,9 +28,13 @@ impl World {
                 panic!("long after the last fault, {unmet}{groups}");
             }
             for group in self.groups() {
-                (1..=HOSTS).for_each(|host| self.ensure(host, group));
+                for host in 1..=HOSTS {
+                    self.ensure(host, group);
+                }
             }
-            (0..8).for_each(|_| self.step());
+            for _ in 0..8 {
+                self.step();
+            }
         }
     }
 
@@ -178,7 +182,9 @@ impl World {
                     self.describe(group)
                 );
             }
-            (0..4).for_each(|_| self.step());
+            for _ in 0..4 {
+                self.step();
+            }
             self.count("steps of failovers", 4);
         }
         self.count("failovers", 1);
@@ -213,7 +219,9 @@ impl World {
             (it.destroyed.len() as u64, std::mem::take(&mut it.seen))
         };
         self.count("members destroyed", destroyed);
-        seen.into_iter().for_each(|(what, count)| self.count(what, count));
+        for (what, count) in seen {
+            self.count(what, count);
+        }
     }
 
     fn live_groups(&self) -> Vec<u64> {

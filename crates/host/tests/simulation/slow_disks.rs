@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oarlock_host::raftnode::{Applied, Pending, ProposeError};
-use oarlock_host::{ManualHost, host_of};
+use oarlock_host::host_of;
 
 use crate::fleet::{Fleet, STEP};
 use crate::ledger::{ORIGINAL, encode};
@@ -29,7 +29,9 @@ impl Slow {
         let mut fleet = Fleet::new(3, seed);
         fleet.start(&HOSTS);
         fleet.meet();
-        (1..=GROUPS).for_each(|group| fleet.found(group, &HOSTS));
+        for group in 1..=GROUPS {
+            fleet.found(group, &HOSTS);
+        }
         fleet.until("all sleep", |fleet| {
             HOSTS.iter().all(|host| fleet.host(*host).status().asleep == GROUPS as usize)
         });
@@ -40,8 +42,12 @@ impl Slow {
         let Self { fleet, sync_steps, syncing, .. } = self;
         fleet.now += STEP;
         *fleet.clock.lock() += STEP;
-        syncing.iter_mut().flatten().for_each(|steps| *steps += 1);
-        fleet.processes.values().for_each(ManualHost::tick);
+        for steps in syncing.iter_mut().flatten() {
+            *steps += 1;
+        }
+        for process in fleet.processes.values() {
+            process.tick();
+        }
         for _ in 0..4 {
             fleet.network.step(fleet.now, |_| true);
             for (at, host) in fleet.processes.values_mut().enumerate() {
@@ -99,7 +105,9 @@ fn disks_that_are_slow_everywhere_fail_no_write_and_cause_no_election() {
         slow.sync_steps = [steps, steps + 1, steps - 1];
         slow.load(15 * TIMEOUT);
         slow.sync_steps = [0; 3];
-        (0..TIMEOUT).for_each(|_| slow.step());
+        for _ in 0..TIMEOUT {
+            slow.step();
+        }
         assert_eq!(slow.terms(), terms, "seed {seed}, syncs of {steps} steps (H20)");
         for write in slow.writes {
             assert!(
@@ -117,7 +125,9 @@ fn one_disk_that_hangs_costs_its_leaderships_at_once_also_after_all_were_slow() 
         slow.sync_steps = [14 * (seed as u32 % 2); 3];
         slow.load(3 * TIMEOUT);
         slow.sync_steps = [0; 3];
-        (0..2 * TIMEOUT).for_each(|_| slow.step());
+        for _ in 0..2 * TIMEOUT {
+            slow.step();
+        }
         // The stall shows after a tick, and the link ends a timeout later, at a tick.
         let steps = slow.failover();
         assert!(steps <= TIMEOUT + 2 * TICK, "seed {seed}: {steps} steps (H7)");

@@ -43,7 +43,9 @@ impl State {
     pub(crate) fn new(applied: u64, keys: Range<u64>, commands: impl Iterator<Item = u64>) -> Self {
         let mut state =
             Self { applied, digest: KEYS - keys.end, keys: keys.clone(), commands: Vec::new() };
-        commands.filter(|it| keys.contains(&key_of(*it))).for_each(|it| state.push(applied, it));
+        for command in commands.filter(|it| keys.contains(&key_of(*it))) {
+            state.push(applied, command);
+        }
         state
     }
 

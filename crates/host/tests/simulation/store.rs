@@ -34,9 +34,9 @@ pub(crate) struct Store {
 }
 
 fn apply(states: &mut BTreeMap<u64, State>, commit: Commit) {
-    commit
-        .into_iter()
-        .for_each(|(group, change)| change.apply_to(states.entry(group).or_default()));
+    for (group, change) in commit {
+        change.apply_to(states.entry(group).or_default());
+    }
 }
 
 impl Store {
@@ -47,7 +47,9 @@ impl Store {
 
     /// Makes the commits of all groups durable.
     pub(crate) fn flush(&mut self) {
-        self.unflushed.drain(..).for_each(|commit| apply(&mut self.durable, commit));
+        for commit in self.unflushed.drain(..) {
+            apply(&mut self.durable, commit);
+        }
     }
 
     /// A power cut keeps as many of the unflushed commits as `keep` says. Returns how many are lost.
@@ -55,7 +57,9 @@ impl Store {
         let lost = self.unflushed.split_off(keep(self.unflushed.len())).len();
         if lost > 0 {
             self.current = self.durable.clone();
-            self.unflushed.iter().for_each(|commit| apply(&mut self.current, commit.clone()));
+            for commit in &self.unflushed {
+                apply(&mut self.current, commit.clone());
+            }
         }
         lost
     }

@@ -133,7 +133,9 @@ impl World {
         world.heal();
         world.check_end();
         world.network.0.lock().cuts.clear();
-        (1..=HOSTS).for_each(|host| world.stop(host));
+        for host in 1..=HOSTS {
+            world.stop(host);
+        }
         world.seen
     }
 

@@ -114,7 +114,9 @@ fn a_later_term_goes_before_a_longer_log() {
     lead(&mut site, 1);
     site.partition(&[1]);
     let cut_off = site.node(1, 1).expect("it runs");
-    (10..20).for_each(|key| drop(cut_off.propose(super::encode([key]))));
+    for key in 10..20 {
+        drop(cut_off.propose(super::encode([key])));
+    }
     site.command(3, 1, &[7]);
     site.lose(&[3, 4, 5]);
     site.partition(&[]);
@@ -275,11 +277,15 @@ fn copies_are_rescued_under_a_new_history_and_the_hosts_they_came_from_are_refus
         site.command(host, 1, &[host.into()]);
         copies.push((host, site.disks[&host].after(Unsynced::Kept)));
     }
-    (1..=3).for_each(|host| site.stop(host));
+    for host in 1..=3 {
+        site.stop(host);
+    }
     let original = site.disks[&3].after(Unsynced::Kept);
     site.disks.extend(copies);
     site.restore = Some("first".into());
-    (1..=3).for_each(|host| site.start(host));
+    for host in 1..=3 {
+        site.start(host);
+    }
     site.steps(100);
     assert!(site.leader(1).is_none(), "copies have elected a leader (H19)");
     assert!(matches!(site.host(1).create(2, [1]), Err(Error::Restoring)));
@@ -310,10 +316,14 @@ fn a_child_that_a_rescued_copy_splits_off_gives_way_to_its_newer_copy() {
     site.command(3, 2, &[57]);
     site.lose(&[2]);
     let copies = [1, 3].map(|host| (host, site.disks[&host].after(Unsynced::Kept)));
-    [1, 3].into_iter().for_each(|host| site.stop(host));
+    for host in [1, 3] {
+        site.stop(host);
+    }
     site.disks.extend(copies);
     site.restore = Some("first".into());
-    [1, 3].into_iter().for_each(|host| site.start(host));
+    for host in [1, 3] {
+        site.start(host);
+    }
     interrupt(&mut site, |it| it.node(1, 1).is_some() && it.node(3, 2).is_some());
     site.stalled.clear();
     site.until("it has split", |it| it.host(1).groups() == [1, 2]);
@@ -385,7 +395,9 @@ fn one_copy() -> Site {
     let mut site = site(3, 3);
     site.command(1, 1, &[7]);
     site.steps(10);
-    (1..=3).for_each(|host| site.stop(host));
+    for host in 1..=3 {
+        site.stop(host);
+    }
     site.disks.extend([2, 3].map(|host| (host, SimDisk::new())));
     site.restore = Some("first".into());
     site
@@ -418,7 +430,9 @@ fn hosts_with_empty_directories_found_nothing_during_a_restore() {
 #[test]
 fn absent_founders_do_not_found_a_group_again_after_a_resumed_rescue() {
     let mut site = one_copy();
-    (1..=3).for_each(|host| site.start(host));
+    for host in 1..=3 {
+        site.start(host);
+    }
     interrupt(&mut site, |it| it.leader(1).is_some());
     site.rescue(1).expect("all answer");
     for host in [2, 3] {
@@ -437,10 +451,14 @@ fn a_survivor_that_was_removed_keeps_its_data_until_the_rescued_one_leads() {
     let leader = site.leader(1).expect("it has one");
     site.wait(leader.change_members(Change::Remove(2))).expect("a majority runs");
     site.command(1, 1, &[7]);
-    (1..=4).for_each(|host| site.stop(host));
+    for host in 1..=4 {
+        site.stop(host);
+    }
     site.lose(&[3, 4]);
     site.restore = Some("first".into());
-    [1, 2].into_iter().for_each(|host| site.start(host));
+    for host in [1, 2] {
+        site.start(host);
+    }
     let plan = site.plan(2).expect("both answer");
     site.stalled.insert(1);
     let call = site.host(2).rescue(&plan, TIMEOUT);
@@ -486,7 +504,7 @@ fn a_plan_leaves_a_member_alone_that_was_restarted_after_a_rescue_had_stopped_it
     assert!(node.end().is_none() && !site.is_held(2, 1));
 }
 
-/// More groups than one letter has orders or reports for.
+/// More groups than one message has orders or reports for.
 #[test]
 fn many_groups_share_their_letters_and_syncs() {
     let mut site = Site::new(2, 1);

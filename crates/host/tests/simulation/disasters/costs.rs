@@ -11,16 +11,18 @@ use super::site::{Site, TIMEOUT};
 use crate::world::log_options;
 
 fn create(site: &mut Site, groups: &Range<u64>) {
-    groups
-        .clone()
-        .for_each(|group| drop(site.host(1).create_everywhere(group, [1]).expect("it is new")));
+    for group in groups.clone() {
+        drop(site.host(1).create_everywhere(group, [1]).expect("it is new"));
+    }
     site.until("all lead", |it| it.host(1).status().leaderless == 0);
     site.steps(5);
 }
 
 fn delete(site: &mut Site, groups: Range<u64>) {
     let calls = Vec::from_iter(groups.map(|group| site.host(1).remove_everywhere(group, TIMEOUT)));
-    calls.into_iter().for_each(|call| site.wait(call).expect("the host runs"));
+    for call in calls {
+        site.wait(call).expect("the host runs");
+    }
     site.until("they are destroyed", |it| it.host(1).status().removals == 0);
 }
 
@@ -30,7 +32,9 @@ fn removals_append_as_much_each_however_many_are_under_way() {
         let (mut site, groups) = (Site::new(1, 1), CREATED..CREATED + count);
         create(&mut site, &groups);
         let before = site.host(1).status().log.appended_bytes;
-        groups.for_each(|group| site.host(1).remove(group).expect("it exists"));
+        for group in groups {
+            site.host(1).remove(group).expect("it exists");
+        }
         site.until("they are destroyed", |it| it.host(1).status().removals == 0);
         (site.host(1).status().log.appended_bytes - before) / count
     });

@@ -69,10 +69,14 @@ fn created_and_split() -> Site {
 }
 
 fn restart_from_copies(site: &mut Site, empty: &[u32]) {
-    (1..=4).for_each(|host| site.stop(host));
+    for host in 1..=4 {
+        site.stop(host);
+    }
     site.disks.extend(empty.iter().map(|host| (*host, SimDisk::new())));
     site.restore = Some("first".into());
-    (1..=4).for_each(|host| site.start(host));
+    for host in 1..=4 {
+        site.start(host);
+    }
 }
 
 #[test]
@@ -103,9 +107,13 @@ fn survivors_give_their_data_up_one_at_a_time_and_a_second_call_waits_for_them()
     let mut site = site(3, 3);
     site.command(1, 1, &[7]);
     site.steps(10);
-    (1..=3).for_each(|host| site.stop(host));
+    for host in 1..=3 {
+        site.stop(host);
+    }
     site.restore = Some("first".into());
-    (1..=3).for_each(|host| site.start(host));
+    for host in 1..=3 {
+        site.start(host);
+    }
     let plan = site.plan(1).expect("all answer");
     let call = site.host(1).rescue(&plan, TIMEOUT);
     let copies =
@@ -126,8 +134,12 @@ fn a_group_that_is_refused_keeps_no_other_from_rejoining() {
     site.found(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
     site.damage.lock().insert((1, 2));
     site.restore = Some("first".into());
-    (1..=3).for_each(|host| site.stop(host));
-    (1..=3).for_each(|host| site.start(host));
+    for host in 1..=3 {
+        site.stop(host);
+    }
+    for host in 1..=3 {
+        site.start(host);
+    }
     assert!(matches!(site.rescue(1), Err(Error::NotRescued { groups }) if groups.len() == 1));
     assert_eq!(site.voters(1), [1, 2, 3].into());
 }
@@ -156,9 +168,9 @@ fn a_host_that_was_away_has_its_groups_within_ten_election_timeouts() {
         site.stop(3);
         split_chain(&mut site, generations);
         for group in (seed % 2..=generations).step_by(2).filter(|it| (1..8).contains(it)) {
-            [(1, 3, 4), (4, 1, 5), (4, 2, 6)]
-                .into_iter()
-                .for_each(|(on, from, to)| move_member(&mut site, on, group, from, to));
+            for (on, from, to) in [(1, 3, 4), (4, 1, 5), (4, 2, 6)] {
+                move_member(&mut site, on, group, from, to);
+            }
         }
         site.steps(5 * ELECTION_TIMEOUT);
         site.start(3);

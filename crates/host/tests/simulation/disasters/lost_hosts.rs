@@ -17,7 +17,9 @@ fn rescued() -> Site {
 fn restart_alone(site: &mut Site) {
     site.unlisted = [2, 3].into();
     site.start(1);
-    [2, 3].into_iter().for_each(|lost| site.network.hang_dial((1, lost)));
+    for lost in [2, 3] {
+        site.network.hang_dial((1, lost));
+    }
 }
 
 #[test]
@@ -34,7 +36,9 @@ fn a_host_that_the_caller_does_not_list_cannot_be_declared_lost() {
     assert!(matches!(refused, Err(Error::NotListed { host: 2 })), "{refused:?} (H17)");
     let never_was = site.wait(site.host(1).plan_rescue([9], TIMEOUT));
     assert!(matches!(never_was, Err(Error::NotListed { host: 9 })), "{never_was:?} (H17)");
-    [2, 3].into_iter().for_each(|host| site.host(1).add_host(host, &url(host)).expect("a URL"));
+    for host in [2, 3] {
+        site.host(1).add_host(host, &url(host)).expect("a URL");
+    }
     let refused = site.wait(site.host(1).rescue(&plan, TIMEOUT));
     assert!(matches!(refused, Err(Error::HostAnswers { host: 2 })), "{refused:?}");
 }
@@ -57,7 +61,9 @@ fn a_host_that_is_recorded_as_lost_is_named_again_without_a_listing() {
 fn lost_hosts_end_also_if_the_survivor_does_not_list_them() {
     let mut site = rescued();
     restart_alone(&mut site);
-    [2, 3].into_iter().for_each(|host| site.start(host));
+    for host in [2, 3] {
+        site.start(host);
+    }
     for host in [2, 3] {
         site.until("it ends (H17)", |it| it.failure(host).is_some());
         assert!(matches!(site.try_start(host), Err(Error::DeclaredLost { by: 1 })));

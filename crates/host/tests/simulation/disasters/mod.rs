@@ -59,7 +59,9 @@ fn rescues_keep_all_that_a_survivor_has_whatever_crashes() {
 #[test]
 fn a_seed_repeats_its_disasters() {
     let seeds = if crate::is_short() { 1 } else { 2 };
-    (0..seeds).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
+    for seed in 0..seeds {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
 }
 
 fn run(seed: u64) -> Seen {
@@ -101,7 +103,9 @@ impl Run {
             self.site.found(group, &hosts, &Shard { range, keys });
         }
         // Backups are not needed at a restart (H16).
-        hosts.into_iter().for_each(|host| self.site.start(host));
+        for host in hosts {
+            self.site.start(host);
+        }
         self.check();
     }
 
@@ -145,15 +149,21 @@ impl Run {
             let host = self.any(hosts);
             self.site.stalled = BTreeSet::from_iter((self.random.u8(..3) == 0).then_some(host));
             self.site.partition(&Vec::from_iter((self.random.u8(..3) == 0).then_some(host)));
-            (0..self.random.u32(5..40)).for_each(|_| self.step());
+            for _ in 0..self.random.u32(5..40) {
+                self.step();
+            }
         }
     }
 
     /// The lost hosts run by themselves for a while, with a majority of the old members, and then meet the others.
     fn bring_back(&mut self, lost: &[u32]) {
         self.site.partition(lost);
-        lost.iter().for_each(|host| self.site.start(*host));
-        (0..self.random.u32(..60)).for_each(|_| self.step());
+        for host in lost {
+            self.site.start(*host);
+        }
+        for _ in 0..self.random.u32(..60) {
+            self.step();
+        }
         self.site.partition(&[]);
         for &host in lost {
             self.until("a lost host ends (H17)", |it| it.site.failure(host).is_some());
@@ -174,8 +184,12 @@ impl Run {
             copies.insert(host, self.site.disks[&host].after(Unsynced::Kept));
             self.site.start(host);
         }
-        (0..20).for_each(|_| self.step());
-        hosts.iter().for_each(|host| self.site.stop(*host));
+        for _ in 0..20 {
+            self.step();
+        }
+        for host in hosts.iter() {
+            self.site.stop(*host);
+        }
         self.site.disks.extend(copies);
         (self.acknowledged, self.site.restore) = (copied, Some(name.to_string()));
         self.waiting.clear();
@@ -234,7 +248,10 @@ impl Run {
                     self.site.network.0.lock().loss_percent = 0;
                     self.splits = 0;
                     // This also disarms the cuts that have not come.
-                    return hosts.iter().for_each(|host| self.site.start(*host));
+                    for host in hosts.iter() {
+                        self.site.start(*host);
+                    }
+                    return;
                 }
                 Err(Error::RescueInterrupted | Error::Stopped) => {
                     self.count("calls that were interrupted", 1);
@@ -254,7 +271,9 @@ impl Run {
     /// Gives each group a voter on each host, of which there are three or five again.
     fn grow(&mut self) {
         let size = if self.site.hosts().len() > 3 || self.random.u8(..4) == 0 { 5 } else { 3 };
-        (self.site.hosts().len()..size).for_each(|_| _ = self.site.add_host());
+        for _ in self.site.hosts().len()..size {
+            _ = self.site.add_host();
+        }
         // Host by host, so that a parent which lags there catches up before anything waits for its child.
         for host in self.site.hosts() {
             self.until("all groups have grown", |it| {

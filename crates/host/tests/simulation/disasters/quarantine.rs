@@ -19,7 +19,9 @@ fn reverted(hosts: &[u32]) -> Site {
     let copies = Vec::from_iter(hosts.iter().map(|it| (*it, site.disks[it].after(Unsynced::Kept))));
     site.command(1, 1, &[7]);
     site.steps(10);
-    hosts.iter().for_each(|host| site.stop(*host));
+    for host in hosts {
+        site.stop(*host);
+    }
     site.disks.extend(copies);
     site.applied.lock().clear();
     site
@@ -28,7 +30,9 @@ fn reverted(hosts: &[u32]) -> Site {
 fn diverged() -> Site {
     let mut site = reverted(&[1, 2]);
     site.partition(&[3]);
-    [1, 2].into_iter().for_each(|host| site.start(host));
+    for host in [1, 2] {
+        site.start(host);
+    }
     site.command(1, 1, &[8]);
     site.partition(&[]);
     site.until("it has diverged", |it| is_quarantined(it, 3));

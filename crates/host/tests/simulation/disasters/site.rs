@@ -73,7 +73,9 @@ impl Site {
             restore,
             stalled,
         };
-        (1..=hosts).for_each(|host| site.start(host));
+        for host in 1..=hosts {
+            site.start(host);
+        }
         site.until("all have probed", |it| it.processes.values().all(|it| !it.is_probing()));
         site
     }
@@ -82,7 +84,9 @@ impl Site {
     pub(super) fn add_host(&mut self) -> u32 {
         let id = self.disks.len() as u32 + 1;
         self.disks.insert(id, SimDisk::new());
-        self.processes.values().for_each(|it| it.host().add_host(id, &url(id)).expect("a URL"));
+        for process in self.processes.values() {
+            process.host().add_host(id, &url(id)).expect("a URL");
+        }
         self.start(id);
         id
     }
@@ -102,7 +106,9 @@ impl Site {
     }
 
     pub(super) fn lose(&mut self, hosts: &[u32]) {
-        hosts.iter().for_each(|host| self.stop(*host));
+        for host in hosts {
+            self.stop(*host);
+        }
         self.lost.extend(hosts);
     }
 
@@ -179,7 +185,9 @@ impl Site {
     pub(super) fn step(&mut self) {
         self.now += STEP;
         *self.clock.lock() += STEP;
-        self.processes.values().for_each(ManualHost::tick);
+        for process in self.processes.values() {
+            process.tick();
+        }
         // Several exchanges in a step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |host| !self.disks[&(host as u32)].is_off());
@@ -215,7 +223,9 @@ impl Site {
     }
 
     pub(super) fn steps(&mut self, count: u32) {
-        (0..count).for_each(|_| self.step());
+        for _ in 0..count {
+            self.step();
+        }
     }
 
     /// Whether something comes about within so many steps.

@@ -95,7 +95,9 @@ impl Run {
 
     fn strike(&mut self) {
         let away = Vec::from_iter(self.states.keys().copied());
-        self.running().into_iter().for_each(|host| self.stop(host));
+        for host in self.running() {
+            self.stop(host);
+        }
         let (mut hosts, has_copies) = (self.site.hosts(), self.random.u8(..5) < 2);
         self.random.shuffle(&mut hosts);
         if self.random.u8(..4) > 0 {
@@ -120,7 +122,9 @@ impl Run {
             self.site.damage.lock().extend(damaged.map(|group| (*host, *group)));
         }
         self.site.applied.lock().clear();
-        hosts[lost..].iter().for_each(|host| self.site.start(*host));
+        for host in &hosts[lost..] {
+            self.site.start(*host);
+        }
     }
 
     /// Calls the rescue until it succeeds.
@@ -206,7 +210,9 @@ impl Run {
             }
         }
         for _ in 0..3 {
-            self.owners().values().flat_map(|it| &it.keys).for_each(|key| _ = wanted.remove(key));
+            for key in self.owners().values().flat_map(|it| &it.keys) {
+                wanted.remove(key);
+            }
             if wanted.is_empty() {
                 return;
             }

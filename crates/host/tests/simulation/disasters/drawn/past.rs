@@ -14,7 +14,9 @@ const WAIT: u32 = 100;
 
 impl Run {
     pub(super) fn draw_past(&mut self) {
-        (0..self.random.u64(1..=2)).for_each(|family| self.found(family));
+        for family in 0..self.random.u64(1..=2) {
+            self.found(family);
+        }
         let leaves_at = self.random.u32(..3);
         for step in 0..self.random.u32(3..12) {
             if step == leaves_at {

@@ -16,7 +16,9 @@ impl Run {
             }
         }
         self.site.applied.lock().clear(); // a group may now go on from a shorter log
-        refused.iter().for_each(|(group, obstacle)| self.follow_remedy(*group, *obstacle));
+        for (group, obstacle) in refused {
+            self.follow_remedy(*group, *obstacle);
+        }
     }
 
     fn follow_remedy(&mut self, group: u64, obstacle: Obstacle) {
@@ -38,7 +40,9 @@ impl Run {
             }
             Obstacle::NotStarted { host } => {
                 self.count("members that had not started");
-                self.site.host(host).status().down.into_iter().for_each(|it| self.mend(host, it));
+                for down in self.site.host(host).status().down {
+                    self.mend(host, down);
+                }
             }
             Obstacle::Leaving { host } => {
                 self.count("removed members with entries to apply");
@@ -73,7 +77,9 @@ impl Run {
     fn give_up_split(&mut self, host: u32, group: u64) {
         self.remove(host, group);
         let lost = self.site.lost.clone();
-        lost.iter().for_each(|it| self.site.host(host).remove_host(*it));
+        for lost_host in lost.iter() {
+            self.site.host(host).remove_host(*lost_host);
+        }
         self.site.within(100, |it| it.host(host).status().removals == 0);
         for other in lost {
             let listed = self.site.host(host).add_host(other, &url(other));

@@ -9,7 +9,7 @@ use crate::host_of;
 use crate::origin::{Creation, Lineage, Split};
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Letter {
+pub struct RescueMessage {
     #[prost(message, optional, tag = "1")]
     pub request: Option<Request>,
     #[prost(message, optional, tag = "2")]
@@ -37,13 +37,14 @@ pub struct Request {
     pub stage: Option<i32>,
 }
 
-/// How far a restart from copies has come. It only ever falls.
+/// How far a restart from copies has come. The number only decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 pub enum Stage {
     Complete = 0,
     /// No group is founded, because it may exist on hosts that have yet to invite this one.
     Rejoining = 1,
-    /// Besides, the child of a split is held like a copy: a newer copy may have it already.
+    /// In addition to the rule of `Rejoining`, the child of a split is held like a copy: a newer copy may have it
+    /// already.
     Rescuing = 2,
 }
 
@@ -108,7 +109,7 @@ pub enum Outcome {
     Done = 2,
 }
 
-/// One member.
+/// The state of one member.
 #[derive(Clone, PartialEq, Message)]
 pub struct Report {
     #[prost(uint64, tag = "1")]
@@ -128,10 +129,11 @@ pub struct Report {
     pub last_index: u64,
     #[prost(uint64, tag = "8")]
     pub commit: u64,
-    /// It needs a majority of each: both halves of a joint configuration, at both ends of the uncommitted tail.
+    /// The sets of voters of which the member needs a majority: both halves of a joint configuration, at both ends of
+    /// the uncommitted tail.
     #[prost(message, repeated, tag = "9")]
     pub quorums: Vec<Voters>,
-    /// With learners.
+    /// The ids of all members, including learners.
     #[prost(uint64, repeated, tag = "10")]
     pub members: Vec<u64>,
     /// The members whose removal is committed.
@@ -149,7 +151,7 @@ pub struct Report {
     /// The member is in quarantine, or its log has a verdict.
     #[prost(bool, tag = "15")]
     pub is_quarantined: bool,
-    /// These two are as in the group's origin.
+    /// This field and the next are copied from the group's origin.
     #[prost(message, optional, tag = "16")]
     pub lineage: Option<Lineage>,
     #[prost(message, optional, tag = "17")]
@@ -167,22 +169,22 @@ pub struct Voters {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum Condition {
-    /// It starts, stops, or applies its log, so what it knows of the members may be outdated.
+    /// The member starts, stops, or applies its log, so what it knows of the members may be outdated.
     Busy = 0,
     Leading = 1,
     Running = 2,
-    /// It does not run, and its next start would be an ordinary one.
+    /// The member does not run, and its next start would be an ordinary one.
     Down = 3,
-    /// A rescue has stopped it durably.
+    /// A rescue has stopped the member durably.
     Held = 4,
-    /// It is held, and may have forgotten votes, so it must never run as it is.
+    /// The member is held, and may have forgotten votes, so it must never run as it is.
     Copied = 5,
     Unreadable = 6,
 }
 
 impl Request {
-    pub fn letter(self) -> Bytes {
-        Letter { request: Some(self), answer: None }.encode_to_vec().into()
+    pub fn into_message(self) -> Bytes {
+        RescueMessage { request: Some(self), answer: None }.encode_to_vec().into()
     }
 }
 
@@ -192,8 +194,8 @@ impl Answer {
         Self { call, number, outcome: outcome.into(), ..Self::default() }
     }
 
-    pub fn letter(self) -> Bytes {
-        Letter { request: None, answer: Some(self) }.encode_to_vec().into()
+    pub fn into_message(self) -> Bytes {
+        RescueMessage { request: None, answer: Some(self) }.encode_to_vec().into()
     }
 }
 
@@ -207,7 +209,7 @@ impl Report {
     }
 }
 
-/// The bytes of orders or reports after which a letter is full, if a frame has at most `max_frame`.
+/// The bytes of orders or reports after which a message is full, if a frame has at most `max_frame`.
 pub fn page_bytes(max_frame: usize) -> usize {
     (max_frame / 4).min(64 << 10)
 }
@@ -253,11 +255,11 @@ mod tests {
             ..Answer::to(&request, Outcome::Done)
         };
         assert_eq!(
-            request.letter()[..],
+            request.into_message()[..],
             *b"\x0a\x1a\x09the-call\x10\x02\x1a\x01\x03\x22\x06\x08\x07\x10\x03\x18\x01\x28\x00\x30\x01"
         );
         assert_eq!(
-            answer.letter()[..],
+            answer.into_message()[..],
             *b"\x12\x54\x09the-call\x10\x02\x18\x02\x22\x01\x04\x2a\x01\x03\x30\x02\x3a\x35\x08\x07\x10\x01\x18\x04\
                \x21cluster-\x29history-\x30\x02\x38\x09\x40\x08\x4a\x04\x0a\x02\x01\x03\x52\x02\x01\x03\x5a\x01\x02\
                \x62\x04\x08\x06\x18\x05\x68\x01\x70\x07\x40\x08\x4a\x04\x08\x06\x10\x01"

@@ -17,14 +17,14 @@ const UNDISPUTED: &str = " (undisputed)";
 
 /// Why a host's start does not descend from the start that a peer has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Break {
+pub(crate) enum Objection {
     Wiped,
     RolledBack,
     /// A rescue has declared the host lost (H17).
     Lost,
 }
 
-impl Break {
+impl Objection {
     pub(crate) const fn error(self, by: u32) -> Error {
         match self {
             Self::Wiped => Error::Wiped { by },
@@ -51,32 +51,32 @@ impl Break {
 
 /// The outcome of a handshake for this host's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum HandshakeOutcome {
     /// The peer was not reached, or has said nothing about the directory.
     Silent,
     Admits,
     /// The peer objects, and its own directory may be the wrong one.
-    Disputes(Break),
+    Disputes(Objection),
     /// The peer objects, and passes this host's check.
-    Objects(Break),
+    Objects(Objection),
 }
 
-impl Verdict {
-    /// Reads the verdict from a peer's refusal of `host`. A peer that `host` has never met always passes `host`'s own
+impl HandshakeOutcome {
+    /// Reads the outcome from a peer's refusal of `host`. A peer that `host` has never met always passes `host`'s own
     /// check.
     pub(crate) fn of_refusal(refusal: &Refusal, host: u32, has_met: bool) -> Self {
         let Refusal::Rejected { reason } = refusal else { return Self::Silent };
-        let verdict = |found: Break| {
+        let outcome = |found: Objection| {
             let is_believed = reason.strip_prefix(&found.reason(host))? == UNDISPUTED || !has_met;
             Some(if is_believed { Self::Objects(found) } else { Self::Disputes(found) })
         };
-        [Break::Wiped, Break::RolledBack, Break::Lost]
+        [Objection::Wiped, Objection::RolledBack, Objection::Lost]
             .into_iter()
-            .find_map(verdict)
+            .find_map(outcome)
             .unwrap_or(Self::Silent)
     }
 
-    pub(crate) const fn objection(self) -> Option<Break> {
+    pub(crate) const fn objection(self) -> Option<Objection> {
         match self {
             Self::Disputes(found) | Self::Objects(found) => Some(found),
             Self::Silent | Self::Admits => None,
@@ -88,23 +88,23 @@ impl Verdict {
 #[derive(Default)]
 struct Peer {
     /// `None` until the peer was tried.
-    verdict: Option<Verdict>,
-    /// Whether its first verdict was an objection, which it has not withdrawn.
+    outcome: Option<HandshakeOutcome>,
+    /// Whether the first outcome was an objection, which the peer has not withdrawn.
     has_always_objected: bool,
     has_admitted: bool,
     /// Whether the peer's last hello showed a restart from copies, and this host has not heard that it is over (H19).
     is_restoring: bool,
-    /// When the peer counts as silent if it still has no verdict.
+    /// When the peer counts as silent if it still has no outcome.
     deadline: Option<Instant>,
 }
 
-pub(crate) struct Verdicts {
+pub(crate) struct Handshakes {
     peers: BTreeMap<u32, Peer>,
     /// Whether the directory held a member at this start, or has got one since.
     pub(crate) has_members: bool,
 }
 
-impl Verdicts {
+impl Handshakes {
     pub(crate) const fn new(has_members: bool) -> Self {
         Self { peers: BTreeMap::new(), has_members }
     }
@@ -125,33 +125,36 @@ impl Verdicts {
     }
 
     pub(crate) fn end_restore(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.is_restoring = false);
+        for peer in self.peers.values_mut() {
+            peer.is_restoring = false;
+        }
     }
 
     pub(crate) fn has_restoring_peer(&self) -> bool {
         self.peers.values().any(|peer| peer.is_restoring)
     }
 
-    /// Records a peer's verdict. Returns whether the verdict has changed.
-    pub(crate) fn record(&mut self, host: u32, verdict: Verdict) -> bool {
+    /// Records the outcome of a handshake. Returns whether the outcome has changed.
+    pub(crate) fn record(&mut self, host: u32, outcome: HandshakeOutcome) -> bool {
         let Some(peer) = self.peers.get_mut(&host) else { return false };
-        if let (Some(_), Verdict::Silent) | (Some(Verdict::Objects(_)), Verdict::Disputes(_)) =
-            (peer.verdict, verdict)
+        if let (Some(_), HandshakeOutcome::Silent)
+        | (Some(HandshakeOutcome::Objects(_)), HandshakeOutcome::Disputes(_)) =
+            (peer.outcome, outcome)
         {
             return false;
         }
         peer.has_always_objected =
-            verdict.objection().is_some() && (peer.verdict.is_none() || peer.has_always_objected);
-        peer.has_admitted |= verdict == Verdict::Admits;
-        peer.verdict.replace(verdict) != Some(verdict)
+            outcome.objection().is_some() && (peer.outcome.is_none() || peer.has_always_objected);
+        peer.has_admitted |= outcome == HandshakeOutcome::Admits;
+        peer.outcome.replace(outcome) != Some(outcome)
     }
 
-    /// Marks the hosts that have no verdict by their deadline as silent. Returns whether there were any.
+    /// Marks the hosts that have no outcome by their deadline as silent. Returns whether there were any.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let mut has_expired = false;
-        for peer in self.peers.values_mut().filter(|peer| peer.verdict.is_none()) {
+        for peer in self.peers.values_mut().filter(|peer| peer.outcome.is_none()) {
             if now >= *peer.deadline.get_or_insert(now + PROBE_TIMEOUT) {
-                (peer.verdict, has_expired) = (Some(Verdict::Silent), true);
+                (peer.outcome, has_expired) = (Some(HandshakeOutcome::Silent), true);
             }
         }
         has_expired
@@ -159,7 +162,7 @@ impl Verdicts {
 
     /// Whether the first member has to wait.
     pub(crate) fn is_probing(&self) -> bool {
-        !self.has_members && self.peers.values().any(|peer| peer.verdict.is_none())
+        !self.has_members && self.peers.values().any(|peer| peer.outcome.is_none())
     }
 
     /// Whether this host and those that have admitted this start are a majority of the listed ones.
@@ -169,18 +172,20 @@ impl Verdicts {
     }
 
     /// Whether this host must stop, now that the host `by` objects.
-    pub(crate) fn must_give_way(&self, by: u32, found: Break) -> bool {
+    pub(crate) fn must_give_way(&self, by: u32, found: Objection) -> bool {
         // The lost hosts may be a majority, which would go on acknowledging writes that the rescued groups never get.
-        if found == Break::Lost {
+        if found == Objection::Lost {
             return true;
         }
-        let objectors =
-            self.peers.values().filter(|it| matches!(it.verdict, Some(Verdict::Objects(_))));
+        let objectors = self
+            .peers
+            .values()
+            .filter(|peer| matches!(peer.outcome, Some(HandshakeOutcome::Objects(_))));
         let is_outvoted = 2 * objectors.count() > self.peers.len();
         // One objection can suffice: a directory without members has nothing to lose, and a peer that reports a
         // rollback has met this very directory.
-        let one_suffices = !self.has_members || found == Break::RolledBack;
-        // A peer's first verdict has the same effect whether it arrives before or after the other handshakes.
+        let one_suffices = !self.has_members || found == Objection::RolledBack;
+        // The first outcome for a peer has the same effect whether it arrives before or after the other handshakes.
         let is_first = self.peers.get(&by).is_some_and(|peer| peer.has_always_objected);
         is_outvoted || one_suffices && (is_first || !self.has_majority())
     }
@@ -188,13 +193,15 @@ impl Verdicts {
     /// The answers for the admission of a founder, and the first objection among them.
     pub(crate) fn answers(&self, may_wait: bool) -> (Vec<Answer>, Option<Error>) {
         let (mut objection, has_majority) = (None, self.has_majority());
-        let answer = |(&host, peer): (&u32, &Peer)| match peer.verdict {
+        let answer = |(&host, peer): (&u32, &Peer)| match peer.outcome {
             None if may_wait && !self.has_members => Answer::Pending,
-            None | Some(Verdict::Silent) => Answer::Silent,
-            Some(Verdict::Admits) => Answer::Admits,
-            Some(Verdict::Disputes(_)) if self.has_members => Answer::Silent,
-            Some(Verdict::Objects(_)) if self.has_members && has_majority => Answer::Silent,
-            Some(Verdict::Disputes(found) | Verdict::Objects(found)) => {
+            None | Some(HandshakeOutcome::Silent) => Answer::Silent,
+            Some(HandshakeOutcome::Admits) => Answer::Admits,
+            Some(HandshakeOutcome::Disputes(_)) if self.has_members => Answer::Silent,
+            Some(HandshakeOutcome::Objects(_)) if self.has_members && has_majority => {
+                Answer::Silent
+            }
+            Some(HandshakeOutcome::Disputes(found) | HandshakeOutcome::Objects(found)) => {
                 objection.get_or_insert_with(|| found.error(host));
                 Answer::Remembers
             }
