@@ -32,13 +32,13 @@ use tonic::Status;
 
 use self::responder::CountingResponder;
 use crate::{
-    admission::{Caller, ConnectionWatches, MemberState, Token, requires_leader},
     error::Error,
     node::{Backend, ReplyQueue},
     services::{
-        AdmittedRead, Api, ClientVersion, Dispatch, Method, complete_header, mismatch,
+        Api, ClientVersion, Dispatch, Method, ValidatedRead, complete_header, mismatch,
         routes::Counted,
     },
+    validation::{Caller, ConnectionWatches, MemberState, Token, requires_leader},
 };
 
 /// How often the task looks for calls whose reply is overdue.
@@ -171,7 +171,7 @@ struct Round {
 }
 
 struct WaitingRead {
-    read: AdmittedRead,
+    read: ValidatedRead,
     call: Call,
     since: Instant,
 }
@@ -222,11 +222,11 @@ impl<B: Backend> BatchLoop<B> {
                     self.writes.insert(self.next, PendingWrite { call, caller, pin, since });
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {
-                    serializable.push((AdmittedRead { request, caller, generation }, call));
+                    serializable.push((ValidatedRead { request, caller, generation }, call));
                 }
                 Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
                     self.read_bytes += READ_OVERHEAD + call.body.len();
-                    let read = AdmittedRead { request, caller, generation };
+                    let read = ValidatedRead { request, caller, generation };
                     self.reads.push(WaitingRead { read, call, since });
                 }
                 Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
@@ -295,13 +295,15 @@ impl<B: Backend> BatchLoop<B> {
         match confirmed {
             Ok(()) => self.read(reads.collect(), &self.api.member_state()),
             Err(error) => {
-                reads.for_each(|(_, mut call)| self.responder.error(&mut call, error.clone()));
+                for (_, mut call) in reads {
+                    self.responder.error(&mut call, error.clone());
+                }
             }
         }
     }
 
     /// Answers reads from the present state, which is new enough for them.
-    fn read(&mut self, reads: Vec<(AdmittedRead, Call)>, state: &MemberState) {
+    fn read(&mut self, reads: Vec<(ValidatedRead, Call)>, state: &MemberState) {
         self.api.counts.reads.add_ranges(reads.len());
         if reads.len() > 1 {
             self.api.prefetch(reads.iter().map(|(read, _)| &read.request));

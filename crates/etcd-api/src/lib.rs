@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
-mod admission;
+mod validation;
 
 mod api;
 pub use api::{ApiConfig, ClientPorts, EtcdApi, Tasks};

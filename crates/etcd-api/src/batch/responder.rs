@@ -55,7 +55,9 @@ impl CountingResponder {
             self.methods[call.head.method as usize].started += 1;
             self.received += call.body.len().saturating_sub(MESSAGE_HEADER) as u64;
         }
-        self.methods.iter_mut().for_each(|it| move_to(&it.counts.started, &mut it.started));
+        for method in &mut self.methods {
+            move_to(&method.counts.started, &mut method.started);
+        }
         move_to(&self.counts.received, &mut self.received);
     }
 
@@ -98,7 +100,9 @@ impl CountingResponder {
             if let Some((seconds, arrivals)) = tally.latency.as_mut().filter(|it| !it.1.is_empty())
             {
                 let now = Instant::now();
-                arrivals.drain(..).for_each(|since| seconds.observe((now - since).as_secs_f64()));
+                for since in arrivals.drain(..) {
+                    seconds.observe((now - since).as_secs_f64());
+                }
                 seconds.flush();
             }
             move_to(tally.counts.handled(Code::Ok), &mut tally.succeeded);

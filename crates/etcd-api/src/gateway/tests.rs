@@ -58,9 +58,15 @@ fn without_headers(answer: &mut Value) {
     match answer {
         Value::Object(fields) => {
             fields.remove("header");
-            fields.values_mut().for_each(without_headers);
+            for field in fields.values_mut() {
+                without_headers(field);
+            }
         }
-        Value::Array(elements) => elements.iter_mut().for_each(without_headers),
+        Value::Array(elements) => {
+            for element in elements.iter_mut() {
+                without_headers(element);
+            }
+        }
         _ => {}
     }
 }

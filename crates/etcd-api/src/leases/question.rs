@@ -155,7 +155,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         if !leases.begin(term, backend.kv()) {
             return Err(Error::LeaderChanged);
         }
-        // The state is current now, unlike that of the member that admitted the renewals (U3).
+        // The state is current now, unlike that of the member that validated the renewals (U3).
         let denied = question.denied(backend.kv()).await;
         for (id, renewed) in question.renew.iter().zip(&mut renewed) {
             *renewed = renewed.or(denied.contains(id).then_some(DENIED));

@@ -149,7 +149,9 @@ impl LeaseDeadlines {
     /// Keeps the leases `ids` from ending while their renewal, which has just arrived, waits for its round (T7).
     pub(crate) fn prolong(&self, ids: &[i64]) {
         if let Some(lessor) = &mut self.0.state.lock().lessor {
-            ids.iter().for_each(|id| lessor.prolong(*id, self.now()));
+            for id in ids {
+                lessor.prolong(*id, self.now());
+            }
             if lessor.is_checkpoint_awaited() {
                 self.0.checkpoint_awaited.notify_one();
             }

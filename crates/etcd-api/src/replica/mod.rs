@@ -157,7 +157,7 @@ impl KvMachine {
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
         let outcome = entry.map_err(Rejection::from).and_then(|entry| {
-            let apply = || self.published.store.apply_entry(&entry, answer); // U1
+            let apply = || self.published.store.apply_entry(&entry, answer); // checks the caller's rights (U1)
             let reply = self.published.counts.applying(&entry.action, apply)?;
             match &entry.action {
                 Action::Op(op) => self.published.leases.applied(op),

@@ -82,7 +82,9 @@ mod tests {
     async fn a_second_caller_frees_nothing_in_the_pause_of_the_first() {
         let mut store = Store::default();
         let put = Op::Put(PutRequest { key: "key".into(), ..Default::default() });
-        (0..100_000).for_each(|_| drop(store.apply(&put, Answer::Unwanted)));
+        for _ in 0..100_000 {
+            drop(store.apply(&put, Answer::Unwanted));
+        }
         let compaction = Op::Compaction(Compaction { revision: store.revision() });
         store.apply(&compaction, Answer::Unwanted).expect("the latest revision");
         let purger = Purger::new(Shared::new(store, 0));

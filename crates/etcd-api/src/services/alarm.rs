@@ -9,25 +9,25 @@ use tonic::Response;
 
 use super::{Api, RpcResult};
 use crate::{
-    admission::Admitted,
     error::Error,
     node::Backend,
     replica::{own_command, quota},
+    validation::Validated,
 };
 
 impl<B: Backend> Api<B> {
     /// Answers a request to list the alarms, or to raise or clear one.
     pub(super) async fn change_or_list_alarms(
         &self,
-        admitted: Admitted<'_, AlarmRequest>,
+        validated: Validated<'_, AlarmRequest>,
     ) -> RpcResult<AlarmResponse> {
-        let request = admitted.request;
+        let request = validated.request;
         let action = request.action();
         if self.backend.kv().with(Store::level) < Level::History {
             return self.alarms_at_level_0(action);
         }
         if action == AlarmAction::Get {
-            self.confirm(&admitted).await?; // O24
+            self.confirm(&validated).await?; // the read sees every answered write (O24)
             let asked = request.alarm();
             let mut alarms = self.alarms();
             alarms.retain(|alarm| asked == AlarmType::None || alarm.alarm() == asked);
@@ -35,7 +35,7 @@ impl<B: Backend> Api<B> {
         }
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let change = AlarmChange { alarm: Some(alarm), raised: action == AlarmAction::Activate };
-        match self.write(admitted.caller, Op::Alarm(change)).await? {
+        match self.write(validated.caller, Op::Alarm(change)).await? {
             Reply::Alarm(revision, changed) => {
                 let (header, alarms) = (self.header_at(revision), changed.into_iter().collect());
                 Ok(Response::new(AlarmResponse { header: Some(header), alarms }))

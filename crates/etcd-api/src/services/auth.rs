@@ -12,10 +12,10 @@ use tonic::Response;
 
 use super::{Api, RpcResult};
 use crate::{
-    admission::{Admitted, Caller, Rules},
     error::Error,
     node::Backend,
     users::Secret,
+    validation::{Caller, Rules, Validated},
 };
 
 /// How often a login begins, if the user's credentials change while the password is verified.
@@ -24,11 +24,11 @@ const LOGIN_ATTEMPTS: usize = 3;
 impl<B: Backend> Api<B> {
     pub(super) async fn authenticate(
         &self,
-        admitted: Admitted<'_, pb::AuthenticateRequest>,
+        validated: Validated<'_, pb::AuthenticateRequest>,
     ) -> RpcResult<pb::AuthenticateResponse> {
-        let pb::AuthenticateRequest { name, password } = admitted.request;
+        let pb::AuthenticateRequest { name, password } = validated.request;
         let password = Secret::from(password);
-        let address = admitted.caller.peer().map(|peer| peer.address());
+        let address = validated.caller.peer().map(|peer| peer.address());
         let _slot = self.login_slots.acquire(address.map(|address| address.ip())).await?;
         for _ in 0..LOGIN_ATTEMPTS {
             match self.log_in(&name, password.clone()).await {
@@ -39,7 +39,7 @@ impl<B: Backend> Api<B> {
                 Err(Error::Auth(AuthError::OldRevision | AuthError::PermissionDenied)) => {}
                 Err(error) => {
                     // A name that no user has may be a password in the wrong place (U9).
-                    let is_known = self.admission.users().users.user(&name).is_some();
+                    let is_known = self.validator.users().users.user(&name).is_some();
                     self.refusals.note(if is_known { &name } else { "" }, address, &error);
                     return Err(error.into());
                 }
@@ -71,25 +71,25 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn auth_enable(
         &self,
-        admitted: Admitted<'_, pb::AuthEnableRequest>,
+        validated: Validated<'_, pb::AuthEnableRequest>,
     ) -> RpcResult<pb::AuthEnableResponse> {
-        let header = self.changed(admitted.caller, Change::Enable).await?;
+        let header = self.changed(validated.caller, Change::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
     pub(super) async fn auth_disable(
         &self,
-        admitted: Admitted<'_, pb::AuthDisableRequest>,
+        validated: Validated<'_, pb::AuthDisableRequest>,
     ) -> RpcResult<pb::AuthDisableResponse> {
-        let header = self.changed(admitted.caller, Change::Disable).await?;
+        let header = self.changed(validated.caller, Change::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     pub(super) async fn auth_status(
         &self,
-        admitted: Admitted<'_, pb::AuthStatusRequest>,
+        validated: Validated<'_, pb::AuthStatusRequest>,
     ) -> RpcResult<pb::AuthStatusResponse> {
-        let users = self.confirmed_users(&admitted).await?;
+        let users = self.confirmed_users(&validated).await?;
         let (enabled, auth_revision) = (users.is_enabled(), users.revision());
         Ok(Response::new(pb::AuthStatusResponse { header: self.header(), enabled, auth_revision }))
     }
@@ -97,98 +97,98 @@ impl<B: Backend> Api<B> {
     /// Ignores `hashed_password`, as etcd does.
     pub(super) async fn user_add(
         &self,
-        admitted: Admitted<'_, pb::AuthUserAddRequest>,
+        validated: Validated<'_, pb::AuthUserAddRequest>,
     ) -> RpcResult<pb::AuthUserAddResponse> {
-        let pb::AuthUserAddRequest { name: user, password, options, .. } = admitted.request;
+        let pb::AuthUserAddRequest { name: user, password, options, .. } = validated.request;
         let password = Secret::from(password);
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
             false => Some(self.passwords.hash(password).await?),
         };
-        let header = self.changed(admitted.caller, Change::AddUser { user, password }).await?;
+        let header = self.changed(validated.caller, Change::AddUser { user, password }).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
     pub(super) async fn user_get(
         &self,
-        admitted: Admitted<'_, pb::AuthUserGetRequest>,
+        validated: Validated<'_, pb::AuthUserGetRequest>,
     ) -> RpcResult<pb::AuthUserGetResponse> {
-        let users = self.confirmed_users(&admitted).await?;
+        let users = self.confirmed_users(&validated).await?;
         let user =
-            users.user(&admitted.request.name).ok_or(Error::Auth(AuthError::UserNotFound))?;
+            users.user(&validated.request.name).ok_or(Error::Auth(AuthError::UserNotFound))?;
         let roles = user.roles().map(str::to_owned).collect();
         Ok(Response::new(pb::AuthUserGetResponse { header: self.header(), roles }))
     }
 
     pub(super) async fn user_list(
         &self,
-        admitted: Admitted<'_, pb::AuthUserListRequest>,
+        validated: Validated<'_, pb::AuthUserListRequest>,
     ) -> RpcResult<pb::AuthUserListResponse> {
-        let all = self.confirmed_users(&admitted).await?;
+        let all = self.confirmed_users(&validated).await?;
         let users = all.users().map(|(name, _)| name.to_owned()).collect();
         Ok(Response::new(pb::AuthUserListResponse { header: self.header(), users }))
     }
 
     pub(super) async fn user_delete(
         &self,
-        admitted: Admitted<'_, pb::AuthUserDeleteRequest>,
+        validated: Validated<'_, pb::AuthUserDeleteRequest>,
     ) -> RpcResult<pb::AuthUserDeleteResponse> {
-        let change = Change::DeleteUser { user: admitted.request.name };
-        let header = self.changed(admitted.caller, change).await?;
+        let change = Change::DeleteUser { user: validated.request.name };
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
     /// As in etcd, an empty password means `hashed_password`. If that is empty too, no password fits any more.
     pub(super) async fn user_change_password(
         &self,
-        mut admitted: Admitted<'_, pb::AuthUserChangePasswordRequest>,
+        mut validated: Validated<'_, pb::AuthUserChangePasswordRequest>,
     ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
-        let password = Secret::from(take(&mut admitted.request.password));
+        let password = Secret::from(take(&mut validated.request.password));
         let password = if password.is_empty() {
-            let hash = STANDARD.decode(&admitted.request.hashed_password);
+            let hash = STANDARD.decode(&validated.request.hashed_password);
             PasswordHash::new(&hash.map_err(|_| Error::NoPasswordUser)?) // etcd's error for it
         } else {
             self.passwords.hash(password).await?
         };
-        let change = Change::ChangePassword { user: admitted.request.name, password };
-        let header = self.changed(admitted.caller, change).await?;
+        let change = Change::ChangePassword { user: validated.request.name, password };
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
     pub(super) async fn user_grant_role(
         &self,
-        admitted: Admitted<'_, pb::AuthUserGrantRoleRequest>,
+        validated: Validated<'_, pb::AuthUserGrantRoleRequest>,
     ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
-        let pb::AuthUserGrantRoleRequest { user, role } = admitted.request;
-        let header = self.changed(admitted.caller, Change::GrantRole { user, role }).await?;
+        let pb::AuthUserGrantRoleRequest { user, role } = validated.request;
+        let header = self.changed(validated.caller, Change::GrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
     pub(super) async fn user_revoke_role(
         &self,
-        admitted: Admitted<'_, pb::AuthUserRevokeRoleRequest>,
+        validated: Validated<'_, pb::AuthUserRevokeRoleRequest>,
     ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
-        let pb::AuthUserRevokeRoleRequest { name: user, role } = admitted.request;
-        let header = self.changed(admitted.caller, Change::RevokeRole { user, role }).await?;
+        let pb::AuthUserRevokeRoleRequest { name: user, role } = validated.request;
+        let header = self.changed(validated.caller, Change::RevokeRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
     pub(super) async fn role_add(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleAddRequest>,
+        validated: Validated<'_, pb::AuthRoleAddRequest>,
     ) -> RpcResult<pb::AuthRoleAddResponse> {
-        let change = Change::AddRole { role: admitted.request.name };
-        let header = self.changed(admitted.caller, change).await?;
+        let change = Change::AddRole { role: validated.request.name };
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
     pub(super) async fn role_get(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleGetRequest>,
+        validated: Validated<'_, pb::AuthRoleGetRequest>,
     ) -> RpcResult<pb::AuthRoleGetResponse> {
-        let users = self.confirmed_users(&admitted).await?;
+        let users = self.confirmed_users(&validated).await?;
         let role =
-            users.role(&admitted.request.role).ok_or(Error::Auth(AuthError::RoleNotFound))?;
+            users.role(&validated.request.role).ok_or(Error::Auth(AuthError::RoleNotFound))?;
         let perm = role.permissions().iter().map(|permission| authpb::Permission {
             perm_type: permission.access as i32,
             key: permission.key.clone(),
@@ -199,43 +199,43 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn role_list(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleListRequest>,
+        validated: Validated<'_, pb::AuthRoleListRequest>,
     ) -> RpcResult<pb::AuthRoleListResponse> {
-        let users = self.confirmed_users(&admitted).await?;
+        let users = self.confirmed_users(&validated).await?;
         let roles = users.roles().map(|(name, _)| name.to_owned()).collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: self.header(), roles }))
     }
 
     pub(super) async fn role_delete(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleDeleteRequest>,
+        validated: Validated<'_, pb::AuthRoleDeleteRequest>,
     ) -> RpcResult<pb::AuthRoleDeleteResponse> {
-        let change = Change::DeleteRole { role: admitted.request.role };
-        let header = self.changed(admitted.caller, change).await?;
+        let change = Change::DeleteRole { role: validated.request.role };
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
     pub(super) async fn role_grant_permission(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleGrantPermissionRequest>,
+        validated: Validated<'_, pb::AuthRoleGrantPermissionRequest>,
     ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
-        let pb::AuthRoleGrantPermissionRequest { name: role, perm } = admitted.request;
+        let pb::AuthRoleGrantPermissionRequest { name: role, perm } = validated.request;
         let permission = perm.and_then(|perm| {
             Some(Permission::new(Access::from_number(perm.perm_type)?, perm.key, perm.range_end))
         });
         let permission = permission.ok_or(Error::PermissionNotGiven)?;
         let change = Change::GrantPermission { role, permission };
-        let header = self.changed(admitted.caller, change).await?;
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 
     pub(super) async fn role_revoke_permission(
         &self,
-        admitted: Admitted<'_, pb::AuthRoleRevokePermissionRequest>,
+        validated: Validated<'_, pb::AuthRoleRevokePermissionRequest>,
     ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
-        let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = admitted.request;
+        let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = validated.request;
         let change = Change::RevokePermission { role, key, range_end };
-        let header = self.changed(admitted.caller, change).await?;
+        let header = self.changed(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
 
@@ -251,9 +251,9 @@ impl<B: Backend> Api<B> {
     /// The users for a linearizable read, if the caller still has the right to it.
     async fn confirmed_users<R: Rules + Sync>(
         &self,
-        admitted: &Admitted<'_, R>,
+        validated: &Validated<'_, R>,
     ) -> Result<Users, Error> {
-        self.confirm(admitted).await?;
+        self.confirm(validated).await?;
         Ok(self.backend.kv().users())
     }
 }

@@ -18,10 +18,10 @@ use prost::Message;
 
 use super::{Api, kv};
 use crate::{
-    admission::{Caller, MemberState, Rules, is_about_caller},
     error::Error,
     node::{Backend, ReplyQueue},
     replica::quota,
+    validation::{Caller, MemberState, Rules, is_about_caller},
 };
 
 /// The additional time after which a call without a reply is given up. Normally the node ends every request by its
@@ -68,15 +68,15 @@ pub(crate) fn complete_header(reply: &mut Reply, member: &MemberState) {
     }
 }
 
-/// A read that was admitted in a batch.
-pub(crate) struct AdmittedRead {
+/// A read that was validated in a batch.
+pub(crate) struct ValidatedRead {
     pub(crate) request: RangeRequest,
     pub(crate) caller: Caller,
     /// The generation of the users that have allowed it.
     pub(crate) generation: u64,
 }
 
-/// How an admitted call is served.
+/// How a validated call is served.
 pub(crate) enum Dispatch {
     /// The command is to be proposed. `pin` keeps the keys of its answer.
     Write { command: Bytes, pin: Option<ReplyPin> },
@@ -98,7 +98,7 @@ impl<B: Backend> Api<B> {
         quota::is_full(self.backend.kv(), self.limits.quota_bytes)
     }
 
-    /// Decodes and admits a call whose `body` has gRPC's header, and decides how it is served.
+    /// Decodes and validates a call whose `body` has gRPC's header, and decides how it is served.
     ///
     /// # Errors
     /// The error for the client. The call has no effect.
@@ -111,7 +111,7 @@ impl<B: Backend> Api<B> {
         body: &Bytes,
     ) -> Result<Dispatch, Error> {
         // The service waits for a newer state, and verifies a signature away from the connections' thread.
-        if member.is_replaying || member.is_behind || self.admission.must_verify(member, caller) {
+        if member.is_replaying || member.is_behind || self.validator.must_verify(member, caller) {
             return Ok(Dispatch::Service);
         }
         match self.dispatch(member, is_full, caller, method, body) {
@@ -136,33 +136,36 @@ impl<B: Backend> Api<B> {
                 let Ok(request) = RangeRequest::decode(message) else {
                     return Ok(Dispatch::Service);
                 };
-                return Ok(Dispatch::Read(self.admission.admit(member, caller, request)?.request));
+                return Ok(Dispatch::Read(
+                    self.validator.validate(member, caller, request)?.request,
+                ));
             }
             Method::Put => {
                 let Ok(request) = PutRequest::decode(message) else { return Ok(Dispatch::Service) };
-                let admitted = self.admission.admit(member, caller, request)?;
+                let validated = self.validator.validate(member, caller, request)?;
                 if is_full {
                     return Ok(Dispatch::Service);
                 }
-                Op::Put(admitted.request)
+                Op::Put(validated.request)
             }
             Method::DeleteRange => {
                 let Ok(request) = DeleteRangeRequest::decode(message) else {
                     return Ok(Dispatch::Service);
                 };
-                Op::DeleteRange(self.admission.admit(member, caller, request)?.request)
+                Op::DeleteRange(self.validator.validate(member, caller, request)?.request)
             }
             Method::Txn => {
                 let Ok(request) = TxnRequest::decode(message) else { return Ok(Dispatch::Service) };
-                // A worker admits a large transaction, since counting its cost takes long. A learner refuses it here.
-                if !member.is_learner && self.admission.is_large(request.operations()) {
+                // A worker validates a large transaction, since counting its cost takes long. A learner refuses it
+                // here.
+                if !member.is_learner && self.validator.is_large(request.operations()) {
                     return Ok(Dispatch::Service);
                 }
-                let admitted = self.admission.admit(member, caller, request)?;
-                if is_full || is_read_only(&admitted.request) {
+                let validated = self.validator.validate(member, caller, request)?;
+                if is_full || is_read_only(&validated.request) {
                     return Ok(Dispatch::Service);
                 }
-                Op::Txn(admitted.request)
+                Op::Txn(validated.request)
             }
         };
         let pin = self.backend.kv().pin_reply(&op);
@@ -215,7 +218,7 @@ impl<B: Backend> Api<B> {
     /// The error for the client.
     pub(crate) fn read_few(
         &self,
-        AdmittedRead { request, caller, generation }: &AdmittedRead,
+        ValidatedRead { request, caller, generation }: &ValidatedRead,
         budget: &ConnectionBudget,
         state: &MemberState,
     ) -> Result<Option<(RangeResponse, Option<Reservation>)>, Error> {
@@ -230,7 +233,7 @@ impl<B: Backend> Api<B> {
         if !reading.is_complete() {
             return Ok(None);
         }
-        self.admission.authorize_again(*generation, caller, request)?;
+        self.validator.authorize_again(*generation, caller, request)?;
         let mut response = reading.finish();
         let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
         let Ok(reservation) = reserve_small(budget, bytes) else { return Ok(None) };

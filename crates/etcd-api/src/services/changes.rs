@@ -7,7 +7,7 @@ use oarlock_kv::pb::{Event, WatchCreateRequest, watch_request::RequestUnion};
 use tonic::Status;
 
 use super::{Api, watch::Session};
-use crate::{admission::Caller, error::Error, node::Backend};
+use crate::{error::Error, node::Backend, validation::Caller};
 
 /// The changes of one key, or of a range.
 pub(super) struct Changes<B> {

@@ -17,7 +17,7 @@ use oarlock_membership::{Change, Cluster, Member, NotReady};
 use tonic::Response;
 
 use super::{Api, RpcResult};
-use crate::{admission::Admitted, error::Error, node::Backend};
+use crate::{error::Error, node::Backend, validation::Validated};
 
 /// A voter is healthy when it has been connected for this long, as in etcd (`HealthInterval`).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -25,9 +25,9 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 impl<B: Backend> Api<B> {
     pub(super) async fn member_add(
         &self,
-        admitted: Admitted<'_, MemberAddRequest>,
+        validated: Validated<'_, MemberAddRequest>,
     ) -> RpcResult<MemberAddResponse> {
-        let request = admitted.request.clone();
+        let request = validated.request.clone();
         // The time is part of the id, so that the same URLs can be added again after a removal.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member::joining(request.peer_ur_ls, now);
@@ -39,7 +39,7 @@ impl<B: Backend> Api<B> {
             self.guard(|counts| cluster.ready_to_add_voter(counts))?;
             Change::AddVoter(member)
         };
-        self.confirm(&admitted).await?; // U4
+        self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(change).await?;
         Ok(Response::new(MemberAddResponse {
             header: self.members_header(),
@@ -50,9 +50,9 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn member_remove(
         &self,
-        admitted: Admitted<'_, MemberRemoveRequest>,
+        validated: Validated<'_, MemberRemoveRequest>,
     ) -> RpcResult<MemberRemoveResponse> {
-        let id = admitted.request.id;
+        let id = validated.request.id;
         let cluster = self.backend.cluster();
         let member = cluster.member(id).ok_or(Error::MemberNotFound)?;
         let own = self.backend.vitals().member_id;
@@ -62,7 +62,7 @@ impl<B: Backend> Api<B> {
         } else {
             self.guard(|counts| cluster.ready_to_remove(id, counts))?;
         }
-        self.confirm(&admitted).await?; // U4
+        self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(Change::Remove(id)).await?;
         Ok(Response::new(MemberRemoveResponse {
             header: self.members_header(),
@@ -72,10 +72,10 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn member_update(
         &self,
-        admitted: Admitted<'_, MemberUpdateRequest>,
+        validated: Validated<'_, MemberUpdateRequest>,
     ) -> RpcResult<MemberUpdateResponse> {
-        self.confirm(&admitted).await?; // U4
-        let request = admitted.request;
+        self.confirm(&validated).await?; // judged by the current users (U4)
+        let request = validated.request;
         let cluster = self.backend.update_member(request.id, request.peer_ur_ls).await?;
         Ok(Response::new(MemberUpdateResponse {
             header: self.members_header(),
@@ -85,10 +85,10 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn member_list(
         &self,
-        admitted: Admitted<'_, MemberListRequest>,
+        validated: Validated<'_, MemberListRequest>,
     ) -> RpcResult<MemberListResponse> {
-        if admitted.request.linearizable {
-            self.confirm(&admitted).await?; // O24
+        if validated.request.linearizable {
+            self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
         Ok(Response::new(MemberListResponse {
             header: self.members_header(),
@@ -98,9 +98,9 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn member_promote(
         &self,
-        admitted: Admitted<'_, MemberPromoteRequest>,
+        validated: Validated<'_, MemberPromoteRequest>,
     ) -> RpcResult<MemberPromoteResponse> {
-        let id = admitted.request.id;
+        let id = validated.request.id;
         let cluster = self.backend.cluster();
         let member = cluster.member(id).ok_or(Error::MemberNotFound)?;
         if member.is_voter() {
@@ -111,7 +111,7 @@ impl<B: Backend> Api<B> {
         self.static_guard(|counts| {
             cluster.ready_to_promote(id, |member| member.id == id || counts(member))
         })?;
-        self.confirm(&admitted).await?; // U4
+        self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(Change::Promote(id)).await?;
         Ok(Response::new(MemberPromoteResponse {
             header: self.members_header(),

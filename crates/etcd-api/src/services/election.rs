@@ -21,18 +21,18 @@ use super::{
     response_stream::{ResponseSource, ResponseStream},
 };
 use crate::{
-    admission::{Admitted, Caller},
     node::Backend,
+    validation::{Caller, Validated},
 };
 
 impl<B: Backend> Api<B> {
     pub(super) async fn campaign(
         &self,
-        admitted: Admitted<'_, CampaignRequest>,
+        validated: Validated<'_, CampaignRequest>,
     ) -> RpcResult<CampaignResponse> {
-        let caller = admitted.caller;
-        let lease = self.lease_for(caller, admitted.request.lease).await.map_err(lock_status)?;
-        let CampaignRequest { name, value, .. } = admitted.request;
+        let caller = validated.caller;
+        let lease = self.lease_for(caller, validated.request.lease).await.map_err(lock_status)?;
+        let CampaignRequest { name, value, .. } = validated.request;
         let prefix = prefix(&name);
         let Enqueued { queue_key, mut header, is_first, waiter } =
             self.enqueue(caller, &prefix, lease, value).await.map_err(lock_status)?;
@@ -48,10 +48,10 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn proclaim(
         &self,
-        admitted: Admitted<'_, ProclaimRequest>,
+        validated: Validated<'_, ProclaimRequest>,
     ) -> RpcResult<ProclaimResponse> {
-        let caller = admitted.caller;
-        let ProclaimRequest { leader, value } = admitted.request;
+        let caller = validated.caller;
+        let ProclaimRequest { leader, value } = validated.request;
         let (queue_key, lease) = leader_key(leader)?;
         let header = self.proclaim_at(caller, &queue_key, lease, value).await?;
         Ok(Response::new(ProclaimResponse { header: Some(header) }))
@@ -59,10 +59,10 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn leader(
         &self,
-        admitted: Admitted<'_, LeaderRequest>,
+        validated: Validated<'_, LeaderRequest>,
     ) -> RpcResult<LeaderResponse> {
-        let first = first(&prefix(&admitted.request.name));
-        let first = self.admit(admitted.caller, first).await.map_err(lock_status)?;
+        let first = first(&prefix(&validated.request.name));
+        let first = self.validate(validated.caller, first).await.map_err(lock_status)?;
         let found = self.range(first).await.map_err(lock_status)?;
         let (leader, header) = first_of(found.into_inner());
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
@@ -71,12 +71,12 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn observe(
         &self,
-        admitted: Admitted<'_, LeaderRequest>,
+        validated: Validated<'_, LeaderRequest>,
     ) -> RpcResult<BoxStream<LeaderResponse>> {
         Ok(Response::new(Box::pin(ResponseStream::of(Observer {
             api: self.clone(),
-            caller: admitted.caller.clone(),
-            prefix: prefix(&admitted.request.name),
+            caller: validated.caller.clone(),
+            prefix: prefix(&validated.request.name),
             revision: 0,
             changes: None,
             has_leader: false,
@@ -85,10 +85,10 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn resign(
         &self,
-        admitted: Admitted<'_, ResignRequest>,
+        validated: Validated<'_, ResignRequest>,
     ) -> RpcResult<ResignResponse> {
-        let caller = admitted.caller;
-        let (queue_key, _) = leader_key(admitted.request.leader)?;
+        let caller = validated.caller;
+        let (queue_key, _) = leader_key(validated.request.leader)?;
         let header = self.dequeue(caller, &queue_key).await.map_err(lock_status)?;
         Ok(Response::new(ResignResponse { header: Some(header) }))
     }
@@ -120,7 +120,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestPut(put))],
             failure: Vec::new(),
         };
-        let txn = self.admit(caller, txn).await.map_err(lock_status)?;
+        let txn = self.validate(caller, txn).await.map_err(lock_status)?;
         let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
         if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
     }
@@ -178,7 +178,7 @@ impl<B: Backend> Observer<B> {
     /// Reads the leader at the revision that was reached, so that no short-lived leader is skipped.
     async fn find_leader(&mut self) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { revision: self.revision, ..first(&self.prefix) };
-        let found = match self.api.range(self.api.admit(&self.caller, request).await?).await {
+        let found = match self.api.range(self.api.validate(&self.caller, request).await?).await {
             Err(error) if error.code() == Code::OutOfRange && self.revision > 0 => {
                 self.revision = 0; // compacted
                 return Ok(None);

@@ -16,29 +16,29 @@ use tonic::Response;
 
 use super::{Api, RpcResult, reads::respond};
 use crate::{
-    admission::{Admitted, Caller},
     error::Error,
     node::Backend,
+    validation::{Caller, Validated},
 };
 
 impl<B: Backend> Api<B> {
     pub(super) async fn range(
         &self,
-        admitted: Admitted<'_, RangeRequest>,
+        validated: Validated<'_, RangeRequest>,
     ) -> RpcResult<RangeResponse> {
-        let (request, budget) = (admitted.request.clone(), admitted.caller.budget());
+        let (request, budget) = (validated.request.clone(), validated.caller.budget());
         if !request.serializable {
-            self.confirm(&admitted).await?; // O24
+            self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
         self.counts.reads.add_ranges(1);
         let (response, memory) = self.read_range(request, budget).await?;
-        self.authorize_again(&admitted)?;
+        self.authorize_again(&validated)?;
         Ok(respond(response, memory))
     }
 
-    pub(super) async fn put(&self, admitted: Admitted<'_, PutRequest>) -> RpcResult<PutResponse> {
+    pub(super) async fn put(&self, validated: Validated<'_, PutRequest>) -> RpcResult<PutResponse> {
         self.check_quota().await?;
-        match self.write_and_read(admitted.caller, Op::Put(admitted.request)).await? {
+        match self.write_and_read(validated.caller, Op::Put(validated.request)).await? {
             (Reply::Put(response), memory) => Ok(respond(response, memory)),
             (other, _) => Err(mismatch(&other)),
         }
@@ -46,43 +46,43 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn delete_range(
         &self,
-        admitted: Admitted<'_, DeleteRangeRequest>,
+        validated: Validated<'_, DeleteRangeRequest>,
     ) -> RpcResult<DeleteRangeResponse> {
-        match self.write_and_read(admitted.caller, Op::DeleteRange(admitted.request)).await? {
+        match self.write_and_read(validated.caller, Op::DeleteRange(validated.request)).await? {
             (Reply::DeleteRange(response), memory) => Ok(respond(response, memory)),
             (other, _) => Err(mismatch(&other)),
         }
     }
 
-    pub(super) async fn txn(&self, admitted: Admitted<'_, TxnRequest>) -> RpcResult<TxnResponse> {
-        let (request, caller) = (&admitted.request, admitted.caller);
+    pub(super) async fn txn(&self, validated: Validated<'_, TxnRequest>) -> RpcResult<TxnResponse> {
+        let (request, caller) = (&validated.request, validated.caller);
         if !is_read_only(request) {
             if any(request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
                 self.check_quota().await?;
             }
-            return match self.write_and_read(caller, Op::Txn(admitted.request)).await? {
+            return match self.write_and_read(caller, Op::Txn(validated.request)).await? {
                 (Reply::Txn(response), memory) => Ok(respond(response, memory)),
                 (other, _) => Err(mismatch(&other)),
             };
         }
         // A transaction that only reads needs no entry in the log.
         if !is_serializable(request) {
-            self.confirm(&admitted).await?; // O24
+            self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
         let (response, memory) = self.read_txn(request, caller.budget()).await?;
         self.counts.reads.add_txn(&response);
-        self.authorize_again(&admitted)?;
+        self.authorize_again(&validated)?;
         Ok(respond(response, memory))
     }
 
     pub(super) async fn compact(
         &self,
-        admitted: Admitted<'_, CompactionRequest>,
+        validated: Validated<'_, CompactionRequest>,
     ) -> RpcResult<CompactionResponse> {
-        let CompactionRequest { revision, physical } = admitted.request;
+        let CompactionRequest { revision, physical } = validated.request;
         self.backend.need_machine_level(1).await?;
         let revision =
-            match self.write(admitted.caller, Op::Compaction(Compaction { revision })).await? {
+            match self.write(validated.caller, Op::Compaction(Compaction { revision })).await? {
                 Reply::Done(revision) => revision,
                 other => return Err(mismatch(&other)),
             };

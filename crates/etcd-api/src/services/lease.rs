@@ -37,10 +37,10 @@ use super::{
     stream_shutdown::Ended,
 };
 use crate::{
-    admission::{Admitted, Caller},
     error::Error,
     leases::{DENIED, LeaseQuestion, ask},
     node::Backend,
+    validation::{Caller, Validated},
 };
 
 /// The limit of renewals on one stream that are answered together.
@@ -51,9 +51,9 @@ const KEY_OVERHEAD: usize = 32;
 impl<B: Backend> Api<B> {
     pub(super) async fn lease_grant(
         &self,
-        admitted: Admitted<'_, LeaseGrantRequest>,
+        validated: Validated<'_, LeaseGrantRequest>,
     ) -> RpcResult<LeaseGrantResponse> {
-        let (revision, grant) = self.grant(admitted).await?;
+        let (revision, grant) = self.grant(validated).await?;
         Ok(Response::new(LeaseGrantResponse {
             header: Some(self.header_at(revision)),
             id: grant.id,
@@ -64,11 +64,11 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn lease_revoke(
         &self,
-        admitted: Admitted<'_, LeaseRevokeRequest>,
+        validated: Validated<'_, LeaseRevokeRequest>,
     ) -> RpcResult<LeaseRevokeResponse> {
         self.backend.need_machine_level(1).await?;
-        let revoke = Revoke { id: admitted.request.id };
-        match self.write(admitted.caller, Op::Revoke(revoke)).await? {
+        let revoke = Revoke { id: validated.request.id };
+        match self.write(validated.caller, Op::Revoke(revoke)).await? {
             Reply::Done(revision) => {
                 Ok(Response::new(LeaseRevokeResponse { header: Some(self.header_at(revision)) }))
             }
@@ -78,13 +78,13 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn lease_keep_alive(
         &self,
-        admitted: Admitted<'_, Streaming<LeaseKeepAliveRequest>>,
+        validated: Validated<'_, Streaming<LeaseKeepAliveRequest>>,
     ) -> RpcResult<BoxStream<LeaseKeepAliveResponse>> {
         Ok(Response::new(Box::pin(ResponseStream::of(KeepAlive {
             api: self.clone(),
-            caller: admitted.caller.clone(),
-            ended: Box::pin(self.stream_shutdown.ended(admitted.caller.requires_leader)),
-            requests: admitted.request,
+            caller: validated.caller.clone(),
+            ended: Box::pin(self.stream_shutdown.ended(validated.caller.requires_leader)),
+            requests: validated.request,
             answers: VecDeque::new(),
             failed: None,
         }))))
@@ -92,17 +92,17 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn lease_time_to_live(
         &self,
-        admitted: Admitted<'_, LeaseTimeToLiveRequest>,
+        validated: Validated<'_, LeaseTimeToLiveRequest>,
     ) -> RpcResult<LeaseTimeToLiveResponse> {
-        let budget = admitted.caller.budget();
-        let LeaseTimeToLiveRequest { id, keys } = admitted.request;
+        let budget = validated.caller.budget();
+        let LeaseTimeToLiveRequest { id, keys } = validated.request;
         let question = LeaseQuestion { left: vec![id], ..LeaseQuestion::default() };
         let left = ask(&self.backend, &question, self.limits.request_timeout).await?.left;
         // This member may lag behind the leader, which knows of a lease as soon as it is granted.
-        self.confirm(&admitted).await?; // O24
+        self.confirm(&validated).await?; // the read sees every answered write (O24)
         let (keys, memory) =
             if keys { self.lease_keys(id, budget).await? } else { Default::default() };
-        self.check_keys(admitted.caller, &keys)?;
+        self.check_keys(validated.caller, &keys)?;
         let (revision, lease) = self.backend.kv().with(|store| (store.revision(), store.lease(id)));
         let ttl = left.first().copied().filter(|_| lease.is_some()).unwrap_or(-1);
         let response = LeaseTimeToLiveResponse {
@@ -118,20 +118,20 @@ impl<B: Backend> Api<B> {
     /// Lists the leases in this member's state, as in etcd.
     pub(super) async fn lease_leases(
         &self,
-        admitted: Admitted<'_, LeaseLeasesRequest>,
+        validated: Validated<'_, LeaseLeasesRequest>,
     ) -> RpcResult<LeaseLeasesResponse> {
         let bytes = self.backend.kv().with(Store::lease_count) * size_of::<LeaseStatus>();
-        let memory = reserve(admitted.caller.budget(), bytes).await?;
+        let memory = reserve(validated.caller.budget(), bytes).await?;
         let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
         let leases: Vec<_> = leases.map(|lease| LeaseStatus { id: lease.id }).collect();
-        self.check_leases(admitted.caller, &leases).await?;
+        self.check_leases(validated.caller, &leases).await?;
         let response = LeaseLeasesResponse { header: Some(self.header_at(revision)), leases };
         Ok(respond(response, memory))
     }
 
     /// Checks that `caller` may read the keys of an answer.
     fn check_keys(&self, caller: &Caller, keys: &[Bytes]) -> Result<(), Error> {
-        let known = self.admission.users();
+        let known = self.validator.users();
         let rights = known.users.rights(&caller.identity());
         let checked =
             rights.and_then(|it| keys.iter().try_for_each(|key| it.check(Access::Read, key, b"")));
@@ -141,7 +141,7 @@ impl<B: Backend> Api<B> {
     /// Checks that `caller` may read the keys of all these leases.
     async fn check_leases(&self, caller: &Caller, leases: &[LeaseStatus]) -> Result<(), Error> {
         let identity = caller.identity();
-        if self.admission.users().users.rights(&identity)?.is_root() {
+        if self.validator.users().users.rights(&identity)?.is_root() {
             return Ok(());
         }
         for lease in leases {
@@ -178,9 +178,9 @@ impl<B: Backend> Api<B> {
     /// Returns the latest revision and the grant.
     pub(super) async fn grant(
         &self,
-        admitted: Admitted<'_, LeaseGrantRequest>,
+        validated: Validated<'_, LeaseGrantRequest>,
     ) -> Result<(i64, Grant), Error> {
-        let LeaseGrantRequest { id, ttl } = admitted.request;
+        let LeaseGrantRequest { id, ttl } = validated.request;
         self.backend.need_machine_level(1).await?;
         self.check_quota().await?;
         let ttl = ttl.max(self.limits.min_lease_ttl_secs);
@@ -197,7 +197,7 @@ impl<B: Backend> Api<B> {
         }
         loop {
             let grant = Grant { id: if id == 0 { self.lease_ids.next() } else { id }, ttl };
-            match self.write(admitted.caller, Op::Grant(grant)).await {
+            match self.write(validated.caller, Op::Grant(grant)).await {
                 Err(Error::Rejected(Refusal::LeaseExists)) if id == 0 => {}
                 Ok(Reply::Done(revision)) => return Ok((revision, grant)),
                 Ok(_) => return Err(Error::WrongReply),
@@ -279,7 +279,7 @@ async fn renew_next<B: Backend>(
     let question = LeaseQuestion::renewal(renew, &caller.identity());
     let mut ttls = ask(&api.backend, &question, api.limits.request_timeout).await?.renewed;
     if let Some(denied) = ttls.iter().position(|ttl| *ttl == DENIED) {
-        // Users may have been enabled since the admission. A client with a password then fetches a token.
+        // Users may have been enabled since the validation. A client with a password then fetches a token.
         let is_anonymous = caller.identity() == Identity::Anonymous;
         let error = Error::from(if is_anonymous {
             AuthError::UserEmpty
@@ -309,10 +309,10 @@ async fn next_ids<B: Backend>(
         return Err(error);
     }
     let Some(first) = requests.message().await? else { return Ok(Vec::new()) };
-    let mut ids = vec![api.admit(caller, first).await?.request.id];
+    let mut ids = vec![api.validate(caller, first).await?.request.id];
     let member = api.member_state();
-    let admit = |request: LeaseKeepAliveRequest| {
-        Ok::<_, Status>(api.admission.admit(&member, caller, request)?.request.id)
+    let validate = |request: LeaseKeepAliveRequest| {
+        Ok::<_, Status>(api.validator.validate(&member, caller, request)?.request.id)
     };
     while ids.len() < RENEWAL_BATCH {
         let next = |cx: &mut std::task::Context<'_>| {
@@ -321,7 +321,7 @@ async fn next_ids<B: Backend>(
                 Poll::Ready(None) | Poll::Pending => None,
             })
         };
-        match std::future::poll_fn(next).await.map(|next| admit(next?)) {
+        match std::future::poll_fn(next).await.map(|next| validate(next?)) {
             Some(Ok(id)) => ids.push(id),
             Some(Err(error)) => {
                 *failed = Some(error);

@@ -9,16 +9,16 @@ use super::{
     Api, RpcResult,
     lock_queue::{Enqueued, lock_status, prefix},
 };
-use crate::{admission::Admitted, node::Backend};
+use crate::{node::Backend, validation::Validated};
 
 impl<B: Backend> Api<B> {
     pub(super) async fn lock(
         &self,
-        admitted: Admitted<'_, LockRequest>,
+        validated: Validated<'_, LockRequest>,
     ) -> RpcResult<LockResponse> {
-        let caller = admitted.caller;
-        let lease = self.lease_for(caller, admitted.request.lease).await.map_err(lock_status)?;
-        let prefix = prefix(&admitted.request.name);
+        let caller = validated.caller;
+        let lease = self.lease_for(caller, validated.request.lease).await.map_err(lock_status)?;
+        let prefix = prefix(&validated.request.name);
         let Enqueued { queue_key, mut header, is_first, waiter } =
             self.enqueue(caller, &prefix, lease, Bytes::new()).await.map_err(lock_status)?;
         if !is_first {
@@ -32,11 +32,11 @@ impl<B: Backend> Api<B> {
 
     pub(super) async fn unlock(
         &self,
-        admitted: Admitted<'_, UnlockRequest>,
+        validated: Validated<'_, UnlockRequest>,
     ) -> RpcResult<UnlockResponse> {
-        let caller = admitted.caller;
-        let delete = DeleteRangeRequest { key: admitted.request.key, ..Default::default() };
-        let delete = self.admit(caller, delete).await.map_err(lock_status)?;
+        let caller = validated.caller;
+        let delete = DeleteRangeRequest { key: validated.request.key, ..Default::default() };
+        let delete = self.validate(caller, delete).await.map_err(lock_status)?;
         let answer = self.delete_range(delete).await.map_err(lock_status)?;
         Ok(Response::new(UnlockResponse { header: answer.into_inner().header }))
     }

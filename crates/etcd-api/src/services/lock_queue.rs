@@ -21,7 +21,7 @@ use oarlock_kv::{
 use tonic::{Code, Status};
 
 use super::{Api, changes::Changes, stream_shutdown::Cleanup};
-use crate::{admission::Caller, error::Error, node::Backend};
+use crate::{error::Error, node::Backend, validation::Caller};
 
 /// The length in seconds of the lease that is granted to a caller without one. That lease is not kept alive.
 const DEFAULT_LEASE_TTL_SECS: i64 = 60;
@@ -52,7 +52,7 @@ impl<B: Backend> Api<B> {
             return Ok(id);
         }
         let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_LEASE_TTL_SECS };
-        Ok(self.grant(self.admit(caller, request).await?).await?.1.id)
+        Ok(self.grant(self.validate(caller, request).await?).await?.1.id)
     }
 
     /// Writes the key of `lease` below `prefix`. An existing key keeps its position in the queue, and gets the `value`.
@@ -86,7 +86,7 @@ impl<B: Backend> Api<B> {
         // Writes an existing key too, because the waiter of an earlier call may be about to delete it.
         let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
         let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
-        let answer = self.txn(self.admit(caller, txn).await?).await?.into_inner();
+        let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
         let [own, first] = [1, 2].map(|at| key_in(&answer, at));
         let own = own.unwrap_or_default();
         let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
@@ -114,7 +114,8 @@ impl<B: Backend> Api<B> {
             ..first(prefix)
         };
         loop {
-            let found = self.range(self.admit(caller, before.clone()).await?).await?.into_inner();
+            let found =
+                self.range(self.validate(caller, before.clone()).await?).await?.into_inner();
             let (Some(before), header) = first_of(found) else { break };
             let next = header.revision + 1;
             let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next).await?;
@@ -124,7 +125,7 @@ impl<B: Backend> Api<B> {
         }
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
         let (own, header) =
-            first_of(self.range(self.admit(caller, own).await?).await?.into_inner());
+            first_of(self.range(self.validate(caller, own).await?).await?.into_inner());
         Ok(own.filter(|own| own.create_revision == queue_key.created).map(|_| header))
     }
 
@@ -149,7 +150,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestDeleteRange(delete))],
             failure: Vec::new(),
         };
-        let answer = self.txn(self.admit(caller, txn).await?).await?.into_inner();
+        let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
         Ok(answer.header.unwrap_or_default())
     }
 }

@@ -10,10 +10,10 @@ use tonic::{Response, Status, codegen::BoxStream};
 
 use super::{Api, RpcResult, kv::retry_read_once, range_body::unary_response};
 use crate::{
-    admission::Admitted,
     error::Error,
     node::Backend,
     replica::quota,
+    validation::Validated,
     version::{API_VERSION, CLUSTER_VERSION},
 };
 
@@ -23,14 +23,14 @@ const EMPTY_SIZE: i64 = 128;
 impl<B: Backend> Api<B> {
     pub(super) async fn alarm(
         &self,
-        admitted: Admitted<'_, AlarmRequest>,
+        validated: Validated<'_, AlarmRequest>,
     ) -> RpcResult<AlarmResponse> {
-        self.change_or_list_alarms(admitted).await
+        self.change_or_list_alarms(validated).await
     }
 
     pub(super) async fn status(
         &self,
-        _: Admitted<'_, StatusRequest>,
+        _: Validated<'_, StatusRequest>,
     ) -> Result<axum::response::Response, Status> {
         let vitals = self.backend.vitals();
         let cluster = self.backend.cluster();
@@ -70,13 +70,13 @@ impl<B: Backend> Api<B> {
     /// segments.
     pub(super) async fn defragment(
         &self,
-        _: Admitted<'_, DefragmentRequest>,
+        _: Validated<'_, DefragmentRequest>,
     ) -> RpcResult<DefragmentResponse> {
         self.backend.purger().free_all().await;
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    pub(super) async fn hash(&self, _: Admitted<'_, HashRequest>) -> RpcResult<HashResponse> {
+    pub(super) async fn hash(&self, _: Validated<'_, HashRequest>) -> RpcResult<HashResponse> {
         let (revision, digest) = self.backend.kv().with(|store| (store.revision(), store.digest()));
         let header = Some(self.header_at(revision));
         Ok(Response::new(HashResponse { header, hash: fold(digest) }))
@@ -85,9 +85,9 @@ impl<B: Backend> Api<B> {
     /// Two members' hashes are comparable if their levels, `hash_revision` and `compact_revision` are equal.
     pub(super) async fn hash_kv(
         &self,
-        admitted: Admitted<'_, HashKvRequest>,
+        validated: Validated<'_, HashKvRequest>,
     ) -> RpcResult<HashKvResponse> {
-        let asked = admitted.request.revision;
+        let asked = validated.request.revision;
         let store = self.backend.kv();
         let Fingerprint { revision, compacted, hash, .. } =
             retry_read_once(|| store.fingerprint(asked))?;
@@ -102,16 +102,16 @@ impl<B: Backend> Api<B> {
     /// Learners send backups too, as in etcd.
     pub(super) async fn snapshot(
         &self,
-        admitted: Admitted<'_, SnapshotRequest>,
+        validated: Validated<'_, SnapshotRequest>,
     ) -> RpcResult<BoxStream<SnapshotResponse>> {
-        Ok(Response::new(Box::pin(self.send_snapshot(&admitted)?)))
+        Ok(Response::new(Box::pin(self.send_snapshot(&validated)?)))
     }
 
     pub(super) async fn move_leader(
         &self,
-        admitted: Admitted<'_, MoveLeaderRequest>,
+        validated: Validated<'_, MoveLeaderRequest>,
     ) -> RpcResult<MoveLeaderResponse> {
-        let to = admitted.request.target_id;
+        let to = validated.request.target_id;
         if !self.backend.vitals().is_leader() {
             return Err(Error::NotLeader.into());
         }

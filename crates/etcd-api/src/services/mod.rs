@@ -1,6 +1,6 @@
 //! The methods of etcd's gRPC services, one file for each service. [`routes`] lists them.
 //!
-//! A method gets a request that [`admission`](crate::admission) has checked, and reaches the node only through
+//! A method gets a request that [`validation`](crate::validation) has checked, and reaches the node only through
 //! [`Backend`].
 
 mod alarm;
@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 pub(crate) use backups::Backups;
-pub(crate) use batched::{AdmittedRead, Dispatch, Method, complete_header};
+pub(crate) use batched::{Dispatch, Method, ValidatedRead, complete_header};
 pub(crate) use kv::mismatch;
 pub(crate) use learner::ClientVersion;
 use lease::LeaseIds;
@@ -45,12 +45,12 @@ pub(crate) use stream_shutdown::StreamShutdown;
 pub(crate) use unserved::speaks_grpc;
 
 use crate::{
-    admission::{Admission, Admitted, Caller, MemberState, Rules},
     error::Error,
     limits::RequestLimits,
     metrics::ClientCounts,
     node::Backend,
     users::{LoginSlots, Passwords, Refusals, Tokens, UserAccess},
+    validation::{Caller, MemberState, Rules, Validated, Validator},
 };
 
 /// How often a request looks whether the log is replayed.
@@ -70,7 +70,7 @@ type RpcResult<T> = Result<tonic::Response<T>, Status>;
 pub(crate) struct Api<B> {
     backend: B,
     limits: Arc<RequestLimits>,
-    admission: Arc<Admission>,
+    validator: Arc<Validator>,
     /// The memory for the bodies of requests, on all ports.
     pub(crate) requests: RequestBudget,
     /// Locked while a request raises the alarm `NOSPACE`.
@@ -93,14 +93,14 @@ impl<B: Backend> Api<B> {
         backups: Backups,
         access: UserAccess,
     ) -> Self {
-        let admission = Arc::new(Admission::new(limits, &backend, access.clone()));
+        let validator = Arc::new(Validator::new(limits, &backend, access.clone()));
         let UserAccess { passwords, tokens, refusals, .. } = access;
         let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
         Self {
             backend,
             requests: RequestBudget::new(limits.request_budget_bytes()),
             limits,
-            admission,
+            validator,
             raising,
             lease_ids,
             stream_shutdown,
@@ -114,16 +114,16 @@ impl<B: Backend> Api<B> {
     }
 
     pub(crate) fn member_state(&self) -> MemberState {
-        MemberState::of(&self.backend, &self.admission)
+        MemberState::of(&self.backend, &self.validator)
     }
 
-    /// [`Admission::admit`] for a single request, once the log is replayed. This member may lack a login or a grant
+    /// [`Validator::validate`] for a single request, once the log is replayed. This member may lack a login or a grant
     /// that another one has acknowledged, so it catches up before it refuses a caller.
-    async fn admit<'a, R: Rules>(
+    async fn validate<'a, R: Rules>(
         &'a self,
         caller: &'a Caller,
         request: R,
-    ) -> Result<Admitted<'a, R>, Error> {
+    ) -> Result<Validated<'a, R>, Error> {
         let mut member = self.member_state();
         if member.must_wait(caller, &request) {
             let deadline = Instant::now() + self.limits.request_timeout;
@@ -131,12 +131,12 @@ impl<B: Backend> Api<B> {
                 if member.is_replaying {
                     tokio::time::sleep(REPLAY_POLL).await;
                 } else {
-                    let _ = tokio::time::timeout(LEADER_POLL, self.admission.caught_up()).await;
+                    let _ = tokio::time::timeout(LEADER_POLL, self.validator.caught_up()).await;
                 }
                 member = self.member_state();
             }
         }
-        if self.admission.authorize(&member.users.users, caller, &request).is_err()
+        if self.validator.authorize(&member.users.users, caller, &request).is_err()
             && member.vitals.leader != 0
             && !self.backend.is_state_current()
         {
@@ -144,23 +144,25 @@ impl<B: Backend> Api<B> {
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.read_index()).await;
             member = self.member_state();
         }
-        self.admission.admit(&member, caller, request).inspect_err(|error| self.note(caller, error))
+        self.validator
+            .validate(&member, caller, request)
+            .inspect_err(|error| self.note(caller, error))
     }
 
     /// Waits until the state shows everything that was acknowledged before (O24), and checks the caller against it.
-    async fn confirm<R: Rules>(&self, admitted: &Admitted<'_, R>) -> Result<(), Error> {
+    async fn confirm<R: Rules>(&self, validated: &Validated<'_, R>) -> Result<(), Error> {
         self.backend.read_index().await?;
-        self.authorize_again(admitted)
+        self.authorize_again(validated)
     }
 
-    /// See [`Admission::authorize_again`].
-    fn authorize_again<R: Rules>(&self, admitted: &Admitted<'_, R>) -> Result<(), Error> {
-        self.admission.authorize_again(admitted.generation, admitted.caller, &admitted.request)
+    /// See [`Validator::authorize_again`].
+    fn authorize_again<R: Rules>(&self, validated: &Validated<'_, R>) -> Result<(), Error> {
+        self.validator.authorize_again(validated.generation, validated.caller, &validated.request)
     }
 
-    /// See [`Admission::note`].
+    /// See [`Validator::note`].
     pub(crate) fn note(&self, caller: &Caller, error: &Error) {
-        self.admission.note(caller, error);
+        self.validator.note(caller, error);
     }
 
     /// The header of an answer made at `revision`.

@@ -23,7 +23,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::{
-    AdmittedRead, Api,
+    Api, ValidatedRead,
     reads::{check_size, reserve},
     throttle::ReadThrottle,
 };
@@ -37,7 +37,7 @@ impl<B: Backend> Api<B> {
     /// Answers a read for which [`Api::read_few`] returned `None`. This may take long, so it belongs on a worker.
     pub(crate) async fn read_many(
         self,
-        AdmittedRead { request, caller, generation }: AdmittedRead,
+        ValidatedRead { request, caller, generation }: ValidatedRead,
         budget: ConnectionBudget,
     ) -> Response {
         let answer = match self.list(&request, &budget).await {
@@ -48,7 +48,7 @@ impl<B: Backend> Api<B> {
             }
             Err(error) => Err(error),
         };
-        into_http(self.admission.authorize_again(generation, &caller, &request).and(answer))
+        into_http(self.validator.authorize_again(generation, &caller, &request).and(answer))
     }
 
     /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.

@@ -21,7 +21,7 @@ use super::{
     stream_shutdown::Ended,
     throttle::ReadThrottle,
 };
-use crate::{admission::Admitted, error::Error, node::Backend};
+use crate::{error::Error, node::Backend, validation::Validated};
 
 /// The number of `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
@@ -29,17 +29,17 @@ const RANGE_RESPONSE: u32 = 1;
 impl<B: Backend> Api<B> {
     pub(super) async fn range_stream(
         &self,
-        admitted: Admitted<'_, RangeRequest>,
+        validated: Validated<'_, RangeRequest>,
     ) -> Result<Response, Status> {
-        if !admitted.request.serializable {
-            self.confirm(&admitted).await?; // O24
+        if !validated.request.serializable {
+            self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
         let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
         // At level 0 every write compacts, so a slow client would lose its revision. Clients then use `Range`.
         if store.with(Store::level) < Level::History {
             return Err(Status::unimplemented("oarlock: RangeStream needs machine level 1"));
         }
-        let Some(mut measuring) = store.list(&admitted.request).map_err(Error::from)? else {
+        let Some(mut measuring) = store.list(&validated.request).map_err(Error::from)? else {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         };
         self.counts.reads.add_ranges(1);
@@ -47,8 +47,8 @@ impl<B: Backend> Api<B> {
             throttle.after_piece(store).await;
         }
         let listing = measuring.finish(self.header_at(0)).map_err(Error::from)?;
-        self.authorize_again(&admitted)?; // U4
-        let caller = admitted.caller;
+        self.authorize_again(&validated)?; // the rights may have ended meanwhile (U4)
+        let caller = validated.caller;
         let memory = reserve(caller.budget(), listing.remaining().min(MAX_BUFFERED_BYTES)).await?;
         let frames = Frames {
             parts: Some(listing.into_parts()),

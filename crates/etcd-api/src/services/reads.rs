@@ -11,7 +11,7 @@ use oarlock_kv::{
 use tonic::Response;
 
 use super::{Api, throttle::ReadThrottle};
-use crate::{admission::Caller, error::Error, node::Backend};
+use crate::{error::Error, node::Backend, validation::Caller};
 
 /// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
 pub(super) const MAX_ANSWER_BYTES: usize = i32::MAX as usize;

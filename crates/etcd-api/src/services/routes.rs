@@ -1,10 +1,10 @@
-//! The gRPC routes: every method, and the admission in front of it.
+//! The gRPC routes: every method, and the validation in front of it.
 //!
 //! To add a method:
 //!
 //! 1. Declare it in `crates/etcd-proto/proto`, and run `cargo xtask codegen`.
 //! 2. List it below, and give it a JSON path in `gateway/paths.rs`.
-//! 3. Give its request [`Rules`](crate::admission::Rules) in `admission/rules.rs`, which say who may call it.
+//! 3. Give its request [`Rules`](crate::validation::Rules) in `validation/rules.rs`, which say who may call it.
 //! 4. Write its handler, of the same name, in the file of its service.
 //!
 //! The generated traits are released, and stay as they are. So a method that they lack, or whose answer has gained
@@ -35,9 +35,9 @@ use tonic::{
 
 use super::{Api, RpcResult, unserved, watch};
 use crate::{
-    admission::Caller,
     metrics::{ClientCounts, OpenCall},
     node::Backend,
+    validation::Caller,
 };
 
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -48,7 +48,7 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 #[derive(Clone)]
 pub(crate) struct GrpcServices<B>(pub(crate) Api<B>);
 
-/// Implements each method: it admits the request, and passes it to the method of [`Api`] with the same name.
+/// Implements each method: it validates the request, and passes it to the method of [`Api`] with the same name.
 macro_rules! services {
     ($($service:path { $($method:ident($request:ty) -> $response:ty;)+ })+) => {$(
         #[async_trait]
@@ -56,7 +56,7 @@ macro_rules! services {
             async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
                 let (metadata, extensions, request) = request.into_parts();
                 let caller = Caller::of_request(&metadata.into_headers(), extensions);
-                self.0.$method(self.0.admit(&caller, request).await?).await
+                self.0.$method(self.0.validate(&caller, request).await?).await
             }
         )+}
     )+};
@@ -142,11 +142,11 @@ impl<B: Backend> Api<B> {
         let (watches, ranges, statuses) = (self.clone(), self.clone(), self.clone());
         let range_stream = async move |request| {
             let (caller, request) = decode(request).await?;
-            ranges.range_stream(ranges.admit(&caller, request).await?).await
+            ranges.range_stream(ranges.validate(&caller, request).await?).await
         };
         let status = async move |request| {
             let (caller, request) = decode(request).await?;
-            statuses.status(statuses.admit(&caller, request).await?).await
+            statuses.status(statuses.validate(&caller, request).await?).await
         };
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();

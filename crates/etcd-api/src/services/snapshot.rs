@@ -13,10 +13,10 @@ use super::{
     backups::{BackupFailure, BackupSlot},
 };
 use crate::{
-    admission::{Admitted, Caller},
     error::Error,
     node::Backend,
     offline,
+    validation::{Caller, Validated},
 };
 
 /// Bytes of a part, as in etcd.
@@ -33,9 +33,9 @@ impl<B: Backend> Api<B> {
     /// Begins to send a backup of this member's applied state. The member need not be the leader.
     pub(super) fn send_snapshot(
         &self,
-        admitted: &Admitted<'_, SnapshotRequest>,
+        validated: &Validated<'_, SnapshotRequest>,
     ) -> Result<Parts, Status> {
-        let (caller, generation) = (admitted.caller.clone(), admitted.generation);
+        let (caller, generation) = (validated.caller.clone(), validated.generation);
         let slot = self.backups.slot()?;
         let (parts, sent) = mpsc::channel(1);
         let ended = self.stream_shutdown.ended(caller.requires_leader);
@@ -72,7 +72,7 @@ impl<B: Backend> Api<B> {
             api.backups.write(&into, api.backend.kv(), api.origin(), is_wanted)
         };
         let len = run_blocking(write).await?;
-        self.admission.authorize_again(generation, caller, &SnapshotRequest {})?;
+        self.validator.authorize_again(generation, caller, &SnapshotRequest {})?;
         log::info!(
             target: "oarlock_server::api::snapshot",
             "a backup of {len} bytes was written in {:?}, and is being sent",

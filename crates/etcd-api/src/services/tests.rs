@@ -1,6 +1,5 @@
 //! Tests the API with a gRPC client over a socket, and a backend without a cluster.
 
-mod admission;
 mod batches;
 mod catch_up;
 mod checkpoints;
@@ -17,6 +16,7 @@ mod range_stream;
 mod snapshot;
 mod uploads;
 mod users;
+mod validation;
 
 use std::{
     sync::{
@@ -49,13 +49,13 @@ use tonic_health::pb::{
 use self::fake::Fake;
 use super::{Api, Error, RequestLimits, StreamShutdown};
 use crate::{
-    admission::Admission,
     batch, gateway,
     http::{self, BrowserAccess, health},
     leases::revoke_when_due,
     metrics::ClientCounts,
     node::Backend,
     services::Backups,
+    validation::Validator,
 };
 
 mod watch;
@@ -64,7 +64,7 @@ pub(crate) struct Served {
     pub(crate) fake: Fake,
     pub(crate) address: std::net::SocketAddr,
     channel: Channel,
-    admission: Arc<Admission>,
+    validator: Arc<Validator>,
     counts: Arc<ClientCounts>,
     requests: RequestBudget,
     /// Stops the server when it is set or dropped.
@@ -103,7 +103,7 @@ impl Served {
         let app = http::ClientRoutes::new(grpc, http, access).both;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let (admission, runtime) = (Arc::clone(&api.admission), Handle::current());
+        let (validator, runtime) = (Arc::clone(&api.validator), Handle::current());
         let (counts, requests) = (Arc::clone(&api.counts), api.requests.clone());
         let (queue, batch_loop) = batch::new(api, app.clone(), runtime.clone());
         tokio::spawn(batch_loop);
@@ -126,7 +126,7 @@ impl Served {
         tasks.detach_all();
         tokio::spawn(revoke_when_due(fake.clone(), usize::MAX));
         let channel = Self::connect(address).await;
-        Self { fake, address, channel, admission, counts, requests, stop, data_dir }
+        Self { fake, address, channel, validator, counts, requests, stop, data_dir }
     }
 
     async fn connect(address: std::net::SocketAddr) -> Channel {

@@ -33,10 +33,10 @@ use super::{
     stream_shutdown::Ended,
 };
 use crate::{
-    admission::{Caller, StreamOf, WatchShare, is_about_caller},
     error::Error,
     metrics::WatchGauge,
     node::Backend,
+    validation::{Caller, StreamOf, WatchShare, is_about_caller},
 };
 
 pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -58,7 +58,7 @@ impl<B: Backend> Api<B> {
             Err(status) => return status.into_http(),
         };
         let caller = Caller::of_request(&head.headers, head.extensions);
-        if let Err(error) = self.admit(&caller, StreamOf::<WatchRequest>(PhantomData)).await {
+        if let Err(error) = self.validate(&caller, StreamOf::<WatchRequest>(PhantomData)).await {
             return Status::from(error).into_http();
         }
         let session = Session { requests: Some(requests), ..self.session(&caller) };
@@ -183,10 +183,10 @@ impl<B: Backend> Session<B> {
         }
     }
 
-    /// Admits a message of the stream, and acts on it. An error ends the stream.
+    /// Validates a message of the stream, and acts on it. An error ends the stream.
     pub(super) async fn receive(&mut self, request: WatchRequest) -> Result<(), Error> {
-        let request = match self.api.admit(&self.caller, request).await {
-            Ok(admitted) => admitted.request,
+        let request = match self.api.validate(&self.caller, request).await {
+            Ok(validated) => validated.request,
             Err(error) if is_about_caller(&error) => {
                 self.watches.refuse(cancel_reason(&error));
                 self.denial = Some(error);
@@ -231,9 +231,9 @@ impl<B: Backend> Session<B> {
 
     /// Ends the watches that the present users do not allow, and returns their ids.
     fn end_denied_watches(&mut self) -> Vec<i64> {
-        let known = self.api.admission.users();
+        let known = self.api.validator.users();
         self.generation = known.generation;
-        let rights = self.api.admission.continued_rights(&known.users, &self.caller);
+        let rights = self.api.validator.continued_rights(&known.users, &self.caller);
         if rights.as_ref().is_ok_and(Rights::is_root) {
             return Vec::new();
         }

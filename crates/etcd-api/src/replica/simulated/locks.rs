@@ -139,7 +139,9 @@ impl Locks {
         let is_deposed = self.servers.values().any(|other| other.leads_after(term));
         if ended && !jump.is_zero() && !is_deposed {
             // Neither the leader nor the clients can detect a jump, so leases may end early.
-            self.clients.iter_mut().for_each(|client| client.doubt(at.now));
+            for client in &mut self.clients {
+                client.doubt(at.now);
+            }
             count(&self.counts.jumped);
         }
         for number in 0..self.clients.len() {
@@ -384,7 +386,9 @@ fn no_checkpoint_shortens_a_lease_whichever_members_fail() {
     let counts = Rc::new(Counts::default());
     let seen = || [&counts.recorded, &counts.renewed].map(Cell::get);
     let is_enough = || seen().iter().all(|count| *count > 50);
-    seeds_until(is_enough).for_each(|seed| run_seed(seed, CHECKPOINT_PACE, &counts));
+    for seed in seeds_until(is_enough) {
+        run_seed(seed, CHECKPOINT_PACE, &counts);
+    }
     assert!(is_enough(), "ends compared, leases renewed: {:?}", seen());
 }
 
@@ -396,7 +400,9 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
     if let Ok(case) = std::env::var("CASE") {
         let simulation = simulation(case.parse().expect("a case"), 1, counts);
         let (trace, result) = simulation.run_in_words();
-        trace.iter().for_each(|line| println!("{line}"));
+        for line in trace.iter() {
+            println!("{line}");
+        }
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }
@@ -404,7 +410,9 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
     let seen = || [taken, renewed, expired, overruled, written, jumped].map(Cell::get);
     let is_enough =
         || seen().iter().zip([15, 150, 15, 5, 15, 0]).all(|(count, least)| *count > least);
-    seeds_until(is_enough).for_each(|seed| run_seed(seed, 1, &counts));
+    for seed in seeds_until(is_enough) {
+        run_seed(seed, 1, &counts);
+    }
     let counts = seen();
     assert!(
         is_enough(),

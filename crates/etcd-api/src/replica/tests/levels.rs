@@ -36,7 +36,9 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
         }
         if index == 30 {
             first.level_changed(1);
-            others.iter_mut().for_each(|other| other.level_changed(1));
+            for other in &mut others {
+                other.level_changed(1);
+            }
         }
         let op = match index {
             20 | 40 => Op::Compaction(Compaction { revision: 15 }),

@@ -338,7 +338,9 @@ async fn a_request_that_is_cancelled_before_its_body_is_not_carried_out() {
     let connection = Connection::open(&served).await;
     let mut calls = [(); 40].map(|()| connection.begin("/v3/lease/grant", "application/json"));
     connection.settle().await;
-    calls.iter_mut().for_each(|(_, body)| body.send_reset(Reason::CANCEL));
+    for (_, body) in &mut calls {
+        body.send_reset(Reason::CANCEL);
+    }
     connection.settle().await;
     connection.settle().await;
     assert_eq!(served.fake.proposals(), 0, "an empty body was taken for a request");

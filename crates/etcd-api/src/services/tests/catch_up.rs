@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::{admission::Caller, tasks::catch_up::follow, users::UserAccess};
+use crate::{tasks::catch_up::follow, users::UserAccess, validation::Caller};
 
 /// Many election timeouts, and less than a request's. The clock is paused, so no test waits for it.
 const LONG: Duration = Duration::from_secs(2);
@@ -96,11 +96,11 @@ async fn requests_for_the_own_state_wait_and_are_judged_by_the_new_users() {
     let access = UserAccess { caught_up: Arc::clone(&caught_up), ..fake.user_access() };
     let api = Api::new(fake.clone(), LIMITS, shutdown, Backups::new("unused".into()), access);
     let (caller, read) = (Caller::default(), || RangeRequest { serializable: true, ..get("a") });
-    assert_eq!(api.admit(&caller, read()).await.err(), Some(Error::NoLeader), "U10");
-    let members = api.admit(&caller, MemberListRequest::default()).await;
+    assert_eq!(api.validate(&caller, read()).await.err(), Some(Error::NoLeader), "U10");
+    let members = api.validate(&caller, MemberListRequest::default()).await;
     assert_eq!(members.err(), Some(Error::NoLeader), "U10");
 
-    let mut waiting = pin!(api.admit(&caller, read()));
+    let mut waiting = pin!(api.validate(&caller, read()));
     assert!(timeout(LONG, &mut waiting).await.is_err(), "U10");
     caught_up.set(()).expect("once");
     assert_eq!(waiting.await.err(), Some(auth::AuthError::UserEmpty.into()));

@@ -17,8 +17,8 @@ use oarlock_kv::{
 
 use super::*;
 use crate::{
-    admission::Caller,
     users::{TokenKind, Tokens, UserAccess, load_jwt},
+    validation::Caller,
 };
 
 const FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
@@ -50,7 +50,7 @@ async fn change(api: &Api<Fake>, change: auth::Change) {
 async fn log_in(api: &Api<Fake>, name: &str, password: &str) -> Result<String, String> {
     let request = AuthenticateRequest { name: name.into(), password: password.into() };
     let caller = Caller::default();
-    let answer = api.authenticate(api.admit(&caller, request).await.expect("anybody may")).await;
+    let answer = api.authenticate(api.validate(&caller, request).await.expect("anybody may")).await;
     let token = answer.map_err(|status| status.message().to_owned())?.into_inner().token;
     let identity = api.tokens.identify(token.as_bytes(), &api.backend.kv().users());
     Ok(identity.map_err(|error| error.to_string())?.parts().0.to_owned())
@@ -112,7 +112,7 @@ async fn a_hash_from_the_client_counts_only_in_a_change_without_a_password() {
     };
     let (name, hashed_password) = ("bob".into(), hashed.clone());
     let request = AuthUserAddRequest { name, hashed_password, ..Default::default() };
-    api.user_add(api.admit(&caller, request).await.expect("admitted")).await.expect("added");
+    api.user_add(api.validate(&caller, request).await.expect("admitted")).await.expect("added");
     assert!(fits("bob", "").await && !fits("bob", "hashed").await);
 
     for (password, hashed, fitting) in
@@ -120,8 +120,8 @@ async fn a_hash_from_the_client_counts_only_in_a_change_without_a_password() {
     {
         let (name, password, hashed_password) = ("ada".into(), password.into(), hashed.into());
         let request = AuthUserChangePasswordRequest { name, password, hashed_password };
-        let admitted = api.admit(&caller, request).await.expect("admitted");
-        api.user_change_password(admitted).await.expect("changed");
+        let validated = api.validate(&caller, request).await.expect("admitted");
+        api.user_change_password(validated).await.expect("changed");
         for tried in ["plain", "hashed", ""] {
             assert_eq!(fits("ada", tried).await, Some(tried) == fitting, "{tried:?}");
         }

@@ -13,9 +13,9 @@ use super::{
     *,
 };
 use crate::{
-    admission::Rules,
     gateway::tests::client::{post, request},
     services::Method,
+    validation::Rules,
 };
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -190,12 +190,12 @@ async fn the_operations_of_large_transactions_in_progress_are_bounded() {
         Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()), Default::default());
     let txn = |ops| TxnRequest { success: vec![RequestOp::default(); ops], ..Default::default() };
     let first =
-        api.admission.reserve_operations(txn(300_000).operations()).expect("it is the only one");
+        api.validator.reserve_operations(txn(300_000).operations()).expect("it is the only one");
     assert_eq!(
-        api.admission.reserve_operations(txn(2000).operations()).err(),
+        api.validator.reserve_operations(txn(2000).operations()).err(),
         Some(Error::TooManyRequests)
     );
-    assert!(api.admission.reserve_operations(txn(1000).operations()).is_ok(), "it is not large");
+    assert!(api.validator.reserve_operations(txn(1000).operations()).is_ok(), "it is not large");
     drop(first);
-    assert!(api.admission.reserve_operations(txn(2000).operations()).is_ok());
+    assert!(api.validator.reserve_operations(txn(2000).operations()).is_ok());
 }

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::{self, StreamExt};
 
 use super::*;
-use crate::{admission::Caller, replica::own_command};
+use crate::{replica::own_command, validation::Caller};
 
 const USER: &str = "user";
 const LEASE: i64 = 7;
@@ -146,7 +146,7 @@ async fn a_read_is_refused_if_its_right_is_revoked_while_it_waits() {
     assert_denied(guarded.during_round(txn, guarded.revoke()).await, "U4");
 }
 
-/// U4.
+/// A read is judged by a state at least as new as its answer (U4).
 #[tokio::test]
 async fn an_anonymous_read_or_change_of_members_is_refused_if_users_were_enabled_elsewhere() {
     let guarded = Guarded::start().await;
@@ -161,7 +161,7 @@ async fn an_anonymous_read_or_change_of_members_is_refused_if_users_were_enabled
     assert_eq!([read.message(), added.message()], ["etcdserver: user name is empty"; 2]);
 }
 
-/// U4.
+/// A read is judged by a state at least as new as its answer (U4).
 #[tokio::test]
 async fn a_member_serves_nothing_from_the_middle_of_its_replay() {
     let fake = Fake::new();
@@ -171,7 +171,7 @@ async fn a_member_serves_nothing_from_the_middle_of_its_replay() {
     let api =
         Api::new(fake.clone(), LIMITS, shutdown, Backups::new("unused".into()), fake.user_access());
     let caller = Caller::default();
-    let mut read = pin!(api.admit(&caller, RangeRequest { serializable: true, ..get("a") }));
+    let mut read = pin!(api.validate(&caller, RangeRequest { serializable: true, ..get("a") }));
     assert!(timeout(Duration::from_millis(20), &mut read).await.is_err(), "U4");
     fake.0.vitals.lock().applied = 5;
     assert!(read.await.is_ok());
@@ -188,7 +188,7 @@ async fn a_member_catches_up_before_it_refuses_a_caller() {
     guarded.during_round(kv.put(put()), guarded.grant()).await.expect("the grant was acknowledged");
 }
 
-/// U3.
+/// No request is open by default (U3).
 #[tokio::test]
 async fn the_leader_judges_a_renewal_that_a_follower_has_admitted() {
     let guarded = Guarded::start().await;
@@ -209,7 +209,7 @@ async fn the_leader_judges_a_renewal_that_a_follower_has_admitted() {
     assert_denied(tokio::join!(renew(), attach_another_key).0, "U3");
 }
 
-/// U5.
+/// A watch gets no change from after its revocation (U5).
 #[tokio::test]
 async fn a_watch_gets_no_change_from_after_the_revocation_of_its_right() {
     let guarded = Guarded::start().await;
@@ -232,7 +232,7 @@ async fn a_watch_gets_no_change_from_after_the_revocation_of_its_right() {
     assert_eq!(ended.cancel_reason, format!("rpc error: code = PermissionDenied desc = {DENIED}"));
 }
 
-/// U6.
+/// The server's own work needs no user (U6).
 #[tokio::test]
 async fn a_waiter_whose_right_is_revoked_leaves_the_queue() {
     let guarded = Guarded::start().await;

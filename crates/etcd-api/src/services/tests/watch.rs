@@ -220,7 +220,7 @@ async fn a_stream_that_has_just_sent_events_gathers_the_next_ones() {
     let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping);
     let api =
         Api::new(fake, LIMITS, stream_shutdown, Backups::new("unused".into()), Default::default());
-    let caller = crate::admission::Caller::default();
+    let caller = crate::validation::Caller::default();
     let mut session = api.session(&caller);
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
     session.receive(RequestUnion::CreateRequest(create).into()).await.expect("admitted");

@@ -1,4 +1,4 @@
-//! No method and no path bypasses the admission. The methods are those of the services' descriptors.
+//! No method and no path bypasses the validation. The methods are those of the services' descriptors.
 
 use oarlock_etcd_proto::schema::{self, METHODS};
 use tokio::time::{sleep, timeout};
@@ -61,19 +61,19 @@ async fn every_method_is_admitted_with_its_caller_on_every_path() {
             }
             let served = Served::start(ROOMY).await;
             let connection = Connection::open(&served).await;
-            let seen = &served.admission.seen;
+            let seen = &served.validator.seen;
             seen.lock().clear();
 
-            // A stream is admitted when it is opened, and so is its message.
+            // A stream is validated when it is opened, and so is its message.
             let expected = 1 + usize::from(method.streams_requests);
-            let admitted = timeout(BOUND, async {
+            let validated = timeout(BOUND, async {
                 while seen.lock().len() < expected {
                     sleep(Duration::from_millis(1)).await;
                 }
             });
             let case = format!("{}, {path:?}", method.path);
             tokio::select! {
-                admitted = admitted => assert!(admitted.is_ok(), "{case}: not admitted"),
+                validated = validated => assert!(validated.is_ok(), "{case}: not admitted"),
                 () = call(&served, &connection, method, path) => {}
             }
 

@@ -1,4 +1,4 @@
-//! The checks for each kind of request. A type without [`Rules`] cannot be admitted, and so cannot be served.
+//! The checks for each kind of request. A type without [`Rules`] cannot be validated, and so cannot be served.
 
 use std::marker::PhantomData;
 
@@ -17,13 +17,13 @@ use oarlock_membership::check_peer_url;
 use oarlock_transport::check_peer_urls;
 use tonic::Streaming;
 
-use super::{Admission, Applicant, MemberState, level_0};
+use super::{MemberState, Principal, Validator, level_0};
 use crate::error::Error;
 
 /// The longest lease in seconds, as in etcd.
 const MAX_TTL_SECS: i64 = 9_000_000_000;
 
-/// What [`Admission::admit`] demands of a kind of request.
+/// What [`Validator::validate`] demands of a kind of request.
 pub(crate) trait Rules {
     /// The members that serve the request.
     fn needs(&self) -> Needs;
@@ -34,7 +34,7 @@ pub(crate) trait Rules {
     }
 
     /// Checks the content of the request.
-    fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
         Ok(())
     }
 
@@ -45,7 +45,7 @@ pub(crate) trait Rules {
     }
 
     /// Checks the caller, while users are enabled. It has no default, so that no request is open by an oversight.
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error>;
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error>;
 }
 
 /// What a member needs in order to serve a request.
@@ -72,7 +72,7 @@ impl Needs {
 /// The opening of a stream of requests of the type `R`.
 pub(crate) struct StreamOf<R>(pub(crate) PhantomData<R>);
 
-/// The rules of requests whose content needs no check. `$who` is the method of [`Applicant`] that must succeed.
+/// The rules of requests whose content needs no check. `$who` is the method of [`Principal`] that must succeed.
 macro_rules! needs {
     ($needs:ident, $who:ident: $($request:ty),+ $(,)?) => {$(
         impl Rules for $request {
@@ -80,7 +80,7 @@ macro_rules! needs {
                 Needs::$needs
             }
 
-            fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+            fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
                 caller.$who().map(|_| ())
             }
         }
@@ -92,7 +92,7 @@ needs!(VOTER_AND_LEADER, root: pb::CompactionRequest);
 // The rights to a lease's keys are checked where those are current: at apply, or by the handler after its read.
 needs!(VOTER_AND_LEADER, user: pb::LeaseRevokeRequest, pb::LeaseTimeToLiveRequest, pb::LeaseLeasesRequest);
 
-// Each message of a stream, and each read and write for a lock or an election, is admitted by itself.
+// Each message of a stream, and each read and write for a lock or an election, is validated by itself.
 needs!(VOTER_AND_LEADER, anybody:
     StreamOf<pb::WatchRequest>,
     election::LeaderRequest,
@@ -102,7 +102,7 @@ needs!(VOTER_AND_LEADER, anybody:
     election::CampaignRequest,
 );
 
-// A missing leader key is reported first. The transaction behind these is admitted afterwards.
+// A missing leader key is reported first. The transaction behind these is validated afterwards.
 needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
 
 needs!(VOTER, user: pb::MemberListRequest);
@@ -114,7 +114,7 @@ needs!(VOTER, root: pb::HashRequest, pb::HashKvRequest);
 needs!(NOTHING, user: pb::StatusRequest);
 needs!(STATE, root: pb::SnapshotRequest);
 
-// An admitted stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
+// A validated stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
 needs!(NOTHING, user: pb::LeaseKeepAliveRequest);
 
 // A client sends its expired token with the request for a new one.
@@ -142,7 +142,7 @@ impl Rules for pb::AuthUserGetRequest {
         Needs::VOTER_AND_LEADER
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         if caller.is(&self.name) { Ok(()) } else { caller.root() }
     }
 }
@@ -152,7 +152,7 @@ impl Rules for pb::AuthRoleGetRequest {
         Needs::VOTER_AND_LEADER
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         if caller.user().is_ok_and(|it| it.has_role(&self.role)) { Ok(()) } else { caller.root() }
     }
 }
@@ -162,7 +162,7 @@ impl Rules for pb::AlarmRequest {
         Needs::VOTER
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         if self.action() == AlarmAction::Get { caller.user().map(|_| ()) } else { caller.root() }
     }
 }
@@ -172,7 +172,7 @@ impl Rules for pb::WatchRequest {
         Needs::NOTHING
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         let Some(RequestUnion::CreateRequest(create)) = &self.request_union else { return Ok(()) };
         let key = if create.key.is_empty() { &[0][..] } else { &create.key }; // as the watch reads it
         Ok(caller.user()?.check(Access::Read, key, &create.range_end)?)
@@ -184,11 +184,11 @@ impl Rules for pb::RangeRequest {
         Needs { voter: !self.serializable, own_state: self.serializable, ..Needs::CONSENSUS }
     }
 
-    fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
         Ok(check_range(self)?)
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         Ok(rights::range(&caller.user()?, self)?)
     }
 }
@@ -198,11 +198,11 @@ impl Rules for pb::PutRequest {
         Needs::CONSENSUS
     }
 
-    fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
         Ok(check_put(self)?)
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         Ok(rights::put(&caller.user()?, self)?)
     }
 }
@@ -212,11 +212,11 @@ impl Rules for pb::DeleteRangeRequest {
         Needs::CONSENSUS
     }
 
-    fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
         Ok(check_delete_range(self)?)
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         Ok(rights::delete_range(&caller.user()?, self)?)
     }
 }
@@ -234,10 +234,10 @@ impl Rules for pb::TxnRequest {
         self.success.iter().chain(&self.failure).map(count).sum()
     }
 
-    fn check(&self, admission: &Admission, member: &MemberState) -> Result<(), Error> {
-        check_txn(self, admission.limits.max_txn_ops)?;
-        if admission.level(member) < Level::History {
-            level_0::check_txn(self, admission.limits.max_txn_ops)?;
+    fn check(&self, validator: &Validator, member: &MemberState) -> Result<(), Error> {
+        check_txn(self, validator.limits.max_txn_ops)?;
+        if validator.level(member) < Level::History {
+            level_0::check_txn(self, validator.limits.max_txn_ops)?;
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Rules for pb::TxnRequest {
         if is_read_only(self) { Ok(()) } else { Ok(store.check_cost(self)?) }
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         Ok(rights::txn(&caller.user()?, self)?)
     }
 }
@@ -256,11 +256,11 @@ impl Rules for pb::LeaseGrantRequest {
         Needs::VOTER_AND_LEADER
     }
 
-    fn check(&self, _: &Admission, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
         if self.ttl > MAX_TTL_SECS { Err(Error::LeaseTooLong) } else { Ok(()) }
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         caller.user().map(|_| ())
     }
 }
@@ -270,11 +270,11 @@ impl Rules for pb::MemberAddRequest {
         Needs::VOTER
     }
 
-    fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {
-        check_urls(&self.peer_ur_ls, admission.limits.members_use_tls)
+    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+        check_urls(&self.peer_ur_ls, validator.limits.members_use_tls)
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         caller.root()
     }
 }
@@ -284,11 +284,11 @@ impl Rules for pb::MemberUpdateRequest {
         Needs::VOTER
     }
 
-    fn check(&self, admission: &Admission, _: &MemberState) -> Result<(), Error> {
-        check_urls(&self.peer_ur_ls, admission.limits.members_use_tls)
+    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+        check_urls(&self.peer_ur_ls, validator.limits.members_use_tls)
     }
 
-    fn authorize(&self, caller: &Applicant<'_>) -> Result<(), Error> {
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         caller.root()
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Caller {
     /// Whether the client wants no answer from a member without a leader.
     pub(crate) requires_leader: bool,
     pub(super) token: Option<Token>,
-    /// Set by the first admission that finds it, while users are enabled.
+    /// Set by the first validation that finds it, while users are enabled.
     pub(super) identity: OnceLock<Identity>,
     peer: Option<Peer>,
     /// `None` over HTTP/1, which has one stream at a time, and for calls in batches, which make no watches.
@@ -65,13 +65,13 @@ impl Caller {
         Self { requires_leader, token, peer: Some(peer), ..Self::default() }
     }
 
-    /// The server, which cleans up after this client. That goes on when the client's connection is closed or its rights
-    /// have ended, and so uses neither.
+    /// Returns a caller with the server's rights, for the cleanup after this client. The cleanup goes on when the
+    /// client's connection is closed or its rights have ended, and so uses neither.
     pub(crate) fn cleanup(&self) -> Self {
         Self { identity: Identity::Server.into(), watches: None, is_detached: true, ..self.clone() }
     }
 
-    /// Who the client is, as an admission has found. Anonymous while users are not enabled.
+    /// Who the client is, as a validation has found. Anonymous while users are not enabled.
     pub(crate) fn identity(&self) -> Identity {
         self.identity.get().cloned().unwrap_or_default()
     }

@@ -8,7 +8,7 @@ use oarlock_kv::{
 };
 use parking_lot::Mutex;
 
-use super::{Admission, Caller, MemberState, Rules};
+use super::{Caller, MemberState, Rules, Validator};
 use crate::error::Error;
 
 /// The users and roles at one time.
@@ -43,13 +43,13 @@ fn read(store: &Shared) -> Arc<KnownUsers> {
     Arc::new(KnownUsers { generation: store.users_generation(), users: store.users() })
 }
 
-/// A caller before the enabled users, as the [`Rules`] of its request see it.
-pub(crate) struct Applicant<'a> {
+/// A caller's identity together with the enabled users, as the [`Rules`] of its request see it.
+pub(crate) struct Principal<'a> {
     identity: Result<&'a Identity, Error>,
     users: &'a Users,
 }
 
-impl Applicant<'_> {
+impl Principal<'_> {
     /// The rights of a valid user.
     pub(super) fn user(&self) -> Result<Rights<'_>, Error> {
         Ok(self.users.rights(self.identity.clone()?)?)
@@ -76,7 +76,7 @@ impl Applicant<'_> {
     }
 }
 
-impl Admission {
+impl Validator {
     /// The users as this member has applied them.
     pub(crate) fn users(&self) -> Arc<KnownUsers> {
         self.users.get(&self.store)
@@ -92,11 +92,11 @@ impl Admission {
         if !users.is_enabled() {
             return Ok(());
         }
-        request.authorize(&Applicant { identity: self.identify(users, caller), users })
+        request.authorize(&Principal { identity: self.identify(users, caller), users })
     }
 
-    /// Checks an admitted read once more, if the users have changed since `generation`. Call it after the state was
-    /// read, which may be newer than the admission (U4).
+    /// Checks a validated read once more, if the users have changed since `generation`. Call it after the state was
+    /// read, which may be newer than the validation (U4).
     pub(crate) fn authorize_again(
         &self,
         generation: u64,

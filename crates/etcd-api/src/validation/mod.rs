@@ -1,7 +1,7 @@
-//! The admission of requests: [`Admission::admit`] checks every request, and knows its [`Caller`].
+//! The validation of requests: [`Validator::validate`] checks every request, and knows its [`Caller`].
 //!
 //! The batch loop and the gRPC routes call it, and the JSON gateway goes through those routes. So do each message of a
-//! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes an [`Admitted`]
+//! stream, and the reads and writes that a lock or an election makes for its caller. A handler takes a [`Validated`]
 //! request, which no other module can make. [`rules`] has the checks for each kind of request.
 //!
 //! Rights are checked here by this member's state, which may be behind. So a write carries its caller, and is judged
@@ -17,7 +17,7 @@ mod level_0;
 
 mod rights;
 use rights::UsersCache;
-pub(crate) use rights::{Applicant, KnownUsers, is_about_caller};
+pub(crate) use rights::{KnownUsers, Principal, is_about_caller};
 
 mod rules;
 pub(crate) use rules::{Rules, StreamOf};
@@ -44,7 +44,7 @@ const MAX_OPERATIONS: usize = 256 << 10;
 const UNCOUNTED_OPERATIONS: usize = 1000;
 
 /// Decides which requests this member serves.
-pub(crate) struct Admission {
+pub(crate) struct Validator {
     limits: RequestLimits,
     store: Shared,
     users: UsersCache,
@@ -58,8 +58,8 @@ pub(crate) struct Admission {
     pub(crate) seen: parking_lot::Mutex<Vec<(&'static str, Option<std::net::SocketAddr>)>>,
 }
 
-/// A request that has passed [`Admission::admit`].
-pub(crate) struct Admitted<'a, R> {
+/// A request that has passed [`Validator::validate`].
+pub(crate) struct Validated<'a, R> {
     pub(crate) caller: &'a Caller,
     pub(crate) request: R,
     /// The generation of the users that have allowed it.
@@ -68,7 +68,7 @@ pub(crate) struct Admitted<'a, R> {
     _operations: Option<SemaphorePermit<'a>>,
 }
 
-/// The state of this member, read once for all requests that are admitted together.
+/// The state of this member, read once for all requests that are validated together.
 pub(crate) struct MemberState {
     pub(crate) vitals: Vitals,
     pub(crate) is_learner: bool,
@@ -81,7 +81,7 @@ pub(crate) struct MemberState {
     level: OnceLock<Level>,
 }
 
-impl Admission {
+impl Validator {
     pub(crate) fn new(limits: RequestLimits, backend: &impl Backend, access: UserAccess) -> Self {
         let store = backend.kv().clone();
         Self {
@@ -101,12 +101,12 @@ impl Admission {
     ///
     /// # Errors
     /// The error for the client. The request has no effect.
-    pub(crate) fn admit<'a, R: Rules>(
+    pub(crate) fn validate<'a, R: Rules>(
         &'a self,
         member: &MemberState,
         caller: &'a Caller,
         request: R,
-    ) -> Result<Admitted<'a, R>, Error> {
+    ) -> Result<Validated<'a, R>, Error> {
         #[cfg(test)]
         self.seen
             .lock()
@@ -114,7 +114,7 @@ impl Admission {
 
         let needs = request.needs();
         if member.vitals.is_quarantined && (needs.voter || needs.own_state) {
-            return Err(Error::CannotFollow); // M20
+            return Err(Error::CannotFollow); // a member in quarantine serves nothing (M20)
         }
         if needs.voter && member.is_learner {
             return Err(Error::NotSupportedForLearner);
@@ -123,10 +123,11 @@ impl Admission {
             return Err(Error::NoLeader);
         }
         if member.is_replaying {
-            return Err(Error::TimedOut); // U4
+            return Err(Error::TimedOut); // the users may be outdated (U4)
         }
         if needs.own_state && member.is_behind {
-            return Err(if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut }); // U10
+            // The state may be from before the users were enabled (U10).
+            return Err(if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut });
         }
         // A malformed request is reported first, as in etcd, unless it is costly to check.
         let authorized = self.authorize(&member.users.users, caller, &request);
@@ -137,7 +138,7 @@ impl Admission {
         request.check(self, member)?;
         authorized?;
         request.check_cost(&self.store)?;
-        Ok(Admitted {
+        Ok(Validated {
             caller,
             request,
             generation: member.users.generation,
@@ -174,18 +175,18 @@ impl Admission {
 }
 
 impl MemberState {
-    pub(crate) fn of(backend: &impl Backend, admission: &Admission) -> Self {
-        let is_behind = !admission.access.caught_up.initialized(); // first: what follows is at least as new
+    pub(crate) fn of(backend: &impl Backend, validator: &Validator) -> Self {
+        let is_behind = !validator.access.caught_up.initialized(); // first: what follows is at least as new
         let vitals = backend.vitals();
         let is_learner =
             backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
-        let is_replaying = vitals.applied < admission.replay_end;
+        let is_replaying = vitals.applied < validator.replay_end;
         Self {
             vitals,
             is_learner,
             is_replaying,
             is_behind,
-            users: admission.users(),
+            users: validator.users(),
             level: OnceLock::new(),
         }
     }
