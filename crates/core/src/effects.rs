@@ -53,6 +53,7 @@ pub struct Now {
     pub role: Option<RoleChange>,
     /// The index now known to be committed, if it is new: that of the last committed entry, or of the snapshot. It is
     /// durable on this member. Never 0.
+    #[doc(alias = "updateCommittedIndex")]
     pub committed: Option<u64>,
     /// Reads whose round was confirmed. They can be served when their index is applied.
     pub reads: Option<ReadsConfirmed>,

@@ -143,7 +143,7 @@ fn check_entry(entry: &Entry) -> Result<(), BootError> {
             && to.library > levels::LIBRARY
         {
             let (needed, reads) = (to.library, levels::LIBRARY);
-            return Err(BootError::Level { index, needed, reads }); // L4
+            return Err(BootError::Level { index, needed, reads }); // a newer version wrote it (L4)
         }
     }
     Ok(())

@@ -3,10 +3,10 @@
 //! The limit decides which additions take effect. A member that replayed its log with another one would have other
 //! voters than the rest, and could count a majority that they do not.
 
-use oarlock_logstore::{LogBatch, LogStore};
+use oarlock_logstore::LogStore;
 use oarlock_membership::DEFAULT_MAX_LEARNERS;
 
-use super::{Recovered, metadata, stored_metadata};
+use super::{Recovered, metadata, stored_metadata, write_metadata};
 use crate::StartError;
 
 impl Recovered {
@@ -36,9 +36,7 @@ impl Recovered {
             && let Some((_, record)) = stored_metadata(store)?
             && metadata::max_learners(&record) != Some(limit)
         {
-            let metadata = Some(metadata::with_max_learners(&record, Some(limit)));
-            store.append(&LogBatch { metadata, ..LogBatch::default() })?;
-            store.sync()?;
+            write_metadata(store, metadata::with_max_learners(&record, Some(limit)))?;
         }
         Ok(())
     }

@@ -185,13 +185,6 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// The levels at the snapshot, and the later entries that raise them.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn rises(&self) -> &Rises {
-        &self.rises
-    }
-
     /// The highest levels in the log, or those of the cluster that this boot has joined.
     #[doc(hidden)]
     #[must_use]
@@ -339,9 +332,7 @@ impl Recovered {
         let Some((metadata, record)) = stored_metadata(store)? else { return Ok(()) };
         self.promised = self.promised.max(metadata.promised);
         if promised > self.promised {
-            let metadata = Metadata { promised, ..metadata }.encode_over(&record);
-            store.append(&LogBatch { metadata: Some(metadata), ..LogBatch::default() })?;
-            store.sync()?;
+            write_metadata(store, Metadata { promised, ..metadata }.encode_over(&record))?;
             self.promised = promised;
         }
         Ok(())
@@ -393,9 +384,7 @@ pub fn record_own_data(store: &mut dyn LogStore) -> Result<(), LogError> {
     if let Some((_, record)) = stored_metadata(store)?
         && !metadata::has_own_data(&record)
     {
-        let metadata = Some(metadata::with_own_data(&record));
-        store.append(&LogBatch { metadata, ..LogBatch::default() })?;
-        store.sync()?;
+        write_metadata(store, metadata::with_own_data(&record))?;
     }
     Ok(())
 }
@@ -410,9 +399,7 @@ pub fn record_verdict(store: &mut dyn LogStore, verdict: Verdict) -> Result<(), 
     if let Some((_, record)) = stored_metadata(store)?
         && metadata::verdict(&record).is_none()
     {
-        let metadata = Some(metadata::with_verdict(&record, verdict));
-        store.append(&LogBatch { metadata, ..LogBatch::default() })?;
-        store.sync()?;
+        write_metadata(store, metadata::with_verdict(&record, verdict))?;
     }
     Ok(())
 }
@@ -426,9 +413,7 @@ pub fn raise_incarnation(store: &mut dyn LogStore, incarnation: u64) -> Result<(
     if let Some((stored, record)) = stored_metadata(store)?
         && stored.incarnation < incarnation
     {
-        let raised = Metadata { incarnation, ..stored }.encode_over(&record);
-        store.append(&LogBatch { metadata: Some(raised), ..LogBatch::default() })?;
-        store.sync()?;
+        write_metadata(store, Metadata { incarnation, ..stored }.encode_over(&record))?;
     }
     Ok(())
 }
@@ -456,6 +441,12 @@ fn stored_metadata(store: &dyn LogStore) -> Result<Option<(Metadata, Bytes)>, Lo
     let metadata =
         Metadata::decode(record.clone()).map_err(|error| LogError::Other(error.into()))?;
     Ok(Some((metadata, record)))
+}
+
+/// Replaces the log's metadata durably.
+fn write_metadata(store: &mut dyn LogStore, record: Bytes) -> Result<(), LogError> {
+    store.append(&LogBatch { metadata: Some(record), ..LogBatch::default() })?;
+    store.sync()
 }
 
 /// Whether a log has an owner. If it has, restart it, whatever the flags say about a new cluster.

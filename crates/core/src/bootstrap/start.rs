@@ -1,7 +1,6 @@
 //! Founds a cluster, joins one, and restarts a member.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
 use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels};
@@ -93,7 +92,7 @@ pub(super) fn restart(
     let state = store.state()?;
     let mut metadata = read_metadata(&state)?;
     if let Some(verdict) = verdict(&state.metadata) {
-        return Err(BootError::Verdict { id: metadata.id, verdict }); // M19
+        return Err(BootError::Verdict { id: metadata.id, verdict }); // a verdict outlasts a restart (M19)
     }
     let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
     // A rescue brings a removed survivor back with entries after the snapshot.
@@ -187,32 +186,23 @@ pub(super) fn recover(
         max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));
     let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
     Ok(Recovered {
-        id: metadata.id,
         cluster: cluster.with_max_learners(limit),
         kept_max_learners,
-        contacts: metadata.contacts.clone(),
         snapshot: mark,
         snapshot_len,
         hard_state,
         first_index: state.first_index,
         last_index: state.last_index,
-        incarnation: metadata.incarnation,
-        birth: metadata.birth,
         births: head.as_ref().map_or_else(BTreeMap::new, |head| head.births.clone()),
         window: head.as_ref().map_or_else(Window::new, |head| head.window.clone()),
-        rescue_epoch: metadata.rescue_epoch,
-        rescued: None,
-        promised: metadata.promised,
         head,
         changes,
         rises,
         ids,
         summary,
-        nonce: random_id(),
-        joined_levels: Levels::ZERO,
         is_bare,
         rescue_proof: rescue_proof(&state.metadata),
-        seal: None,
+        ..fresh(metadata.clone())
     })
 }
 
@@ -288,15 +278,8 @@ pub(super) fn check_self(id: u64, cluster: &Cluster) -> Result<(), BootError> {
 }
 
 pub(super) fn first_metadata(id: u64, cluster: &Cluster) -> Metadata {
-    Metadata {
-        id,
-        cluster_id: cluster.id(),
-        birth: random_id(),
-        incarnation: 1,
-        rescue_epoch: 0,
-        contacts: cluster.members().cloned().collect(),
-        promised: Duration::ZERO,
-    }
+    let contacts = cluster.members().cloned().collect();
+    Metadata { contacts, ..Metadata::new(id, cluster.id(), random_id()) }
 }
 
 /// The state of a log that has only metadata.

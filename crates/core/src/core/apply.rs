@@ -127,7 +127,7 @@ impl Core {
         if entries.is_empty() {
             return entries;
         }
-        assert!(!must_persist_before_apply(&entries, self.pipeline.durable_index())); // O3
+        assert!(!must_persist_before_apply(&entries, self.pipeline.durable_index())); // only durable entries (O3)
         self.raw.raft.reduce_uncommitted_size(&entries); // raft-rs saw a stand-in without data
         self.resolve_positions(&entries);
         entries

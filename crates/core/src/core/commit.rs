@@ -98,10 +98,9 @@ impl Core {
                 && self.configuration.learners().contains(&it.to)
         };
         if self.learners_trail_leader {
-            messages
-                .iter_mut()
-                .filter(is_limited)
-                .for_each(|it| it.commit = it.commit.min(self.applied));
+            for message in messages.iter_mut().filter(is_limited) {
+                message.commit = message.commit.min(self.applied);
+            }
         }
     }
 
@@ -144,7 +143,9 @@ impl Core {
         let mut untold: Vec<u64> =
             raft.prs().iter().map(|(id, _)| *id).filter(|id| !is_told(*id)).collect();
         untold.sort_unstable();
-        untold.into_iter().for_each(|id| raft.send_append(id));
+        for id in untold {
+            raft.send_append(id);
+        }
         self.pace();
     }
 }

@@ -20,7 +20,7 @@ const MAX_RUNS: usize = 32;
 
 /// The outcome of proposals that other members forwarded to this leader, so that a repeated one gets the same answer
 /// and is not appended again (O29).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SeenForwards {
     max: usize,
     /// The term for which each was forwarded, and the answer, if there is one.
@@ -33,14 +33,8 @@ pub(super) struct SeenForwards {
 }
 
 impl SeenForwards {
-    pub(super) const fn new(max: usize) -> Self {
-        Self {
-            max,
-            answers: BTreeMap::new(),
-            order: VecDeque::new(),
-            runs: VecDeque::new(),
-            is_condensed: true,
-        }
+    pub(super) fn new(max: usize) -> Self {
+        Self { max, is_condensed: true, ..Self::default() }
     }
 
     fn get(&self, forward: &Forward) -> Option<&Option<ForwardReply>> {
@@ -93,7 +87,7 @@ impl Core {
     /// A member forwards a proposal to this one as its leader. The answer is an [`Event::ForwardReply`].
     pub fn handle_forward(&mut self, from: u64, forward: Forward) {
         if self.note_if_disputed(from) {
-            return; // M20
+            return; // the sender's log has diverged (M20)
         }
         if let Some(reply) = self.proposals.seen_of(forward.kind).get(&forward) {
             // The forward was repeated or duplicated. Both copies must get the same answer, now or later, or one answer

@@ -64,7 +64,9 @@ impl Forwarded {
             self.awaited.clear();
             self.overdue.clear();
             self.unanswered = 0;
-            self.sent.values_mut().for_each(|sent| sent.awaited = false);
+            for sent in self.sent.values_mut() {
+                sent.awaited = false;
+            }
         }
         MAX_AWAITED.saturating_sub(self.unanswered)
     }

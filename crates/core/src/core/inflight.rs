@@ -69,14 +69,14 @@ impl Windows {
 }
 
 /// The messages in flight to one follower.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct InflightWindow {
     /// In the order in which they were sent.
     sent: VecDeque<InflightAppend>,
     messages: usize,
     bytes: u64,
-    /// raft-rs's own window is open.
-    open: bool,
+    /// raft-rs's own window is closed. It begins open.
+    is_closed: bool,
     /// The next index, if raft-rs could not send that entry: it is compacted and there is no snapshot yet, or it is
     /// still being read. raft-rs retries with each answered heartbeat, so the core does not retry earlier.
     stuck: Option<u64>,
@@ -103,23 +103,6 @@ struct InflightAppend {
     bytes: u64,
     /// How many times in a row it was sent, if it has no entries.
     times: u32,
-}
-
-impl Default for InflightWindow {
-    fn default() -> Self {
-        Self {
-            sent: VecDeque::new(),
-            messages: 0,
-            bytes: 0,
-            open: true, // as raft-rs makes them
-            stuck: None,
-            heard: 0,
-            asked: None,
-            is_probe_empty: false,
-            probed: None,
-            has_lost_message: false,
-        }
-    }
 }
 
 impl InflightWindow {
@@ -186,10 +169,6 @@ impl InflightWindow {
         let asked = self.sent.back().filter(|sent| sent.bytes == 0).map_or(0, |sent| sent.times);
         asked < retry_heartbeats || self.heard >= retry_heartbeats
     }
-
-    fn forget(&mut self) {
-        *self = Self { open: self.open, ..Self::default() };
-    }
 }
 
 impl Inflight {
@@ -218,7 +197,9 @@ impl Inflight {
     }
 
     pub(super) fn trim(&mut self) {
-        self.windows.0.iter_mut().for_each(|(_, window)| window.sent.shrink_to_fit());
+        for (_, window) in self.windows.0.iter_mut() {
+            window.sent.shrink_to_fit();
+        }
     }
 
     /// raft-rs's outgoing messages were taken out with a Ready.
@@ -298,8 +279,7 @@ impl Core {
     fn begin_inflight(&mut self, term: u64) {
         self.inflight.term = term;
         for (id, window) in &mut self.inflight.windows.0 {
-            window.forget();
-            window.open = true;
+            *window = InflightWindow::default();
             self.raw.raft.adjust_max_inflight_msgs(*id, self.inflight.max_messages);
         }
     }
@@ -313,9 +293,9 @@ impl Core {
 
     fn close_window(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
-            && window.open
+            && !window.is_closed
         {
-            (window.open, window.stuck, window.heard) = (false, None, 0);
+            (window.is_closed, window.stuck, window.heard) = (true, None, 0);
             self.raw.raft.adjust_max_inflight_msgs(to, 0);
         }
     }
@@ -380,7 +360,7 @@ impl Core {
         loop {
             let Some(window) = self.inflight.windows.get(&to) else { return };
             let Some(progress) = self.raw.raft.prs().get(to) else { return };
-            let (state, next, open) = (progress.state, progress.next_idx, window.open);
+            let (state, next, open) = (progress.state, progress.next_idx, !window.is_closed);
             let full = self.inflight.is_full(window);
             match state {
                 ProgressState::Snapshot => return self.close_window(to),
@@ -417,9 +397,9 @@ impl Core {
 
     fn open(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
-            && !window.open
+            && window.is_closed
         {
-            (window.open, window.asked, window.is_probe_empty) = (true, None, false);
+            (window.is_closed, window.asked, window.is_probe_empty) = (false, None, false);
             self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
         }
     }

@@ -185,7 +185,7 @@ impl Core {
         // first of them may leave a joint configuration in whose outgoing half it was.
         let rescued = self.cluster.epoch() < self.rescue_epoch || order == Some(self.rescue_epoch);
         if self.present && !present && !rescued {
-            self.removed = true; // O19
+            self.removed = true; // it was a member, and is none now (O19)
             self.events.push_back(Event::Removed);
         }
         self.present = present;

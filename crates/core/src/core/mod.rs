@@ -233,7 +233,7 @@ impl Core {
             max_inflight_msgs: config.max_inflight_msgs,
             check_quorum: config.check_quorum,
             pre_vote: config.pre_vote,
-            batch_append: false, // O21
+            batch_append: false, // it can announce the commit of entries that only the leader has (O21)
             max_uncommitted_size: config.max_uncommitted_bytes,
             skip_bcast_commit: true, // see `Core::tell_commit`
             ..raft::Config::default()
@@ -272,7 +272,7 @@ impl Core {
             quarantined: None,
             summaries: None,
             commit_at_start: recovered.hard_state.commit,
-            ticks: ticks::Ticks::new(seed, config.election_ticks),
+            ticks: ticks::Ticks::new(seed),
             support: support::Support::default(),
             activity: activity::Activity::default(),
             transfer: transfer::Transfer::default(),

@@ -111,7 +111,9 @@ impl Core {
             || self.full_disk.is_full()
             || has_heartbeat && is_preferred() && !self.could_lead()
         {
-            messages.iter_mut().filter(|it| is_answer(it)).for_each(|it| it.priority = CANNOT_LEAD);
+            for answer in messages.iter_mut().filter(|it| is_answer(it)) {
+                answer.priority = CANNOT_LEAD;
+            }
         }
     }
 

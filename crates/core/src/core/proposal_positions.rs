@@ -172,17 +172,22 @@ mod tests {
         for n in 1..=4000 {
             positions.insert(position(n, n));
         }
-        (1..=3000).for_each(|n| positions.forget(forward(n).id));
+        for n in 1..=3000 {
+            positions.forget(forward(n).id);
+        }
         assert!(positions.positions.len() < 3000, "{} are kept", positions.positions.len());
         assert!(positions.remove(2999).is_none());
         assert_eq!(sequences(positions.remove_through(3002)), [3001, 3002]);
-        (3003..=4000).for_each(|n| positions.forget(forward(n).id));
+        for n in 3003..=4000 {
+            positions.forget(forward(n).id);
+        }
         assert!(positions.remove_through(4000).next().is_none());
         assert!(positions.is_empty());
         // Forgetting proposals without a position leaves nothing behind.
         positions.insert(position(5000, 5000));
-        (0..4 * ProposalPositions::MIN_SWEEP as u64)
-            .for_each(|n| positions.forget(forward(n + 9000).id));
+        for n in 0..4 * ProposalPositions::MIN_SWEEP as u64 {
+            positions.forget(forward(n + 9000).id);
+        }
         assert!(positions.forgotten.len() < ProposalPositions::MIN_SWEEP);
         assert_eq!(sequences(positions.remove(5000)), [5000]);
     }

@@ -258,7 +258,7 @@ impl Core {
 
     /// Appends the waiting proposals if this node leads, else forwards them to the leader.
     pub(super) fn flush_proposals(&mut self) {
-        self.refuse_without_space(); // O50
+        self.refuse_without_space(); // a full disk refuses commands (O50)
         let p = &self.proposals;
         if p.waiting.is_empty() && p.changes.is_empty() && !p.forwarded.has_overdue() {
             return;
@@ -353,7 +353,7 @@ impl Core {
             } else if self.promotes_too_early(&queued.forward) {
                 self.refuse(&queued, ProposeError::Busy(Busy::LearnerBehind));
             } else if let Some(successors) = self.successors_for(&queued.forward) {
-                self.hand_over_before(queued, &successors); // M6
+                self.hand_over_before(queued, &successors); // before the leader loses its vote (M6)
             } else {
                 self.append(&mut vec![queued]);
             }

@@ -11,7 +11,7 @@ use crate::effects::ReadsConfirmed;
 /// A round requests a read index from raft-rs, more than once if necessary. Each try has an id that no other try of any
 /// round, node or incarnation has, so that a late answer cannot be mistaken for another one (etcd #20418). An answer to
 /// any try of the round is valid, because all its reads arrived before the first try.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Reads {
     id: u64,
     incarnation: u64,
@@ -37,18 +37,9 @@ struct Round {
 }
 
 impl Reads {
-    pub(super) const fn new(id: u64, incarnation: u64, election_ticks: u32) -> Self {
+    pub(super) fn new(id: u64, incarnation: u64, election_ticks: u32) -> Self {
         let retry_ticks = election_ticks.div_ceil(2);
-        Self {
-            id,
-            incarnation,
-            tries: 0,
-            waiting: Vec::new(),
-            round: None,
-            retry_ticks,
-            retries: 0,
-            renewal: false,
-        }
+        Self { id, incarnation, retry_ticks, ..Self::default() }
     }
 
     /// The id of a try, which raft-rs returns with the answer: member, incarnation and number, big-endian.
@@ -72,7 +63,7 @@ impl Reads {
 
     /// Ends the round if one of its tries was answered. Of several answers only the last is used: raft-rs gives them in
     /// order, so it has the highest index (O2).
-    fn confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
+    pub(super) fn confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
         let round = self.round.as_ref()?;
         let own = |state: &&ReadState| {
             (round.first_try..=round.last_try)
@@ -154,10 +145,6 @@ impl Core {
         let stepped = self.raw.step(request);
         self.raw.raft.read_only.option = usual;
         stepped
-    }
-
-    pub(super) fn reads_confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
-        self.reads.confirmed(states)
     }
 
     pub(super) fn tick_reads(&mut self) {

@@ -61,11 +61,11 @@ impl Core {
         self.raw.mut_store().set_building_ready(false);
         self.inflight.taken();
         let number = ready.number();
-        let mut now = Now { role: self.role_change(), ..Now::default() }; // O1
-        now.reads = self.reads_confirmed(&ready.take_read_states()); // O2, O24
+        let mut now = Now { role: self.role_change(), ..Now::default() }; // the role comes first (O1)
+        now.reads = self.reads.confirmed(&ready.take_read_states()); // the last read state is enough (O2, O24)
 
         let committed = ready.take_committed_entries(); // only a stand-in for the last committed entry
-        assert!(!must_persist_before_apply(&committed, self.pipeline.durable_index())); // O3
+        assert!(!must_persist_before_apply(&committed, self.pipeline.durable_index())); // only durable entries (O3)
         assert!(!should_wait_wal_sync(ready.entries(), &committed), "raft 0.7 never asks for this");
 
         let snapshot = ready.snapshot();
@@ -77,21 +77,21 @@ impl Core {
         let entries = Arc::new(ready.take_entries());
         let hard_state = ready.hs().cloned();
         let last_committed = committed.last().map(|entry| entry.index);
-        now.committed = last_committed.max(install.as_ref().map(|mark| mark.index)); // O28
+        now.committed = last_committed.max(install.as_ref().map(|mark| mark.index)); // the true commit index (O28)
 
         // A leader may replicate while it writes its own disk (Raft thesis, 10.2.1), once its term is durable.
         let mut persisted_messages = ready.take_persisted_messages();
         if self.pipeline.durable_term() == self.raw.raft.term {
-            now.messages = ready.take_messages(); // O4
+            now.messages = ready.take_messages(); // only a leader sends before its write (O4)
         } else {
-            persisted_messages.append(&mut ready.take_messages()); // O15
+            persisted_messages.append(&mut ready.take_messages()); // the term is not durable yet (O15)
         }
-        self.withhold_commit(&mut now.messages, &mut persisted_messages); // O44
-        self.limit_learners(&mut now.messages); // H9
+        self.withhold_commit(&mut now.messages, &mut persisted_messages); // until it is durable (O44)
+        self.limit_learners(&mut now.messages); // learners trail the leader (H9)
         self.limit_learners(&mut persisted_messages);
         self.lease.promise(&mut persisted_messages);
-        self.report_applied(&mut persisted_messages); // O45
-        self.report_cannot_lead(&mut persisted_messages); // M7
+        self.report_applied(&mut persisted_messages); // a stuck leader needs this to hand over (O45)
+        self.report_cannot_lead(&mut persisted_messages); // so that this member is not preferred (M7)
         let leads = self.raw.raft.state == StateRole::Leader;
         assert!(
             leads || now.messages.is_empty(),
@@ -111,30 +111,34 @@ impl Core {
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
         }
-        now.messages.iter_mut().chain(&mut persisted_messages).for_each(|it| self.stamp(it)); // M11
+        // The messages carry the history id (M11).
+        for message in now.messages.iter_mut().chain(&mut persisted_messages) {
+            self.stamp(message);
+        }
         let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
         // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
         // killed member would then restart without entries that it had applied, and lack them until it has a leader
         // again.
         let must_sync = ready.must_sync() || commits_change;
-        let persist = Persist { number, install, entries, hard_state, must_sync }; // O5
+        let persist = Persist { number, install, entries, hard_state, must_sync }; // written in this order (O5)
         self.pipeline.start(&persist);
-        self.summarize(restore.as_ref(), &persist.entries, now.role.is_some())?; // M20
+        self.summarize(restore.as_ref(), &persist.entries, now.role.is_some())?; // to detect divergence (M20)
         self.reject_logs(&mut now.messages);
         if commits_change {
-            self.pipeline.limit_commit(commit_before); // O44
+            self.pipeline.limit_commit(commit_before); // the commit has no effect until it is durable (O44)
         }
         self.pipeline.apply_cursor.commit(last_committed);
         // This includes changes that were committed while this node was the leader.
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
-        let apply = ApplyStage { entries: self.next_to_apply() }; // O23
+        let apply = ApplyStage { entries: self.next_to_apply() }; // each entry once, in order (O23)
         // Never call `advance`: the synchronous call hides when an entry becomes committed, which O4 and O7 have to
         // distinguish.
         self.raw.advance_append_async(ready);
 
         let messages = persisted_messages;
-        let after_persist = AfterPersist { number, messages, await_change, restore }; // O7, O16
+        // These wait until raft-rs has heard of the write (O7, O16).
+        let after_persist = AfterPersist { number, messages, await_change, restore };
         Ok(Effects { now, persist, after_persist, apply })
     }
 
@@ -217,6 +221,7 @@ impl Core {
 /// committed while they were still being written (etcd #14370). Comparing the committed entries with the unstable ones
 /// of the same Ready is not enough; see [`should_wait_wal_sync`]. With raft 0.7 this is never true, which is asserted
 /// for every Ready.
+#[doc(alias = "shouldWaitWALSync")]
 #[must_use]
 pub fn must_persist_before_apply(committed: &[Entry], durable_index: u64) -> bool {
     committed.last().is_some_and(|last| last.index > durable_index)

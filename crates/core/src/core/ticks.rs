@@ -17,7 +17,6 @@ const MAX_REPLAYED: u32 = 2;
 #[derive(Debug)]
 pub(super) struct Ticks {
     random: Random,
-    election: usize,
     drawn: usize,
     basis: Option<(u64, StateRole)>,
     /// Ticks that passed while a snapshot was being installed.
@@ -26,21 +25,14 @@ pub(super) struct Ticks {
 }
 
 impl Ticks {
-    pub(super) fn new(seed: u64, election_ticks: u32) -> Self {
-        Self {
-            random: Random::new(seed),
-            election: election_ticks as usize,
-            drawn: 0,
-            basis: None,
-            missed: 0,
-            skipped: 0,
-        }
+    pub(super) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed), drawn: 0, basis: None, missed: 0, skipped: 0 }
     }
 
-    fn timeout(&mut self, term: u64, role: StateRole) -> usize {
+    fn timeout(&mut self, term: u64, role: StateRole, shortest: usize) -> usize {
         if self.basis != Some((term, role)) {
             self.basis = Some((term, role));
-            self.drawn = self.election + self.random.below(self.election as u64) as usize;
+            self.drawn = shortest + self.random.below(shortest as u64) as usize;
         }
         self.drawn
     }
@@ -64,6 +56,7 @@ impl Core {
     }
 
     /// Lets several heartbeat intervals pass at once: for an early first election, and in tests.
+    #[doc(alias = "advanceTicks")]
     pub fn advance_ticks(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.handle_tick();
@@ -90,7 +83,7 @@ impl Core {
             self.handle_campaign();
         }
         let raft = &mut self.raw.raft;
-        let timeout = self.ticks.timeout(raft.term, raft.state);
+        let timeout = self.ticks.timeout(raft.term, raft.state, raft.election_timeout());
         raft.set_randomized_election_timeout(timeout);
         if self.lease.bound() > 1 && raft.state != StateRole::Leader {
             // A promise of an earlier incarnation may last longer than this one's election timeout, so delay the

@@ -30,10 +30,10 @@ pub fn level_gate(
     config: &Config,
     recovered: &Recovered,
 ) -> Result<Gate, StartError> {
-    let rises = recovered.rises();
+    let rises = &recovered.rises;
     let needed = rises.in_log();
     if !reads.covers(needed) {
-        return Err(StartError::Level { needed, reads }); // L4
+        return Err(StartError::Level { needed, reads }); // this program cannot read the log (L4)
     }
     let cap = match config.max_levels {
         Some(cap) => cap,

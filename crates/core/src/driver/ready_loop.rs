@@ -88,7 +88,7 @@ pub fn drain<D: Driver>(driver: &mut D) -> Result<bool, D::Error> {
         has_worked = true;
     }
     while let Some(fetch) = core(driver).poll_fetch() {
-        driver.fetch(fetch)?; // O12
+        driver.fetch(fetch)?; // the loop never waits for the disk (O12)
     }
     Ok(has_worked)
 }
@@ -101,20 +101,20 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
     let Effects { now, persist, after_persist, apply } = effects;
     if let Some(role) = now.role {
         fail_point!("raftBeforePublishRole", id);
-        driver.role_changed(role); // O1
+        driver.role_changed(role); // the role comes first (O1)
         fail_point!("raftAfterPublishRole", id);
     }
-    driver.publish(); // O28
+    driver.publish(); // the commit index, before its entries are applied (O28)
     if let Some(reads) = now.reads {
         driver.reads_confirmed(reads);
     }
     hand_to_apply(driver, apply.entries); // before the messages, because callers wait for these entries
     if !now.messages.is_empty() {
         fail_point!("raftBeforeLeaderSend", id);
-        driver.send_early(now.messages); // O4
+        driver.send_early(now.messages); // only a leader sends before its write (O4)
         fail_point!("raftAfterLeaderSend", id);
     }
-    driver.parts().1.hold(after_persist); // O7
+    driver.parts().1.hold(after_persist); // followers send after their write (O7)
     if persist.is_empty() && !driver.is_writing() {
         persisted(driver, persist.number);
         return Ok(());
@@ -158,7 +158,7 @@ fn hand_to_apply(driver: &mut impl Driver, entries: Vec<Entry>) {
 pub fn persisted(driver: &mut impl Driver, number: u64) {
     let id = core(driver).id();
     fail_point!("raftBeforeAdvance", id);
-    core(driver).handle_persisted(number); // O16
+    core(driver).handle_persisted(number); // before any answer can arrive (O16)
     fail_point!("raftAfterAdvance", id);
     release(driver);
 }
@@ -176,7 +176,7 @@ pub fn apply_members<D: Driver>(
     let members = entry.apply_to(core(driver));
     driver.handle_events()?; // the transport learns of the change before the state machine does
     reply(driver, members);
-    release(driver); // O7
+    release(driver); // messages may have waited for this change (O7)
     Ok(())
 }
 
@@ -191,7 +191,9 @@ fn release(driver: &mut impl Driver) {
             messages.append(&mut stage.messages);
         }
     }
-    restores.into_iter().for_each(|restore| driver.restore(restore));
+    for restore in restores {
+        driver.restore(restore);
+    }
     if !messages.is_empty() {
         fail_point!("raftBeforeFollowerSend", id);
         driver.send(messages);

@@ -107,13 +107,17 @@ impl Fetches {
 
     /// Entries from `index` on were overwritten. A read in flight may have found the old or the new ones.
     pub(super) fn overwritten_from(&mut self, index: u64) {
-        self.asked.get_mut().open.values_mut().for_each(|(end, valid)| *valid &= *end <= index);
+        for (end, valid) in self.asked.get_mut().open.values_mut() {
+            *valid &= *end <= index;
+        }
     }
 
     /// Entries up to `index` were compacted, so a read in flight may fail to find them.
     pub(super) fn compacted_to(&mut self, index: u64) {
         let gone = self.asked.get_mut().open.range_mut(..=index);
-        gone.for_each(|(_, (_, valid))| *valid = false);
+        for (_, (_, valid)) in gone {
+            *valid = false;
+        }
     }
 
     /// Stores the result of a read for [`fetched`](Self::fetched), unless the log has changed there since.

@@ -42,6 +42,7 @@ const LOG_TARGET: &str = "oarlock_raftnode::observer";
 ///
 /// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also run
 /// on the other threads that run the node's event loop.
+#[doc(alias("raftReadyHandler", "TimeoutDetector"))]
 pub trait Observer: Send + Sync + 'static {
     /// Term, role or leader changed; called before anything else of that Ready is done. On the node thread.
     fn role_changed(&self, vitals: &Vitals) {
@@ -155,7 +156,7 @@ macro_rules! stats {
         impl Counters {
             /// Their present values.
             pub fn stats(&self) -> Stats {
-                Stats { $($name: self.$name.get(),)+ }
+                Stats { $($name: self.$name.0.load(Ordering::Relaxed),)+ }
             }
         }
     };
@@ -227,9 +228,5 @@ impl Count {
     #[inline]
     pub fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
     }
 }

@@ -300,7 +300,9 @@ impl Subscribers {
             mailbox.filled.notify_all();
         }
         drop(list);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

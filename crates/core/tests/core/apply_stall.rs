@@ -9,10 +9,14 @@ use crate::support::sim::{Packet, Sim, elected};
 /// Lets ticks pass in which everything is written and delivered, and only the `healthy` members apply.
 fn pass_ticks(sim: &mut Sim, ticks: usize, healthy: &[u64]) {
     for _ in 0..ticks {
-        (1..=3).for_each(|id| sim.tick(id));
+        for id in 1..=3 {
+            sim.tick(id);
+        }
         for _ in 0..8 {
             sim.deliver_and_write();
-            healthy.iter().for_each(|id| while sim.apply(*id) {});
+            for id in healthy {
+                while sim.apply(*id) {}
+            }
         }
     }
 }

@@ -340,7 +340,9 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
     let mut was_joint = false;
     for _ in 0..50 {
         let packets = std::mem::take(&mut sim.net);
-        packets.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
+        for (from, to, packet) in packets {
+            sim.deliver(from, to, packet);
+        }
         for id in [1, 2, 3] {
             sim.persist(id);
             sim.apply(id);
@@ -398,7 +400,7 @@ fn leadership_moves_to_whom_it_is_given() {
     assert!(sim.core(1).handle_transfer(2).is_err(), "only the leader can");
 }
 
-/// O12.
+/// A stuck disk costs the leadership, not the cluster (O12).
 #[test]
 fn a_leader_whose_disk_stalls_hands_over() {
     let mut sim = elected(3);

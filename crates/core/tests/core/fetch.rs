@@ -22,7 +22,9 @@ fn behind(count: u64, away: &[u64]) -> Sim {
         sim.propose(1, &format!("{n}"));
     }
     sim.settle();
-    away.iter().for_each(|id| sim.core(1).handle_unreachable(*id));
+    for id in away {
+        sim.core(1).handle_unreachable(*id);
+    }
     sim.cut.clear();
     sim.tick(1);
     sim

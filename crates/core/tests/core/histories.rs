@@ -26,7 +26,9 @@ fn a_member_takes_no_entry_of_another_history() {
     for (does_sender_rise, does_receiver_rise) in [(true, true), (true, false), (false, true)] {
         let [mut sender, mut receiver] = [does_sender_rise, does_receiver_rise].map(|rises| {
             let mut sim = cluster(rises);
-            (0..2 - u8::from(rises)).for_each(|_| _ = sim.propose(1, "own"));
+            for _ in 0..2 - u8::from(rises) {
+                _ = sim.propose(1, "own");
+            }
             sim.run_heartbeats();
             sim
         });

@@ -12,7 +12,9 @@ use crate::support::sim::{Packet, Sim, elected};
 /// Lets an election timeout pass for these members, and delivers their messages.
 fn an_election_timeout(sim: &mut Sim, ids: &[u64]) {
     for _ in 0..10 {
-        ids.iter().for_each(|id| sim.tick(*id));
+        for id in ids {
+            sim.tick(*id);
+        }
         sim.settle();
     }
 }
@@ -22,7 +24,9 @@ fn an_election_timeout(sim: &mut Sim, ids: &[u64]) {
 fn leadership_is_not_offered_to_a_member_that_does_not_answer() {
     let mut sim = elected(3);
     sim.cut = vec![3];
-    (0..3).for_each(|_| an_election_timeout(&mut sim, &[1, 2]));
+    for _ in 0..3 {
+        an_election_timeout(&mut sim, &[1, 2]);
+    }
     assert_eq!(sim.core(1).handle_transfer(3), Err(TransferError::Unreachable { to: 3 }));
     sim.propose(1, "a");
     sim.settle();
@@ -71,7 +75,9 @@ fn the_target_of_a_transfer_is_asked_again_once_it_has_applied_a_change() {
     assert!(sim.core(2).has_unapplied_change());
     assert_eq!(sim.core(1).handle_transfer(2), Ok(()));
     sim.poll(1);
-    (0..4).for_each(|_| sim.deliver_and_write());
+    for _ in 0..4 {
+        sim.deliver_and_write();
+    }
     sim.settle();
     assert_eq!(sim.leader(), Some(1), "the target campaigned before it had applied the change");
     sim.tick(1);
@@ -86,7 +92,9 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
     sim.propose(1, "a");
     let timeouts = |sim: &mut Sim, count: u32, black_hole: bool| {
         for _ in 0..count * 10 {
-            (1..=3).for_each(|id| sim.tick(id));
+            for id in 1..=3 {
+                sim.tick(id);
+            }
             while !sim.net.is_empty() {
                 sim.net.retain(|(_, to, packet)| match packet {
                     Packet::Raft(message) => {
@@ -118,7 +126,9 @@ fn the_same_leader_elected_again_is_a_change_of_leader() {
     let mut sim = elected(3);
     assert_eq!(sim.reports(1).leader_changes, 1);
     sim.cut = vec![2, 3];
-    (0..3).for_each(|_| an_election_timeout(&mut sim, &[1]));
+    for _ in 0..3 {
+        an_election_timeout(&mut sim, &[1]);
+    }
     assert_eq!(sim.node(1).core.vitals().leader, 0, "it has no majority");
     sim.cut.clear();
     sim.elect(1);
@@ -132,7 +142,9 @@ fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
     let mut sim = elected(3);
     sim.settle();
     sim.change(1, ChangeEntry::new(Change::Remove(3)));
-    (0..8).for_each(|_| sim.deliver_and_write()); // no member applies
+    for _ in 0..8 {
+        sim.deliver_and_write(); // no member applies
+    }
     let status = sim.node(1).core.status();
     assert!(status.commit == status.last_index && status.applied < status.commit, "{status:?}");
     sim.net.clear();

@@ -61,7 +61,9 @@ fn a_future_voter_that_has_the_log_and_does_not_apply_it_stays_a_learner() {
     sim.settle();
     assert!(sim.core(2).cluster().awaits_promotion(2));
     sim.propose(1, "never applied on the learner");
-    (0..5).for_each(|_| sim.deliver_and_write());
+    for _ in 0..5 {
+        sim.deliver_and_write();
+    }
     for _ in 0..5 {
         sim.tick(2);
         sim.core(2).propose_awaited_promotion(|| panic!("promoted before it has applied its log"));

@@ -12,7 +12,9 @@ const MAX_FORWARDS: u64 = 512;
 
 /// Lets every member write, sync and apply.
 fn work(sim: &mut Sim) {
-    sim.cluster.running().into_iter().for_each(|id| sim.work(id));
+    for id in sim.cluster.running() {
+        sim.work(id);
+    }
 }
 
 /// Delivers one packet after the other, or ticks the leader, until `done` returns true.
@@ -257,7 +259,9 @@ fn a_forward_that_is_sent_again_is_appended_once() {
     let slow = std::mem::take(&mut sim.net);
     wait_for_an_answer(&mut sim);
     assert!(sim.reports(2).forwards >= 4, "nothing is sent again");
-    slow.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
+    for (from, to, packet) in slow {
+        sim.deliver(from, to, packet);
+    }
     wait_for_an_answer(&mut sim);
     assert_eq!(appended(&sim, "a write"), 1);
     assert!(matches!(sim.reports(2).changed[..], [(_, Ok(()))]));
@@ -272,7 +276,9 @@ fn the_refusal_of_a_copy_is_no_certain_failure() {
         let term = sim.node(2).core.vitals().term;
         let id = sim.propose(2, "a");
         sim.net.clear();
-        (0..5).for_each(|_| sim.tick(2));
+        for _ in 0..5 {
+            sim.tick(2);
+        }
         assert_eq!(sim.reports(2).forwards, 2, "sent again");
         sim.core(2).handle_forward_reply(1, &ForwardReply::Refused { id, term, reason });
         sim.poll(2);
@@ -295,7 +301,9 @@ fn what_a_deposed_leader_refuses_keeps_its_order() {
     sim.cut = vec![2]; // member 2 does not learn of the new leader yet
     sim.settle();
     sim.cut.clear();
-    forwards.into_iter().for_each(|(from, to, packet)| sim.deliver(from, to, packet));
+    for (from, to, packet) in forwards {
+        sim.deliver(from, to, packet);
+    }
     sim.propose(2, "d");
     sim.run_heartbeats();
     assert_eq!(sim.lines(2), ["a", "b", "c", "d"], "in another order");

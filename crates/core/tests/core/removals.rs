@@ -136,7 +136,9 @@ fn a_successor_that_still_applies_its_promotion_is_asked_again() {
         while sim.apply(1) {}
     }
     sim.change(1, ChangeEntry::new(Change::Remove(1)));
-    (0..4).for_each(|_| sim.deliver_and_write());
+    for _ in 0..4 {
+        sim.deliver_and_write();
+    }
     sim.settle();
     sim.tick(1);
     sim.settle();

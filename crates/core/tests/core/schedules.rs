@@ -141,7 +141,9 @@ impl Schedule {
         self.sim.cut.clear();
         for round in 0..160 {
             self.sim.settle();
-            (1..=3).for_each(|id| self.sim.tick(id));
+            for id in 1..=3 {
+                self.sim.tick(id);
+            }
             self.sim.settle();
             if round % 40 == 39
                 && let Some(leader) = self.sim.leader()
@@ -180,7 +182,9 @@ fn run(cache: u64, configure: impl Fn(Config) -> Config) {
     for seed in 0..SEEDS {
         let run = AssertUnwindSafe(|| {
             let mut schedule = Schedule::new(seed, cache, &configure);
-            (0..STEPS).for_each(|_| schedule.step());
+            for _ in 0..STEPS {
+                schedule.step();
+            }
             schedule.end();
         });
         assert!(catch_unwind(run).is_ok(), "seed {seed}: see above");

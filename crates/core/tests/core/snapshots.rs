@@ -181,13 +181,17 @@ fn a_member_that_waits_for_a_snapshot_or_restores_it_is_not_reported_as_stuck() 
         for _ in 0..60 {
             sim.tick(1);
             while sim.deliver_all() {
-                (1..=3).for_each(|id| sim.work(id));
+                for id in 1..=3 {
+                    sim.work(id);
+                }
                 work(sim);
             }
         }
     };
     let mut sim = elected(3);
-    (0..10).for_each(|n| _ = sim.propose(1, &format!("{n}")));
+    for n in 0..10 {
+        _ = sim.propose(1, &format!("{n}"));
+    }
     sim.settle();
     sim.snapshot(1);
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
@@ -223,7 +227,9 @@ fn a_member_that_waits_for_a_snapshot_or_restores_it_is_not_reported_as_stuck() 
 fn a_member_that_never_acknowledges_its_snapshot_is_reported_in_the_end() {
     let mut sim = elected(3);
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
-    (0..10).for_each(|n| _ = sim.propose(1, &format!("{n}")));
+    for n in 0..10 {
+        _ = sim.propose(1, &format!("{n}"));
+    }
     sim.settle();
     sim.snapshot(1);
     sim.join(JOINER, 1);
@@ -232,7 +238,9 @@ fn a_member_that_never_acknowledges_its_snapshot_is_reported_in_the_end() {
         sim.tick(1);
         while sim.deliver_all() {
             has_snapshot |= sim.core(JOINER).vitals().commit > 10;
-            (1..=3).chain([JOINER]).for_each(|id| sim.work(id));
+            for id in (1..=3).chain([JOINER]) {
+                sim.work(id);
+            }
             // From its snapshot on, it answers only heartbeats.
             sim.net.retain(|(from, _, packet)| match packet {
                 Packet::Raft(message) if has_snapshot && *from == JOINER => {

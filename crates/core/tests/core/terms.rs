@@ -81,7 +81,9 @@ fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     sim.snapshot(2);
     sim.settle();
     sim.cut.clear();
-    (0..3).for_each(|_| sim.run_heartbeats());
+    for _ in 0..3 {
+        sim.run_heartbeats();
+    }
     assert_eq!(sim.lines(1).len(), 8);
     assert!(sim.core(1).log_bounds().0 > 5, "it got the entries");
     assert_eq!(sim.reports(1).refused, [(bound, refusal(term, 2))]);

@@ -30,7 +30,7 @@ impl<S: StateMachine> Machine<S> {
     pub fn set_level(&mut self, level: u32) {
         if self.level != level {
             self.level = level;
-            self.state.level_changed(level); // L8
+            self.state.level_changed(level); // before any entry of that level (L8)
         }
     }
 

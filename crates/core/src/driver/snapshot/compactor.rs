@@ -130,9 +130,9 @@ impl Compactor {
     ) -> Result<(), LogError> {
         let written @ Written { index, len } = Written::announced(mark.index, &announcement);
         if len == 0 {
-            core.handle_bare_head_ready(index); // O36
+            core.handle_bare_head_ready(index); // the machine's own data is durable (O36)
         } else {
-            core.handle_snapshot_ready(mark, announcement); // O9
+            core.handle_snapshot_ready(mark, announcement); // the snapshot is of a durable state (O9)
         }
         self.snapshot_len = Some(len);
         let most = self.catch_up_bytes(len);
@@ -174,8 +174,10 @@ impl Compactor {
         let budget = self.settings.restore_log_bytes;
         let fits = |index| self.log_sizes.after(index) <= budget.max(large);
         let index = self.target.min(core.snapshot_index());
-        let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept)); // O39
-        let index = oldest_sent.map_or(index, |sent| index.min(sent)); // O26
+        // Keep the log for a member that restores (O39).
+        let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept));
+        // Keep what follows a snapshot in transfer (O26).
+        let index = oldest_sent.map_or(index, |sent| index.min(sent));
         if index >= core.log_bounds().0 {
             let compacted = core.handle_compact(index)?;
             self.release(compacted);
@@ -190,7 +192,8 @@ impl Compactor {
             && oldest_sent.is_none()
             && let Some(index) = core.withdraw_unneeded_content()
         {
-            self.tasks.push_back(CompactionTask::Notify(SnapshotNotice::DropContent(index))); // O37
+            // No follower needs this copy of the machine's own data (O37).
+            self.tasks.push_back(CompactionTask::Notify(SnapshotNotice::DropContent(index)));
         }
     }
 

@@ -76,7 +76,9 @@ mod tests {
     #[test]
     fn a_limit_in_bytes_becomes_an_index() {
         let mut sizes = LogSizes::default();
-        (1..=100).for_each(|index| sizes.add(index, index, PIECE)); // large ones: each a piece of its own
+        for index in 1..=100 {
+            sizes.add(index, index, PIECE); // large ones: each a piece of its own
+        }
         assert_eq!(sizes.beyond(100, 10 * PIECE), 90, "10 stay");
         assert_eq!(sizes.beyond(50, 10 * PIECE), 40, "what comes after the end does not count");
         assert_eq!(sizes.beyond(5, 10 * PIECE), 0, "all stay");
@@ -91,7 +93,9 @@ mod tests {
     #[test]
     fn small_entries_share_a_piece() {
         let mut sizes = LogSizes::default();
-        (1..=100_000).for_each(|index| sizes.add(index, index, 1024));
+        for index in 1..=100_000 {
+            sizes.add(index, index, 1024);
+        }
         assert!(sizes.pieces.len() <= 100, "{} pieces", sizes.pieces.len());
         let first = sizes.beyond(100_000, 10 * PIECE);
         let kept = (100_000 - first) * 1024;

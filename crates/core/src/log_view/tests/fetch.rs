@@ -104,7 +104,9 @@ fn one_read_is_asked_for_once_and_sixteen_at_most() {
     let (_, mut view, _) = mostly_on_disk();
     let mut under_way = Vec::new();
     for _ in 0..3 {
-        (1..=19).for_each(|low| assert!(unavailable(send(&view, low, 100))));
+        for low in 1..=19 {
+            assert!(unavailable(send(&view, low, 100)));
+        }
         under_way.extend(std::iter::from_fn(|| view.take_fetch()));
     }
     let lows: Vec<u64> = under_way.iter().map(|fetch| fetch.range().start).collect();

@@ -121,7 +121,9 @@ fn a_learner_s_promise_is_no_voter_s() {
 fn a_shorter_timeout_does_not_cut_a_promise_short() {
     let mut sim = with_lease();
     restart(&mut sim, 3, leases_off());
-    (0..10).for_each(|_| sim.tick(3));
+    for _ in 0..10 {
+        sim.tick(3);
+    }
     sim.cut = vec![3];
     sim.net.clear();
     set_time(&mut sim, START_MS + 10_000);
@@ -275,7 +277,9 @@ fn a_promise_is_kept_by_those_who_start_again_before_it_is_over() {
     sim.cut.push(1);
     for id in [2, 3] {
         restart(&mut sim, id, leases_off());
-        (0..9).for_each(|_| sim.tick(id));
+        for _ in 0..9 {
+            sim.tick(id);
+        }
         sim.poll(id);
         sync(&mut sim, id);
         restart(&mut sim, id, leases_off());

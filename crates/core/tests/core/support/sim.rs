@@ -161,7 +161,9 @@ impl Sim {
             slow_reads: false,
         };
         sim.cluster.found(&sim.founders);
-        (1..=count).for_each(|id| sim.boot(id, &Boot::New { id, cluster: sim.founders.clone() }));
+        for id in 1..=count {
+            sim.boot(id, &Boot::New { id, cluster: sim.founders.clone() });
+        }
         sim
     }
 
@@ -300,7 +302,9 @@ impl Sim {
     pub(crate) fn deliver_all(&mut self) -> bool {
         let packets = std::mem::take(&mut self.net);
         let any = !packets.is_empty();
-        packets.into_iter().for_each(|(from, to, packet)| self.deliver(from, to, packet));
+        for (from, to, packet) in packets {
+            self.deliver(from, to, packet);
+        }
         any
     }
 
