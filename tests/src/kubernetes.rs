@@ -71,7 +71,9 @@ pub fn kubernetes(scratch: &Scratch, say: &mut dyn FnMut(&str)) -> Outcome {
     say("the API server has compacted the history");
     let tally = test.restore(dir, &files)?;
     say(&format!("the members were restored from a backup: {tally}"));
-    test.informers().for_each(|informer| say(&format!("{informer}, nothing missed")));
+    for informer in test.informers() {
+        say(&format!("{informer}, nothing missed"));
+    }
     Ok(())
 }
 

@@ -67,14 +67,14 @@ impl Programs {
 
 /// How a sequence that has passed ended on the two systems.
 #[derive(Debug)]
-enum Verdict {
+enum Ending {
     BothHealthy,
     OnlyOarlockHealthy,
     NeitherHealthy,
     Differs(&'static Difference),
 }
 
-impl Verdict {
+impl Ending {
     fn label(&self) -> String {
         match self {
             Self::BothHealthy => "both healthy".to_owned(),
@@ -95,7 +95,7 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
     let version = Command::new(&programs.etcd).arg("--version").output()?.stdout;
     say(String::from_utf8_lossy(&version).lines().next().unwrap_or_default());
 
-    let kinds = [Verdict::BothHealthy].into_iter().chain(DIFFERENCES.iter().map(Verdict::Differs));
+    let kinds = [Ending::BothHealthy].into_iter().chain(DIFFERENCES.iter().map(Ending::Differs));
     let mut counts: BTreeMap<String, u64> = kinds.map(|kind| (kind.label(), 0)).collect();
     let mut failed = Vec::new();
     let seeds = Mutex::new(options.first_seed..options.first_seed.saturating_add(options.count));
@@ -132,20 +132,20 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
     ensure(failed.is_empty(), || {
         format!("failed seeds: {failed:?}; `prove procedures --seed SEED --count 1` repeats one")
     })?;
-    ensure(options.count < ENOUGH_SEQUENCES || counts[&Verdict::BothHealthy.label()] > 0, || {
+    ensure(options.count < ENOUGH_SEQUENCES || counts[&Ending::BothHealthy.label()] > 0, || {
         "no sequence ended healthy on both systems".to_owned()
     })
 }
 
 /// Runs the sequence of `seed`, and keeps its files if it fails.
-fn sequence(programs: &Programs, seed: u64) -> Outcome<Verdict> {
+fn sequence(programs: &Programs, seed: u64) -> Outcome<Ending> {
     let scratch = Scratch::new(&format!("procedures-{seed}"))?;
     compare(programs, &plan::generate(seed), scratch.path())
         .map_err(|failure| Failure::new(format!("{failure}\nkept: {}", scratch.keep().display())))
 }
 
 /// Runs `actions` on both systems, and compares their ends.
-fn compare(programs: &Programs, actions: &[Action], dir: &Path) -> Outcome<Verdict> {
+fn compare(programs: &Programs, actions: &[Action], dir: &Path) -> Outcome<Ending> {
     let run = |system, name| Run::new(programs, system, &dir.join(name));
     let etcd = run(System::Etcd, "etcd")?.play(actions, None)?;
     // Only etcd's logs help to understand a failure, and each of its members allocates 128 MB.
@@ -162,11 +162,11 @@ fn compare(programs: &Programs, actions: &[Action], dir: &Path) -> Outcome<Verdi
 }
 
 /// Returns `None` if Oarlock falls short of etcd without a documented reason.
-fn judge(etcd: &End, ours: &End) -> Option<Verdict> {
+fn judge(etcd: &End, ours: &End) -> Option<Ending> {
     match (etcd.is_healthy(), ours.is_healthy()) {
-        (true, true) => Some(Verdict::BothHealthy),
-        (false, true) => Some(Verdict::OnlyOarlockHealthy),
-        (false, false) => Some(Verdict::NeitherHealthy),
-        (true, false) => differences::explain(etcd, ours).map(Verdict::Differs),
+        (true, true) => Some(Ending::BothHealthy),
+        (false, true) => Some(Ending::OnlyOarlockHealthy),
+        (false, false) => Some(Ending::NeitherHealthy),
+        (true, false) => differences::explain(etcd, ours).map(Ending::Differs),
     }
 }

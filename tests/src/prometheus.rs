@@ -80,7 +80,9 @@ impl AlertTest<'_> {
         const LATER: &[&str] =
             &["OarlockMembersDown", "OarlockFailedRequests", "OarlockSlowRequests"];
         let lost = [self.cluster.leader(STEP_TIMEOUT)?, self.follower()?];
-        lost.iter().for_each(|&at| self.cluster.members[at].kill());
+        for &at in &lost {
+            self.cluster.members[at].kill();
+        }
         self.expect_firing(ALERTS)?;
         lost.iter().try_for_each(|&at| self.cluster.members[at].spawn().map(drop))?;
         lost.iter().try_for_each(|&at| self.cluster.members[at].wait_healthy(STEP_TIMEOUT))?;

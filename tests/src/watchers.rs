@@ -157,7 +157,9 @@ impl Shared {
 
 impl Drop for Watchers {
     fn drop(&mut self) {
-        self.copies.iter().for_each(|shared| shared.stop.store(true, Ordering::Relaxed));
+        for shared in &self.copies {
+            shared.stop.store(true, Ordering::Relaxed);
+        }
         for thread in self.threads.drain(..) {
             let _ = thread.join(); // a panic was printed
         }

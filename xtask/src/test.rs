@@ -210,7 +210,9 @@ fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     }
     let tests = ["--no-run", "--lib", "--test=storage", "--test=core"];
     let mut programs = steps.build(NAME, cargo_test(root, &PROST).args(tests));
-    programs.iter_mut().for_each(|program| program.name += WITH_PROST);
+    for program in programs.iter_mut() {
+        program.name += WITH_PROST;
+    }
     programs
 }
 

@@ -28,7 +28,7 @@ pub fn ask_members_with(
     ask_all(members, |urls| query_with(options, urls, QUERY_MEMBERS, Bytes::new(), patience))
 }
 
-/// Asks all at the same time, each on a new thread.
+/// Asks all members at the same time, each on a new thread.
 pub fn ask_all<T: Sync>(
     members: &[T],
     ask: impl Fn(&T) -> Result<Bytes, QueryError> + Sync,

@@ -8,11 +8,11 @@ use oarlock_transport::{QueryError, Refusal};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Fitness {
-    /// It votes, and takes entries.
+    /// The member votes, and takes entries.
     Fit = 1,
-    /// It votes, and its disk is nearly full.
+    /// The member votes, and its disk is nearly full.
     Full = 2,
-    /// It neither votes nor takes entries.
+    /// The member neither votes nor takes entries.
     Quarantined = 3,
 }
 
@@ -37,7 +37,7 @@ impl Fitness {
         match answer {
             Ok(answer) => [Self::Fit, Self::Full, Self::Quarantined]
                 .into_iter()
-                .find(|it| answer[..] == [*it as u8]),
+                .find(|fitness| answer[..] == [*fitness as u8]),
             Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Some(Self::Fit),
             Err(_) => None,
         }

@@ -88,11 +88,11 @@ pub trait Listener {
 /// The members that have dialled a [`Listener`].
 #[derive(Clone, Debug, Default)]
 pub struct Diallers {
-    /// The URLs of those that expect the listener's identity, by their ids.
+    /// The URLs of the members that expect the listener's identity, by their ids.
     pub fellows: BTreeMap<u64, Vec<String>>,
     /// The summaries of their logs, from their last hellos.
     pub summaries: BTreeMap<u64, LogSummary>,
-    /// The cluster id and the member id that the last of the others has expected at this address.
+    /// The cluster id and the member id that the last dialler of any other identity has expected at this address.
     pub misdirected: Option<(u64, u64)>,
     /// The URLs of that dialler.
     pub misdirected_urls: Vec<String>,

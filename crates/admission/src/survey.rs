@@ -13,8 +13,9 @@ use crate::tcp::{TcpNetwork, TcpPort, block_on};
 
 const LOG_TARGET: &str = "oarlock_raftnode::survey";
 
-/// The query for the cluster that a founder waits to bootstrap. It is not that for the members, since a joiner would
-/// join that cluster, and a member with data would conclude that its data belongs to another cluster.
+/// The query for the cluster that a founder waits to bootstrap. The query for the members cannot serve for this, since
+/// a joiner would join the planned cluster, and a member with data would conclude that its data belongs to another
+/// cluster.
 pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -94,7 +94,7 @@ impl Users {
             Identity::User { name, revision } => {
                 let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
                 if *revision < since(user) {
-                    return Err(AuthError::OldRevision); // U2
+                    return Err(AuthError::OldRevision); // credentials end with their password (U2)
                 }
                 Some(user).filter(|user| !user.has_role(ROOT))
             }

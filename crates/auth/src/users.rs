@@ -150,7 +150,7 @@ impl Users {
                 Err(AuthError::NotEnabled)
             };
         }
-        self.rights(caller)?.check_root()?; // U1
+        self.rights(caller)?.check_root()?; // judged when it is applied (U1)
         let next = self.revision + 1;
         if self.change(change, next)? {
             self.revision = next;

@@ -101,7 +101,7 @@ impl GroupLog {
         let removed =
             slot.map(|it| it.owner.member).or_else(|| groups.tombstones.get(&group).copied());
         if let Some(member) = removed.filter(|last| member <= *last) {
-            return Err(Error::Removed { group, member }); // G6
+            return Err(Error::Removed { group, member }); // a removed member never returns (G6)
         }
         let before = Usage::of_tombstones(removed.is_some().into());
         shared.journal.stage([(Kind::Create, record.into())], Origin::Group);

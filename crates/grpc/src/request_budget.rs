@@ -247,7 +247,9 @@ mod tests {
     fn set_stalled(budget: &RequestBudget, is_stalled: bool) {
         let now = Instant::now();
         let since = if is_stalled { now - STALL_TIMEOUT } else { now + Duration::from_secs(3600) };
-        budget.0.lock().incomplete.values_mut().for_each(|it| it.since = since);
+        for request in budget.0.lock().incomplete.values_mut() {
+            request.since = since;
+        }
     }
 
     #[test]

@@ -36,7 +36,9 @@ fn main() -> Outcome {
     let key = |number: usize| {
         let mut key = vec![b'/'; key_bytes];
         let digits = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
-        key.iter_mut().rev().zip(digits.iter().rev()).for_each(|(byte, digit)| *byte = *digit);
+        for (byte, digit) in key.iter_mut().rev().zip(digits.iter().rev()) {
+            *byte = *digit;
+        }
         key
     };
     let put = |number: usize| {

@@ -31,7 +31,9 @@ fn resident() -> Outcome<u64> {
 /// Begins a watch of `key`, or of everything that begins with it.
 fn watch(stream: &mut Stream, key: String, is_prefix: bool) {
     let mut range_end = if is_prefix { key.clone().into_bytes() } else { Vec::new() };
-    range_end.iter_mut().next_back().into_iter().for_each(|last| *last += 1);
+    if let Some(last) = range_end.iter_mut().next_back() {
+        *last += 1;
+    }
     let (key, range_end) = (key.into(), range_end.into());
     let create = WatchCreateRequest { key, range_end, ..Default::default() };
     stream.receive(&RequestUnion::CreateRequest(create).into());

@@ -321,8 +321,12 @@ impl Shared {
     fn notify(&self, store: RwLockWriteGuard<'_, Store>) {
         let streams = self.0.hub.changed(&store, &self.0.pins, self.0.allowance);
         let store = RwLockWriteGuard::downgrade(store);
-        streams.iter().for_each(|stream| (stream.wake)());
-        self.0.watchers.read().iter().for_each(|watcher| watcher(&store));
+        for stream in streams.iter() {
+            (stream.wake)();
+        }
+        for watcher in self.0.watchers.read().iter() {
+            watcher(&store);
+        }
     }
 
     /// Keeps the changes from `revision` on. The caller has locked the store, so that nothing is freed before.
@@ -485,7 +489,9 @@ mod tests {
     #[test]
     fn the_hash_of_an_image_is_that_of_its_bytes() {
         let shared = Shared::new(Store::default(), 0);
-        (0..3000).for_each(|number| put(&shared, number));
+        for number in 0..3000 {
+            put(&shared, number);
+        }
         let (mut image, mut bytes) = (shared.image(0), Vec::new());
         image.write_to(&mut bytes).expect("memory");
         assert_eq!(image.hash().expect("nothing changes"), Xxh3::oneshot(&bytes));
@@ -495,7 +501,9 @@ mod tests {
     #[test]
     fn a_fingerprint_shows_one_moment_whatever_changes_meanwhile() {
         let shared = Shared::new(Store::default(), u64::MAX);
-        (0..3000).for_each(|number| put(&shared, number));
+        for number in 0..3000 {
+            put(&shared, number);
+        }
         for revision in [1, 900, 2500, 0] {
             let expected =
                 shared.with(|store| store.fingerprint(revision)).expect("it can be read");
@@ -505,7 +513,9 @@ mod tests {
                 .with_table(|table| partial.step(table, 100))
                 .expect("its allowance has no end")
             {
-                (0..20).for_each(|number| put(&shared, number));
+                for number in 0..20 {
+                    put(&shared, number);
+                }
                 if revision == 0 {
                     let revision = shared.with(Store::revision);
                     let compaction = Op::Compaction(Compaction { revision });

@@ -3,7 +3,8 @@
 use oarlock_auth::Users;
 
 use self::{
-    alarm::Alarms, changed_ranges::ChangedRanges, judge::Verdicts, lease::Leases, txn::Write,
+    alarm::Alarms, changed_ranges::ChangedRanges, judge::LeaseAccessCache, lease::Leases,
+    txn::Write,
 };
 use crate::{
     Refusal,
@@ -105,7 +106,7 @@ pub struct Store {
     pub(crate) leases: Leases,
     pub(crate) alarms: Alarms,
     pub(crate) users: Users,
-    verdicts: Verdicts,
+    lease_access: LeaseAccessCache,
     pub(crate) level: Level,
     pub(crate) revision: i64,
     /// The first revision that can be read; -1 if nothing was ever compacted, as in etcd.
@@ -133,7 +134,7 @@ impl Store {
             leases: Leases::default(),
             alarms: Alarms::default(),
             users: Users::default(),
-            verdicts: Verdicts::default(),
+            lease_access: LeaseAccessCache::default(),
             level,
             revision: 1,
             compacted: -1,

@@ -277,7 +277,9 @@ fn text<O: fmt::Debug, A: fmt::Debug>(
     if hidden > 0 {
         let _ = write!(text, "\n  {hidden} earlier ones, and");
     }
-    calls[hidden..].iter().for_each(|call| text.push_str(&line(&history[*call])));
+    for call in &calls[hidden..] {
+        text.push_str(&line(&history[*call]));
+    }
     text
 }
 

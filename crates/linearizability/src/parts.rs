@@ -24,7 +24,9 @@ pub(super) fn parts<M: SequentialModel>(
         }
     }
     if let Some(one) = of_all {
-        (0..history.len()).for_each(|at| groups.join(one, at));
+        for at in 0..history.len() {
+            groups.join(one, at);
+        }
     }
     let mut place = HashMap::new();
     let mut parts: Vec<Vec<Part>> = Vec::new();

@@ -104,7 +104,9 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             all.partition(|call| time(call).is_some());
         answers.sort_by_key(time);
         let mut rank = vec![usize::MAX; calls.len()];
-        answers.iter().enumerate().for_each(|(at, &call)| rank[call as usize] = at);
+        for (at, &call) in answers.iter().enumerate() {
+            rank[call as usize] = at;
+        }
 
         // A call and an answer at the same time have no known order, so they overlap.
         let first_after =
@@ -115,7 +117,9 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             let from = first_after(calls[call as usize].called);
             new[from].push(call);
             if !reads[call as usize] {
-                open[from..=rank[call as usize]].iter_mut().for_each(|open| open.push(call));
+                for open in &mut open[from..=rank[call as usize]] {
+                    open.push(call);
+                }
             }
         }
         let before = |answer: &u32| {

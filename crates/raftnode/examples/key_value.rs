@@ -2,8 +2,7 @@
 //! leases.
 //!
 //! Run it with `cargo run -p oarlock-raftnode --example key_value`. The state machine is a `Shared` store of
-//! `oarlock-kv`: the node changes it, and any thread reads it. For a real service, use `WalStore` and `TcpTransport`,
-//! as the README does.
+//! `oarlock-kv`: the node changes it, and any thread reads it. For a real service, use `NodeSetup`, as the README does.
 #![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;

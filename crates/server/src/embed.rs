@@ -84,7 +84,9 @@ impl MemberConfig {
         if parsed.cli.tool.is_some() || flags.plan.dry_run {
             return Err(Failure::new(Kind::Usage, "a member in a program runs no tool or dry run"));
         }
-        parsed.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        for warning in &parsed.warnings {
+            log::warn!("{warning}");
+        }
         for (flag, urls) in [
             ("listen-client-urls", &mut flags.listen_client_urls),
             ("advertise-client-urls", &mut flags.advertise_client_urls),

@@ -50,7 +50,9 @@ pub fn main() -> ExitCode {
     }
     // An ignored setting may be one that was meant to protect the data.
     let level = if log::log_enabled!(Level::Warn) { Level::Warn } else { Level::Error };
-    parsed.warnings.iter().for_each(|warning| log::log!(level, "{warning}"));
+    for warning in &parsed.warnings {
+        log::log!(level, "{warning}");
+    }
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
         None => parsed

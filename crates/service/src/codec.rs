@@ -145,7 +145,7 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
 /// A command as an entry's data, and the version that it needs. Fails unless the same command comes back, since an
 /// unreadable entry would end every member, and a changed one is not what the caller has asked for (V3).
 pub(crate) fn encode_command<S: Service>(command: &S::Command) -> Result<(Bytes, u32), CodecError> {
-    let needed = S::version(command).max(S::REMOVED_MIGRATION); // V12
+    let needed = S::version(command).max(S::REMOVED_MIGRATION); // no state skips a migration (V12)
     let header = header::<S>(PLAIN, needed);
     check_header::<S>(&header)?;
     Ok((encode_checked(header, command, MAX_COMMAND_DEPTH, usize::MAX)?.into(), needed))

@@ -266,7 +266,7 @@ impl<S: Service> StateMachine for Machine<S> {
         {
             return Err(
                 format!("the state is from before a migration, {}", go_through::<S>()).into()
-            ); // V12
+            ); // no state skips a migration (V12)
         }
         let (stored, _) = decoded.map_err(unreadable)?;
         if !self.is_dry_run {

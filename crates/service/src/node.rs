@@ -109,7 +109,7 @@ impl<S: Service> Node<S> {
     /// [`Error::Panicked`], if `apply` has left the state half changed; [`Error::Read`] in quarantine.
     pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, Error> {
         if self.handle().vitals().is_quarantined {
-            return Err(Error::Read(oarlock_raftnode::ReadError::Quarantined)); // M20
+            return Err(Error::Read(oarlock_raftnode::ReadError::Quarantined)); // it may have diverged (M20)
         }
         Ok(look(&*self.shared().state.read().map_err(|_| Error::Panicked)?))
     }

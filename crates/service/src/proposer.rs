@@ -190,5 +190,7 @@ impl<O: Send> Results<Output<O>> for Shared<O> {
 fn deliver<O>(mut state: MutexGuard<'_, State<O>>) {
     let results = std::mem::take(&mut state.queue.results);
     drop(state);
-    results.into_iter().for_each(|(resolver, result)| resolver.resolve(result));
+    for (resolver, result) in results {
+        resolver.resolve(result);
+    }
 }

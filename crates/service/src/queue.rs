@@ -119,7 +119,7 @@ impl<O> Queue<O> {
 
     fn number_or_hold(&mut self, command: Command<O>) {
         if command.version > self.version {
-            return self.held.push(command); // V2
+            return self.held.push(command); // until every member can read it (V2)
         }
         self.last_number += 1;
         let numbered = Numbered { command, client: None, undecided: 0, refusal: None, failures: 0 };

@@ -121,7 +121,9 @@ where
 
 fn initial<S: Service>() -> S {
     let mut state = S::default();
-    S::MIGRATIONS.iter().for_each(|(_, migration)| migration(&mut state));
+    for (_, migration) in S::MIGRATIONS.iter() {
+        migration(&mut state);
+    }
     state
 }
 

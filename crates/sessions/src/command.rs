@@ -194,7 +194,9 @@ fn encode(kind: u8, numbers: &[u64], data: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(PREFIX.len() + 1 + size_of_val(numbers) + data.len());
     bytes.put_slice(PREFIX);
     bytes.put_u8(kind);
-    numbers.iter().for_each(|number| bytes.put_u64_le(*number));
+    for number in numbers {
+        bytes.put_u64_le(*number);
+    }
     bytes.put_slice(data);
     bytes.into()
 }

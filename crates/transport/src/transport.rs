@@ -89,6 +89,7 @@ pub trait Transport: Send + Sync + 'static {
     /// `done` is called exactly once in every case, also when the peer is removed, the transport stops or
     /// the reader panics. If sending cannot start, it may be called on the calling thread before this returns. It must
     /// not block. If a `read` of `content` hangs, `done` may be called before `content` is dropped.
+    #[doc(alias = "msgSnapC")]
     fn send_snapshot(
         &self,
         envelope: SnapshotEnvelope,
@@ -179,9 +180,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Drops everything sent and received until [`resume`](Self::resume), as an unplugged cable would. For tests and
     /// drills. Connections stay open, and no peer is reported unreachable.
+    #[doc(alias = "pauseSending")]
     fn pause(&self);
 
     /// Ends [`pause`](Self::pause).
+    #[doc(alias = "resumeSending")]
     fn resume(&self);
 
     /// Stops: closes connections, reports the outcome of snapshots, and joins threads. May be called repeatedly, and

@@ -72,7 +72,9 @@ pub(super) fn back_up(cluster: &Cluster, dir: &Path, files: &ClientFiles) -> Out
 
 /// Kills all members, deletes their data, and starts a new cluster from `backup` at the same addresses.
 pub(super) fn restore(cluster: &mut Cluster, dir: &Path, backup: &Path) -> Outcome {
-    cluster.members.iter_mut().for_each(Member::kill);
+    for member in &mut cluster.members {
+        member.kill();
+    }
     for member in &mut cluster.members {
         fs::remove_dir_all(&member.flags.data_dir)?;
         member.flags.token = "restored".to_owned();

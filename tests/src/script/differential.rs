@@ -74,7 +74,9 @@ impl World {
                 if rng.u8(..8) == 0 {
                     self.env.net.overtake(link, rng.usize(..self.env.net.len(link)));
                 }
-                (0..rng.usize(1..=4)).for_each(|_| _ = self.deliver(link, None));
+                for _ in 0..rng.usize(1..=4) {
+                    _ = self.deliver(link, None);
+                }
                 if rng.u8(..3) == 0 {
                     self.work_on(link.1);
                 }

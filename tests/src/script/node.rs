@@ -196,7 +196,9 @@ fn on_event(node: &mut Node, trace: &mut Trace, event: Event) {
         Event::Removed => Some("is removed".into()),
         other => Some(format!("{other:?}")),
     };
-    line.into_iter().for_each(|line| trace.say(id, line));
+    if let Some(line) = line {
+        trace.say(id, line);
+    }
 }
 
 fn on_applied(node: &mut Node, env: &mut Env, entry: &Entry, action: &Action) {

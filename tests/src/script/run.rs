@@ -97,7 +97,11 @@ impl World {
                 let count = if has_count { args.optional()? } else { None };
                 for id in ids {
                     match verb {
-                        "tick" => (0..count.unwrap_or(1)).for_each(|_| self.tick(id)),
+                        "tick" => {
+                            for _ in 0..count.unwrap_or(1) {
+                                self.tick(id);
+                            }
+                        }
                         "apply" => self.apply(id, count.unwrap_or(usize::MAX)),
                         "crash" => self.crash(id, count.unwrap_or(0)),
                         "report" => {}

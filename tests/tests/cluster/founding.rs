@@ -64,7 +64,9 @@ fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped
         assert!(wiped.log_text().contains("already been bootstrapped"), "{}", wiped.log_text());
 
         // It founds a cluster of its own while the others are down, and ends when the first of them is back.
-        cluster.members.iter_mut().for_each(oarlock_tests::Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         cluster.members[2].spawn()?.wait_for_log("serving clients; they are told", SOON)?;
         cluster.members[0].spawn()?;
         assert_eq!(cluster.members[2].process()?.wait(SOON)?.code(), Some(EX_CONFIG));
@@ -128,7 +130,7 @@ fn two_of_three_founders_take_users_and_then_a_late_founder_of_an_earlier_releas
     });
 }
 
-/// M13.
+/// One decision admits a start (M13).
 #[test]
 fn a_member_that_was_tried_alone_does_not_join_as_its_own_cluster() {
     scenario("join-after-solo", |scratch| {

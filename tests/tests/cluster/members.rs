@@ -51,7 +51,7 @@ fn a_learner_catches_up_is_promoted_and_counts() {
     });
 }
 
-/// L12.
+/// No setting of a member decides the result of an entry (L12).
 #[test]
 fn learners_that_a_flag_allowed_outlive_a_restart_without_it() {
     scenario("max-learners", |scratch| {

@@ -1,7 +1,7 @@
 //! All members come back at other addresses (M8).
 
 use crate::util::{SOON, put_eventually};
-use oarlock_tests::{Cluster, Member, eventually, free_port, scenario};
+use oarlock_tests::{Cluster, eventually, free_port, scenario};
 
 /// Each of the first two members gets the old address of the next one, as containers do.
 #[test]
@@ -13,7 +13,9 @@ fn members_that_have_all_moved_are_told_how_to_find_each_other() {
         let id = |at| Ok(cluster.client(at)?.status()?.id);
         let ids = (0..3).map(id).collect::<oarlock_tests::Outcome<Vec<_>>>()?;
         let old = cluster.members[2].flags.peer_url();
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         let mut port = free_port()?;
         for member in cluster.members.iter_mut().rev() {
             port = std::mem::replace(&mut member.flags.peer_port, port);

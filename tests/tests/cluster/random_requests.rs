@@ -70,7 +70,9 @@ fn members_live_through_whatever_is_accepted_and_agree() {
             }
             if !restarted {
                 // The logs must be readable after a restart.
-                cluster.members.iter_mut().for_each(oarlock_tests::Member::kill);
+                for member in &mut cluster.members {
+                    member.kill();
+                }
                 cluster.start_all()?;
             }
         }

@@ -49,12 +49,15 @@ fn tool(args: &[&str], member: &Member) -> Outcome {
     Ok(())
 }
 
-/// M14, M19.
+/// No outsider ends a member that has a majority, and a rescue ends all that it leaves out (M14). A verdict outlasts a
+/// restart (M19).
 #[test]
 fn an_old_majority_stops_at_the_rescued_member_and_does_not_start_again() {
     scenario("old majority", |scratch| {
         let mut cluster = settled(scratch, &[])?;
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
         with_flags(a, &[FORCE]).start()?;
         a.kill();
@@ -71,7 +74,7 @@ fn an_old_majority_stops_at_the_rescued_member_and_does_not_start_again() {
     });
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn the_flag_forces_only_without_a_majority_and_after_a_start_without_it() {
     scenario("forced starts", |scratch| {
@@ -99,7 +102,7 @@ fn the_flag_forces_only_without_a_majority_and_after_a_start_without_it() {
     });
 }
 
-/// M19.
+/// A verdict outlasts a restart (M19).
 #[test]
 fn an_old_copy_serves_nothing_and_does_not_start_again() {
     scenario("old copy", |scratch| {
@@ -118,18 +121,20 @@ fn an_old_copy_serves_nothing_and_does_not_start_again() {
         let refused = client.get_serializable("own/0").expect_err("M19");
         assert!(refused.message().contains("try another member"), "{refused}");
         member.stop(SOON)?;
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         is_refused(&mut cluster.members[at], EX_CONFIG, "has lost entries")
     });
 }
 
-/// M20.
+/// A member that has diverged serves nothing (M20).
 #[test]
 fn a_member_that_is_ahead_of_a_reverted_majority_serves_nothing() {
     revert_majority("reverted majority", 0);
 }
 
-/// M20.
+/// A member that has diverged serves nothing (M20).
 #[test]
 fn a_member_of_a_later_term_does_not_end_a_reverted_majority() {
     revert_majority("reverted majority in an earlier term", 2);
@@ -144,7 +149,9 @@ fn revert_majority(name: &str, more_elections: usize) {
         cluster.members.iter().try_for_each(|member| copy(&member.flags.data_dir, &old(member)))?;
         for _ in 0..more_elections {
             cluster.start_all()?;
-            cluster.members.iter_mut().for_each(Member::kill);
+            for member in &mut cluster.members {
+                member.kill();
+            }
         }
         cluster.start_all()?;
         let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
@@ -179,7 +186,7 @@ fn revert_majority(name: &str, more_elections: usize) {
     });
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn a_late_founder_joins_once() {
     scenario("late founder", |scratch| {
@@ -199,7 +206,7 @@ fn a_late_founder_joins_once() {
     });
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn a_member_that_has_kept_only_snapshots_joins_only_under_a_new_id() {
     scenario("snapshots without a log", |scratch| {
@@ -228,7 +235,7 @@ fn a_member_that_has_kept_only_snapshots_joins_only_under_a_new_id() {
     });
 }
 
-/// M14.
+/// No outsider ends a member that has a majority, and a rescue ends all that it leaves out (M14).
 #[test]
 fn a_restored_member_waits_for_the_machines_that_follow() {
     scenario("restore by machine", |scratch| {

@@ -82,7 +82,9 @@ fn a_member_that_was_away_for_5000_writes_and_an_empty_new_one_catch_up_by_snaps
         assert!(fourth.metric("oarlock_snapshots_installed_total")? >= 1.0);
         // The received snapshot is durable: it survives a restart of all members.
         cluster.members.push(fourth);
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         cluster.start_all()?;
         assert_eq!(cluster.client(3)?.count("bulk/")?, 5000);
         Ok(())

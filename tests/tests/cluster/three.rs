@@ -130,7 +130,9 @@ fn a_majority_that_dies_at_once_and_returns_has_everything() {
         for number in 0..100 {
             put_eventually(&client, &format!("k/{number:03}"), "v", SOON)?;
         }
-        cluster.members.iter_mut().for_each(oarlock_tests::Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         cluster.start_all()?;
         for member in 0..3 {
             assert_eq!(cluster.client(member)?.count("k/")?, 100, "m{}", member + 1);

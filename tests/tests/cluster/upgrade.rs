@@ -5,7 +5,8 @@ use oarlock_tests::{
     UpgradeOptions, Version, scenario, server_binary, upgrade, upgrade_with_expired_ca,
 };
 
-/// L1, L2, L9.
+/// Levels are raised only while every member reads the next ones (L1). A peer is not sent what it cannot read (L2).
+/// Level 0 never changes (L9).
 #[test]
 fn an_upgrade_member_by_member_loses_nothing() {
     scenario("upgrade", |scratch| {

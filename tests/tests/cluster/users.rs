@@ -214,7 +214,9 @@ fn kill(
         }
         _ => {
             move_right()?;
-            cluster.members.iter_mut().for_each(Member::kill);
+            for member in &mut cluster.members {
+                member.kill();
+            }
             cluster.start_all()?;
         }
     }

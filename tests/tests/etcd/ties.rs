@@ -25,7 +25,9 @@ pub(crate) fn settle(request: &RangeRequest, response: &mut RangeResponse) {
         equals.sort_by(|a, b| a.key.cmp(&b.key));
     }
     if let Some(last) = response.kvs.last().map(by).filter(|_| response.more) {
-        response.kvs.iter_mut().filter(|kv| by(kv) == last).for_each(|kv| *kv = last.clone());
+        for kv in response.kvs.iter_mut().filter(|kv| by(kv) == last) {
+            *kv = last.clone();
+        }
     }
 }
 

@@ -29,7 +29,9 @@ pub(super) fn keep_shapes(files: &mut FileDescriptorSet) {
             file.message_type[at].field.retain(|field| field.number() <= last);
             let own = comments.iter().filter(|it| it.path.starts_with(&[MESSAGES, at as i32]));
             let mut copies: Vec<_> = own.cloned().collect();
-            copies.iter_mut().for_each(|copy| copy.path[1] = twin_at);
+            for copy in &mut copies {
+                copy.path[1] = twin_at;
+            }
             comments.extend(copies);
         }
         for (at, service) in (0..).zip(&mut file.service) {

@@ -37,13 +37,17 @@ fn lines_of_code(krate: &Crate) -> usize {
         let mut count = |line| _ = lines.insert((module.file.as_os_str(), line));
         for item in module.all_items() {
             let attributes = item.attributes.iter().filter(|attribute| attribute.doc().is_none());
-            attributes.flat_map(|attribute| attribute.lines.clone()).for_each(&mut count);
+            for line in attributes.flat_map(|attribute| attribute.lines.clone()) {
+                count(line);
+            }
             for token in &item.tokens {
                 if matches!(token.text.as_str(), "{" | "(") {
                     count(*token.lines.start());
                     count(*token.lines.end());
                 } else {
-                    token.lines.clone().for_each(&mut count);
+                    for line in token.lines.clone() {
+                        count(line);
+                    }
                 }
             }
         }

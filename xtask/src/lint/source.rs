@@ -238,7 +238,9 @@ impl Item {
                 ("pub", _) if text == "(" => {} // `pub(in crate::a)` imports nothing
                 ("::", Some(_)) if text == "{" => {
                     let (prefix, _) = found.pop().unwrap_or_default();
-                    token.content.iter().for_each(|item| item.collect_paths(&prefix, found));
+                    for item in &token.content {
+                        item.collect_paths(&prefix, found);
+                    }
                 }
                 ("::", Some((path, name))) if is_word || text == "*" => {
                     path.push(text.clone());
@@ -253,7 +255,11 @@ impl Item {
                 _ if is_word && text != "as" => {
                     found.push(([prefix, std::slice::from_ref(text)].concat(), text.clone()));
                 }
-                _ => token.content.iter().for_each(|item| item.collect_paths(&[], found)),
+                _ => {
+                    for item in &token.content {
+                        item.collect_paths(&[], found);
+                    }
+                }
             }
             previous = text;
         }

@@ -7,7 +7,7 @@ mod times;
 
 use crate::programs::{self, Program};
 use crate::sh;
-use pool::{Test, Verdict};
+use pool::{Test, TestResult};
 use progress::Progress;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -97,7 +97,9 @@ impl Steps {
     /// output of those that fail. An example counts as one test.
     pub(crate) fn run_side_by_side(&mut self, programs: &[Program]) {
         let mut tests = self.list(programs);
-        tests.iter_mut().flatten().for_each(|test| test.is_full = true);
+        for test in tests.iter_mut().flatten() {
+            test.is_full = true;
+        }
         self.run_tests(tests, programs);
     }
 
@@ -161,7 +163,9 @@ impl Steps {
         for tests in &mut tests {
             let mut full = tests.clone();
             full.retain(|test| seeded::is_listed(listed, &test.to_string()));
-            full.iter_mut().for_each(|test| test.is_full = true);
+            for test in full.iter_mut() {
+                test.is_full = true;
+            }
             tests.retain(|test| !has_run(test.program));
             tests.splice(..0, full);
         }
@@ -186,18 +190,18 @@ impl Steps {
         println!("step: {} tests, side by side", tests.len());
         let results = Progress::show(tests.len(), |progress| {
             side_by_side(&tests, |test| {
-                let (verdict, took) = test.run(built, &self.skips);
-                progress.count(matches!(verdict, Verdict::Failed(_)));
-                (verdict, took)
+                let (result, took) = test.run(built, &self.skips);
+                progress.count(matches!(result, TestResult::Failed(_)));
+                (result, took)
             })
         });
-        for (test, (verdict, took)) in tests.iter().zip(results) {
+        for (test, (result, took)) in tests.iter().zip(results) {
             let form = if test.is_full { ", all seeds" } else { "" };
             self.times.test(test.program.title(), format!("{test}{form}"), took);
-            match verdict {
-                Verdict::Passed => self.tally.passed += 1,
-                Verdict::Ignored => self.tally.ignored += 1,
-                Verdict::Failed(why) => {
+            match result {
+                TestResult::Passed => self.tally.passed += 1,
+                TestResult::Ignored => self.tally.ignored += 1,
+                TestResult::Failed(why) => {
                     self.tally.failed += 1;
                     self.broken.push(format!("{test}{form} ({why})"));
                 }
@@ -246,9 +250,13 @@ impl Steps {
         print!("{}", self.times);
         if !self.shortened.is_empty() {
             println!("the tests that tried only a few of their seeds or rounds:");
-            self.shortened.iter().for_each(|(binary, count)| println!("{count:>8}  {binary}"));
+            for (binary, count) in &self.shortened {
+                println!("{count:>8}  {binary}");
+            }
         }
-        left.iter().for_each(|line| println!("{line}"));
+        for line in left {
+            println!("{line}");
+        }
         conclude(&self.tally, &skipped(&file), &self.broken)
     }
 }

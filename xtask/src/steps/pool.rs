@@ -30,7 +30,7 @@ pub(super) struct Test<'a> {
     pub(super) variables: &'a [(&'a str, OsString)],
 }
 
-pub(super) enum Verdict {
+pub(super) enum TestResult {
     Passed,
     Ignored,
     Failed(String),
@@ -76,7 +76,7 @@ pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
 impl Test<'_> {
     /// Runs the test with the binaries among `built`, and prints its output if it fails. A test that lacks a tool notes
     /// that in the file `skips`.
-    pub(super) fn run(&self, built: &[Program], skips: &Path) -> (Verdict, Duration) {
+    pub(super) fn run(&self, built: &[Program], skips: &Path) -> (TestResult, Duration) {
         let begin = Instant::now();
         let mut command = self.program.command(built);
         command.env("OARLOCK_SKIPS", skips).env_remove(seeded::FULL);
@@ -92,26 +92,26 @@ impl Test<'_> {
             command.current_dir(dir);
         }
         command.args(self.name.iter().flat_map(|name| ["--exact", "--nocapture", name]));
-        let (verdict, output) = match sh::run_within(LIMIT, &mut command) {
-            Ok((Some(status), output)) if status.success() => (self.verdict(&output), output),
-            Ok((Some(status), output)) => (Verdict::Failed(status.to_string()), output),
-            Ok((None, output)) => (Verdict::Failed(format!("killed after {LIMIT:?}")), output),
-            Err(why) => (Verdict::Failed(why), String::new()),
+        let (result, output) = match sh::run_within(LIMIT, &mut command) {
+            Ok((Some(status), output)) if status.success() => (self.result(&output), output),
+            Ok((Some(status), output)) => (TestResult::Failed(status.to_string()), output),
+            Ok((None, output)) => (TestResult::Failed(format!("killed after {LIMIT:?}")), output),
+            Err(why) => (TestResult::Failed(why), String::new()),
         };
-        if let Verdict::Failed(why) = &verdict {
+        if let TestResult::Failed(why) = &result {
             println!("FAILED: {self} ({why})\n{output}");
         }
-        (verdict, begin.elapsed())
+        (result, begin.elapsed())
     }
 
     /// The result of a process that exited with 0, which a test binary also does if it runs no test.
-    fn verdict(&self, output: &str) -> Verdict {
+    fn result(&self, output: &str) -> TestResult {
         let mut tally = Tally::default();
         tally.add(output.lines().rfind(|line| line.contains("test result: ")).unwrap_or_default());
         match (&self.name, tally.passed, tally.ignored) {
-            (None, ..) | (_, 1, _) => Verdict::Passed,
-            (_, _, 1) => Verdict::Ignored,
-            _ => Verdict::Failed("it did not run".to_owned()),
+            (None, ..) | (_, 1, _) => TestResult::Passed,
+            (_, _, 1) => TestResult::Ignored,
+            _ => TestResult::Failed("it did not run".to_owned()),
         }
     }
 }

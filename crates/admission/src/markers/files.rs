@@ -21,7 +21,7 @@ pub struct FileError {
 }
 
 /// Names `path` in the error of an operation on it.
-pub(crate) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, FileError> {
+pub(crate) fn with_path<T>(path: &Path, result: io::Result<T>) -> Result<T, FileError> {
     result.map_err(|source| FileError { path: path.to_owned(), source })
 }
 
@@ -178,16 +178,16 @@ impl Markers {
     /// Proves that a file can be created in `dir`. A crash leaves only a name that a crash could leave anyway.
     pub(crate) fn check_writable(&self, dir: &Path) -> Result<(), FileError> {
         let probe = dir.join("owner.new");
-        at(dir, self.create(&probe, b"{}").and_then(|()| self.vfs.remove(&probe)))
+        with_path(dir, self.create(&probe, b"{}").and_then(|()| self.vfs.remove(&probe)))
     }
 
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
         let file = match self.vfs.open(path, Access::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => at(path, opened)?,
+            opened => with_path(path, opened)?,
         };
-        let mut content = vec![0; at(path, file.len())?.min(MAX_BYTES) as usize];
-        at(path, file.read_exact_at(&mut content, 0))?;
+        let mut content = vec![0; with_path(path, file.len())?.min(MAX_BYTES) as usize];
+        with_path(path, file.read_exact_at(&mut content, 0))?;
         Ok(Some(content))
     }
 
@@ -197,7 +197,7 @@ impl Markers {
     }
 
     fn write_json(&self, path: &Path, value: &impl Serialize) -> Result<(), FileError> {
-        self.write(path, &at(path, serde_json::to_vec(value).map_err(io::Error::from))?)
+        self.write(path, &with_path(path, serde_json::to_vec(value).map_err(io::Error::from))?)
     }
 
     /// Replaces a file atomically and durably. A file that has this content is not written, so that a restart needs no
@@ -205,11 +205,11 @@ impl Markers {
     fn write(&self, path: &Path, content: &[u8]) -> Result<(), FileError> {
         if !matches!(self.read(path), Ok(Some(old)) if old == content) {
             let new = path.with_extension("new");
-            at(path, self.create(&new, content))?;
-            at(path, self.vfs.rename(&new, path))?;
+            with_path(path, self.create(&new, content))?;
+            with_path(path, self.vfs.rename(&new, path))?;
         }
         // An earlier process may have died between its rename and this sync.
-        at(path, self.vfs.sync_dir(parent(path)))
+        with_path(path, self.vfs.sync_dir(parent(path)))
     }
 
     fn create(&self, path: &Path, content: &[u8]) -> io::Result<()> {
@@ -225,7 +225,7 @@ impl Markers {
     fn remove(&self, path: &Path) -> Result<(), FileError> {
         match self.vfs.remove(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => at(path, removed.and_then(|()| self.vfs.sync_dir(parent(path)))),
+            removed => with_path(path, removed.and_then(|()| self.vfs.sync_dir(parent(path)))),
         }
     }
 }

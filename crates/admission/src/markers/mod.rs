@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "wal")]
 mod files;
 #[cfg(feature = "wal")]
-pub(crate) use files::{Confirmation, Owner, at, exists};
+pub(crate) use files::{Confirmation, Owner, exists, with_path};
 #[cfg(feature = "wal")]
 pub use files::{FileError, Markers};
 

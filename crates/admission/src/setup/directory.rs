@@ -12,7 +12,7 @@ use oarlock_membership::Cluster;
 use oarlock_wal::{Vfs, snapshot};
 
 use super::{LOG_TARGET, SetupError};
-use crate::markers::{self, FileError, Markers, at, exists};
+use crate::markers::{self, FileError, Markers, exists, with_path};
 
 /// The directory, within each [`DataDir`], that gets the data of a replaced member. Nothing here ever deletes it.
 pub const SET_ASIDE: &str = "set-aside";
@@ -136,10 +136,10 @@ impl Disk {
     pub(super) fn check_writable(&self) -> Result<(), FileError> {
         let markers = self.markers();
         for root in self.roots() {
-            at(&root.path, self.vfs.create_dir_all(&root.path))?;
+            with_path(&root.path, self.vfs.create_dir_all(&root.path))?;
             markers.check_writable(&root.path)?;
             // rename(2) needs the right to write to a directory that gets another parent.
-            for name in at(&root.path, self.vfs.list(&root.path))? {
+            for name in with_path(&root.path, self.vfs.list(&root.path))? {
                 let path = root.path.join(&name);
                 if (root.is_data)(&name) && self.may_be_directory(&path) {
                     markers.check_writable(&path)?;
@@ -157,7 +157,7 @@ impl Disk {
     /// Moves the data of a replaced member to [`SET_ASIDE`], and ends the repair. It can be repeated after a crash.
     pub(super) fn set_aside(&self) -> Result<(), FileError> {
         for root in self.roots() {
-            at(&root.path, root.set_aside(&*self.vfs))?;
+            with_path(&root.path, root.set_aside(&*self.vfs))?;
         }
         self.markers().end_repair()?;
         log::warn!(
@@ -187,8 +187,8 @@ impl Disk {
                 free => break free,
             }
         };
-        at(&snapshots, self.vfs.rename(&snapshots, &aside))?;
-        at(&self.dir, self.vfs.sync_dir(&self.dir))?;
+        with_path(&snapshots, self.vfs.rename(&snapshots, &aside))?;
+        with_path(&self.dir, self.vfs.sync_dir(&self.dir))?;
         log::warn!(
             target: LOG_TARGET,
             "the snapshots of an earlier member are not used, and were moved to {}: delete them only once the cluster \

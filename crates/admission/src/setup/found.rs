@@ -122,7 +122,7 @@ impl StartingMember<'_> {
     }
 }
 
-/// The answers, if every peer plans or runs the `planned` cluster. A silent one may be the only one with data.
+/// The answers, if every peer plans or runs the `planned` cluster. A silent peer may be the only one with data.
 fn all_fellows(answers: &[Result<Answer, QueryError>], planned: &Cluster) -> Option<Vec<Answer>> {
     let fellow = |answer: &Result<Answer, QueryError>| match answer {
         Ok(answer @ (Answer::Member(theirs) | Answer::Planned(theirs))) => {

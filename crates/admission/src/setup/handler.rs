@@ -15,14 +15,14 @@ use oarlock_wire::levels::LEARNER_LIMITS;
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
 use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
 use super::peers::{Asker, QUERY_APPLICATION, as_cluster, as_json, json};
-use super::repair::{Committed, QUERY_HOLDS};
+use super::repair::{EntryId, QUERY_HOLDS};
 use super::{Application, Intent, LOG_TARGET};
 use crate::network::{BoxFuture, Network};
 use crate::survey::QUERY_PLAN;
 
 /// The node through which a [`JoinHandler`] admits members. An error is a reason for the joiner to ask again.
 #[expect(clippy::missing_errors_doc, reason = "the trait's documentation covers all methods")]
-pub trait Sponsor {
+pub trait AdmittingNode {
     /// The node's status.
     fn status(&self) -> Result<Status, String>;
     /// The ids of the members to which it is connected.
@@ -69,7 +69,7 @@ impl fmt::Debug for JoinRules {
 
 /// Answers joiners and survivors, on the transport's threads.
 pub struct JoinHandler {
-    /// Which joiners it admits.
+    /// Which joiners this member admits.
     pub rules: JoinRules,
     application: Option<Application>,
     answer_timeout: Duration,
@@ -110,7 +110,7 @@ impl JoinHandler {
     /// The answer of `node` to a query; `None` if it is of another kind, or has no answer here.
     pub async fn answer(
         &self,
-        node: &dyn Sponsor,
+        node: &dyn AdmittingNode,
         network: &dyn Network,
         kind: &str,
         payload: &[u8],
@@ -126,7 +126,7 @@ impl JoinHandler {
                 Some(json(&call.remembers(serde_json::from_slice(payload).ok()?).await))
             }
             QUERY_HOLDS => {
-                let entry: Committed = serde_json::from_slice(payload).ok()?;
+                let entry: EntryId = serde_json::from_slice(payload).ok()?;
                 node.read_index(call.step_timeout()).await.ok()?;
                 Some(json(&entry.is_in(&*self.log)?))
             }
@@ -165,7 +165,7 @@ impl Drop for ReplacementPermit<'_> {
 /// The work for one query.
 struct Call<'a> {
     handler: &'a JoinHandler,
-    node: &'a dyn Sponsor,
+    node: &'a dyn AdmittingNode,
     asker: Asker<'a>,
 }
 
@@ -207,8 +207,9 @@ impl Call<'_> {
 
     async fn admit(&self, request: &JoinRequest) -> Result<JoinAnswer, String> {
         let node = self.node;
-        // A refusal must not rest on an outdated list. A listed member needs no leader: that may take its vote.
-        // But in the middle of a replay, the list may have a member that has run or been removed since.
+        // A refusal must not rest on an outdated list. A listed member is admitted without a leader, because an
+        // election may need its vote. But in the middle of a replay, the list may have a member that has run or been
+        // removed since.
         let status = node.status()?;
         let mut cluster = node.cluster()?;
         let mut has_run = self.has_run(&request.url, status.leader).await?;
@@ -220,10 +221,10 @@ impl Call<'_> {
         let needed = node.status()?.levels.in_log;
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
         let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
-        let is_listed = urls.iter().all(|url| listed.iter().any(|it| same_url(it, url)));
+        let is_listed = urls.iter().all(|url| listed.iter().any(|listed| same_url(listed, url)));
         let may_replace = *replaces && request.replace && (is_listed || *is_open && *has_tls);
         match has_run {
-            None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // M10
+            None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // only invited URLs join (M10)
             Some(true) if !may_replace => Ok(JoinAnswer::Started),
             _ if !Levels::new(request.reads.0, request.reads.1).covers(needed) => {
                 Ok(JoinAnswer::Needs(needed.library, needed.machine))
@@ -266,7 +267,8 @@ impl Call<'_> {
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
         let removal = Change::Remove(old);
         let changed = match is_voter {
-            true => self.change(ChangeRequest::new(removal).expecting(cluster)).await?, // M5
+            // The removal fails if the members have changed since (M5).
+            true => self.change(ChangeRequest::new(removal).expecting(cluster)).await?,
             false => {
                 // In one change, because after the removal alone, a repeated request would add a voter.
                 let both = vec![removal, Change::AddLearner(self.new_member(urls, &rest))];
@@ -291,7 +293,8 @@ pub struct Replacement {
 
 impl Replacement {
     /// Decides whether the member at `url` may be replaced now. `is_waiting` says whether a process without a
-    /// member answers there, and `runs` whether a member is connected. `limit` is that of learners.
+    /// member answers there, and `runs` whether a member is connected. `limit` is the most learners that the cluster
+    /// may have.
     ///
     /// # Errors
     /// Why the joiner has to wait.
@@ -307,7 +310,8 @@ impl Replacement {
             return Err(format!("the earlier member at {url} runs, or the URL does not lead here"));
         }
         // A learner does not wait, or two that are lost would wait for each other.
-        if let Some(joiner) = cluster.learners().find(|it| cluster.awaits_promotion(it.id))
+        if let Some(joiner) =
+            cluster.learners().find(|learner| cluster.awaits_promotion(learner.id))
             && old.is_voter()
         {
             let urls = joiner.peer_urls.join(", ");

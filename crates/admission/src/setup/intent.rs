@@ -74,7 +74,7 @@ pub enum Goal {
 /// The options of a rescue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rescue {
-    /// Those of the forced standalone restart.
+    /// The options of the forced standalone restart.
     pub options: Standalone,
     /// The applied index of a state machine that keeps its own data.
     pub applied: Option<u64>,

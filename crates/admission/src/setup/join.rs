@@ -195,16 +195,23 @@ impl StartingMember<'_> {
         if has_run(cluster, id) {
             return Ok(None);
         }
-        let others = cluster.members().filter(|it| it.id != id).flat_map(|it| it.peer_urls.clone());
+        let others = cluster
+            .members()
+            .filter(|member| member.id != id)
+            .flat_map(|member| member.peer_urls.clone());
         let others: Vec<_> = others.filter(|url| !self.intent.is_own(url)).collect();
-        let replies = self.asker.patient().ask_each(&others, QUERY_ACKNOWLEDGED, json(&id)).await;
+        let replies = self
+            .asker
+            .with_majority_timeout()
+            .ask_each(&others, QUERY_ACKNOWLEDGED, json(&id))
+            .await;
         let answer = others
             .iter()
             .zip(replies)
             .find_map(|(url, reply)| Some((url, as_json::<bool>(reply).ok()??)));
         let Some((leader, has_acknowledged)) = answer else {
             let reason = "no leader of this release confirms that this member has never run";
-            return Err(later(&others.join(", "), &reason));
+            return Err(not_admitted(&others.join(", "), &reason));
         };
         let known = self.members_of(leader).await?;
         let is_unused =
@@ -216,9 +223,9 @@ impl StartingMember<'_> {
         let other_urls = self.intent.urls.iter().skip(1).cloned().collect();
         let reads = (self.intent.reads.library, self.intent.reads.machine);
         let request = json(&JoinRequest { url: self.intent.url(), other_urls, reads, replace });
-        match self.asker.patient().ask(member, QUERY_JOIN, request).await {
+        match self.asker.with_majority_timeout().ask(member, QUERY_JOIN, request).await {
             Ok(Some(answer)) => {
-                serde_json::from_slice(&answer).map_err(|error| later(member, &error))
+                serde_json::from_slice(&answer).map_err(|error| not_admitted(member, &error))
             }
             // A member that was started by a `NodeBuilder` only lists the members.
             Ok(None) => Ok(JoinAnswer::Listed),
@@ -238,14 +245,14 @@ impl StartingMember<'_> {
                     reads: self.intent.reads,
                 });
             }
-            JoinAnswer::Later(reason) => return Err(later(member, &reason)),
+            JoinAnswer::Later(reason) => return Err(not_admitted(member, &reason)),
         }
         let cluster = self.members_of(member).await?;
         match cluster.member_by_peer_url(&url) {
             None => Err(SetupError::NotInvited { url }),
-            Some(own) if own.is_started() => Err(SetupError::InUse { url }), // M1
+            Some(own) if own.is_started() => Err(SetupError::InUse { url }), // one member, one directory (M1)
             Some(own) if cluster.birth(own.id).is_some() => {
-                Err(later(member, &"it has not applied its log yet"))
+                Err(not_admitted(member, &"it has not applied its log yet"))
             }
             Some(own) => Ok(Boot::Join { id: own.id, cluster }),
         }
@@ -261,7 +268,7 @@ fn members_in(reply: Reply, member: &str) -> Result<Cluster, SetupError> {
     let no_node = || QueryError::Refused { url: member.to_owned(), refusal: Refusal::NoAnswer };
     let listed = reply.and_then(|listed| listed.ok_or_else(no_node));
     Cluster::decode(&listed.map_err(SetupError::Unreachable)?)
-        .map_err(|error| later(member, &error))
+        .map_err(|error| not_admitted(member, &error))
 }
 
 /// Whether another round cannot change this refusal.
@@ -275,7 +282,7 @@ const fn is_final(error: &SetupError) -> bool {
     )
 }
 
-pub(super) fn later(member: &str, reason: &dyn Display) -> SetupError {
+pub(super) fn not_admitted(member: &str, reason: &dyn Display) -> SetupError {
     SetupError::NotAdmitted { url: member.to_owned(), reason: reason.to_string() }
 }
 

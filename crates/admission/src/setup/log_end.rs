@@ -8,7 +8,7 @@ use oarlock_logstore::LogReader;
 use serde::{Deserialize, Serialize};
 
 use super::peers::json;
-use super::repair::Committed;
+use super::repair::EntryId;
 use crate::network::Responder;
 
 /// Asks for a [`LogEnd`]. The payload is an [`AskerLog`]; earlier releases send none.
@@ -19,9 +19,9 @@ pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
 pub(super) struct AskerLog {
     /// The last committed entry.
     #[serde(flatten)]
-    pub(super) committed: Committed,
+    pub(super) committed: EntryId,
     /// The first proposal after it.
-    pub(super) proposal: Option<Committed>,
+    pub(super) proposal: Option<EntryId>,
 }
 
 /// Where a member's log ends. Earlier releases send only the first five fields.
@@ -33,13 +33,13 @@ pub(super) struct LogEnd {
     index: u64,
     /// Whether the member waits to be rescued itself.
     pub(super) rescues: bool,
-    /// Its last committed entry.
+    /// The member's last committed entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) committed: Option<Committed>,
-    /// Its first proposal after that entry.
+    pub(super) committed: Option<EntryId>,
+    /// The member's first proposal after that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) proposal: Option<Committed>,
-    /// Whether it has another entry in the place of one that the asker may have acknowledged.
+    pub(super) proposal: Option<EntryId>,
+    /// Whether the member has another entry in the place of one that the asker may have acknowledged.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) contradicts: bool,
     /// Whether its log lacks the asker's last committed entry.
@@ -48,10 +48,10 @@ pub(super) struct LogEnd {
     /// The id of its data directory, if it runs a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) birth: Option<u64>,
-    /// Whether it knows later entries to be committed, and has yet to apply them.
+    /// Whether the member knows later entries to be committed, and has yet to apply them.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) replays: bool,
-    /// Why it takes no part in its cluster.
+    /// Why the member takes no part in its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) out: Option<Exclusion>,
 }
@@ -60,15 +60,16 @@ pub(super) struct LogEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Exclusion {
-    /// Its log is only too short, or its cluster has been rescued without it, so it can be compared with the others.
+    /// The member's log is only too short, or its cluster has been rescued without it, so it can be compared with the
+    /// others.
     Behind,
-    /// It has committed entries that a leader has replaced.
+    /// The member has committed entries that a leader has replaced.
     #[serde(other)]
     Diverged,
 }
 
 impl Exclusion {
-    /// For a member in quarantine. Only one that has lost entries can be there without a verdict.
+    /// The exclusion of a member in quarantine. Only a member that has lost entries can be there without a verdict.
     pub(super) const fn of(verdict: Option<Verdict>) -> Self {
         match verdict {
             Some(Verdict::Diverged { .. }) => Self::Diverged,
@@ -92,8 +93,8 @@ impl LogEnd {
         log: &dyn LogReader,
         commit: u64,
     ) -> Self {
-        let committed = Committed::at(log, commit);
-        let proposal = Committed::proposal_after(log, commit);
+        let committed = EntryId::at(log, commit);
+        let proposal = EntryId::proposal_after(log, commit);
         Self { cluster, member, term, index, committed, proposal, ..Self::default() }
     }
 
@@ -109,7 +110,7 @@ impl LogEnd {
         let Ok(theirs) = serde_json::from_slice::<AskerLog>(payload) else { return self };
         let lacks = theirs.committed.is_in(log) == Some(false);
         let contradicts = theirs.committed.contradicts(log, commit)
-            || theirs.proposal.is_some_and(|proposal| proposal.has_twin_in(log));
+            || theirs.proposal.is_some_and(|proposal| proposal.has_other_data_in(log));
         Self { contradicts, lacks, ..self }
     }
 
@@ -119,7 +120,7 @@ impl LogEnd {
             && self.committed.is_some()
     }
 
-    /// Of two equal logs that are both to be rescued, that of the lower id is.
+    /// Whether this log is to be rescued instead of `own`. If both are equal and wait for a rescue, the lower id wins.
     pub(super) fn goes_before(&self, own: &Self) -> bool {
         let wins_tie = self.rescues && self.member < own.member;
         (self.term, self.index, wins_tie) > (own.term, own.index, false)
@@ -133,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// M18.
+    /// A rescue by the start call takes no member from a cluster that can go on (M18).
     #[test]
     fn a_term_that_was_led_twice_shows_beyond_the_stored_commit_index() {
         let log = |term, byte| {
@@ -146,8 +147,8 @@ mod tests {
             log
         };
         let own = log(2, b'a');
-        let committed = Committed::at(&own, 1).expect("readable");
-        let question = json(&AskerLog { committed, proposal: Committed::proposal_after(&own, 1) });
+        let committed = EntryId::at(&own, 1).expect("readable");
+        let question = json(&AskerLog { committed, proposal: EntryId::proposal_after(&own, 1) });
         let contradicts = |log: &MemStore| LogEnd::default().answer(&question, log, 2).contradicts;
         assert!(contradicts(&log(2, b'b')));
         assert!(!contradicts(&own));
@@ -167,7 +168,7 @@ mod tests {
         }
     }
 
-    /// M18.
+    /// A rescue by the start call takes no member from a cluster that can go on (M18).
     #[test]
     fn a_later_term_goes_before_a_longer_log() {
         let end = |term, index| LogEnd { cluster: 1, member: 2, term, index, ..LogEnd::default() };

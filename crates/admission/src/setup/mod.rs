@@ -33,7 +33,7 @@ mod rescue;
 mod rounds;
 
 mod handler;
-pub use handler::{JoinHandler, JoinRules, Replacement, Sponsor};
+pub use handler::{AdmittingNode, JoinHandler, JoinRules, Replacement};
 
 mod replay;
 pub use replay::NoState;

@@ -39,7 +39,7 @@ pub(super) struct Asker<'a> {
 
 impl Asker<'_> {
     /// An asker for queries whose answers need a majority.
-    pub(super) fn patient(self) -> Self {
+    pub(super) fn with_majority_timeout(self) -> Self {
         Self { timeout: 2 * self.timeout, ..self }
     }
 

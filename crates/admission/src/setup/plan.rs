@@ -59,7 +59,7 @@ pub(super) enum Question {
     NeedsRescue,
     /// Is this the directory of the member at this URL, and does the cluster have its entries (M22)?
     ConfirmOwner,
-    /// Will a member replace that one by a new member (M16)?
+    /// Will a member replace the directory's owner by a new member (M16)?
     Replace,
 }
 
@@ -209,7 +209,7 @@ fn restart_as_standalone_node(
         return Step::CheckLocally;
     }
     // The marker precedes any refusal, because a supervisor repeats the start until the others happen to be silent.
-    // With the other guard it would cancel a rescue that is interrupted, so there the refusal itself sets it.
+    // With `RescueGuard::Ignore` the marker would cancel a rescue that is interrupted, so only a refusal sets it.
     if guard == RescueGuard::AwaitMajority && progress.marked.is_none() {
         return Step::Mark(Marker::RescueOrdered);
     }

@@ -5,7 +5,7 @@ use oarlock_logstore::{LogReader, LogStore, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
-use super::join::later;
+use super::join::not_admitted;
 use super::log_end::{Exclusion, LogEnd};
 use super::peers::{StartingMember, as_json, json};
 use super::rounds::{DEFAULT_TIMEOUT, Rounds};
@@ -13,7 +13,7 @@ use super::{DataFault, Disk, LOG_TARGET, SetupError};
 use crate::markers::{Confirmation, Owner};
 use crate::network::Responder;
 
-/// Asks whether the cluster has a [`Committed`] entry. A member answers after a read index.
+/// Asks whether the cluster has the entry with an [`EntryId`]. A member answers after a read index.
 pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
 
 /// Why a member is not repaired if the cluster lacks that entry.
@@ -22,23 +22,25 @@ pub(super) const HAS_ONLY_COPY: &str = "it has committed entries that the others
 /// How many entries of elections are skipped in the search for a proposal.
 const MAX_EMPTY_ENTRIES: usize = 16;
 
-/// A committed entry. After the revert of a majority, another one may have its index and its term.
+/// Identifies an entry. After the revert of a majority, another one may have its index and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Committed {
+pub(super) struct EntryId {
     pub(super) index: u64,
     term: u64,
     /// The CRC-32 of its data; `None` if the log has been compacted.
     crc: Option<u32>,
 }
 
-impl Committed {
+impl EntryId {
     pub(super) fn at(log: &dyn LogReader, index: u64) -> Option<Self> {
-        let entry =
-            log.entries(index, index.checked_add(1)?, u64::MAX).ok().and_then(|mut it| it.pop());
+        let entry = log
+            .entries(index, index.checked_add(1)?, u64::MAX)
+            .ok()
+            .and_then(|mut entries| entries.pop());
         Some(Self {
             index,
             term: log.term(index).ok()?,
-            crc: entry.map(|it| crc32fast::hash(&it.data)),
+            crc: entry.map(|entry| crc32fast::hash(&entry.data)),
         })
     }
 
@@ -46,7 +48,7 @@ impl Committed {
     pub(super) fn proposal_after(log: &dyn LogReader, commit: u64) -> Option<Self> {
         let tail = (commit..=log.last_index()).skip(1).take(MAX_EMPTY_ENTRIES);
         tail.filter_map(|index| Self::at(log, index))
-            .find(|it| it.crc != Some(crc32fast::hash(&[])))
+            .find(|entry| entry.crc != Some(crc32fast::hash(&[])))
     }
 
     /// Whether a `log` that is committed up to `commit` has another entry in this one's place.
@@ -56,7 +58,7 @@ impl Committed {
 
     /// Whether `log` has other data at this index and term, which shows that the term was led twice. Founders
     /// write the entries of term 1 themselves, so those may differ.
-    pub(super) fn has_twin_in(self, log: &dyn LogReader) -> bool {
+    pub(super) fn has_other_data_in(self, log: &dyn LogReader) -> bool {
         let own = Self::at(log, self.index).filter(|own| own.term == self.term && own.term > 1);
         own.and_then(|own| own.crc.zip(self.crc)).is_some_and(|(own, theirs)| own != theirs)
     }
@@ -85,7 +87,7 @@ pub(super) struct Claim {
     /// The confirmation after which the member has asked for its own removal.
     confirmed: Option<Confirmation>,
     /// The last committed entry, if the log can be read.
-    committed: Option<Committed>,
+    committed: Option<EntryId>,
     /// The history id and the member's peer URLs, if the data is intact.
     intact: Option<(History, Vec<String>)>,
     /// Tells survivors where an intact log ends. If the majority is lost, it may be the one to rescue (M18).
@@ -102,7 +104,7 @@ pub(super) struct Confirmed {
 
 /// Whether a peer's report confirms a [`Claim`].
 #[derive(Debug, PartialEq)]
-enum Fit {
+enum ClaimMatch {
     Yes,
     /// The peer may still replay its log.
     NotYet,
@@ -121,7 +123,7 @@ impl StartingMember<'_> {
                 );
                 self.deadline(DEFAULT_TIMEOUT)
             }
-            // Most removals are meant, and their members have to end soon.
+            // Most removals are intended, and their members have to end soon.
             DataFault::Removed => self.short_deadline(),
         };
         let confirm = async |url: &str, theirs: &Cluster| self.confirm(claim, url, theirs).await;
@@ -159,24 +161,28 @@ impl StartingMember<'_> {
         theirs: &Cluster,
     ) -> Result<Confirmed, SetupError> {
         let check = |theirs: &Cluster| match claim.fit(theirs, &self.intent.url()) {
-            Fit::Yes => Ok(Confirmed {
+            ClaimMatch::Yes => Ok(Confirmed {
                 by: Confirmation {
                     cluster: theirs.id(),
                     epoch: theirs.epoch(),
-                    history: theirs.history().map(|it| it.id),
+                    history: theirs.history().map(|history| history.id),
                 },
                 has_successor: claim.confirmed.is_none() && theirs.is_removed(claim.owner.member),
             }),
-            Fit::NotYet => Err(later(url, &"it does not know this data directory yet")),
-            Fit::No => Err(SetupError::InUse { url: self.intent.url() }),
+            ClaimMatch::NotYet => {
+                Err(not_admitted(url, &"it does not know this data directory yet"))
+            }
+            ClaimMatch::No => Err(SetupError::InUse { url: self.intent.url() }),
         };
         let confirmation = check(theirs)?;
         let Some(committed) = claim.committed else { return Ok(confirmation) };
-        match as_json(self.asker.patient().ask(url, QUERY_HOLDS, json(&committed)).await) {
+        match as_json(
+            self.asker.with_majority_timeout().ask(url, QUERY_HOLDS, json(&committed)).await,
+        ) {
             // The member has made a read index for its answer, so its list is current now.
             Ok(Some(true)) => check(&self.members_of(url).await?),
             Ok(Some(false)) => Err(refusal(&claim.damage, HAS_ONLY_COPY)),
-            _ => Err(later(url, &"no majority confirms that it has this member's entries")),
+            _ => Err(not_admitted(url, &"no majority confirms that it has this member's entries")),
         }
     }
 }
@@ -191,7 +197,7 @@ impl Claim {
         };
         let log = disk.log.clone().open_read_only().ok();
         let committed =
-            |log: &WalView| Committed::at(&*log.reader(), log.state().ok()?.hard_state.commit);
+            |log: &WalView| EntryId::at(&*log.reader(), log.state().ok()?.hard_state.commit);
         let intact = |log: &WalView| {
             let recovered = inspect(log, &*log.snapshots()).ok()?;
             Some((recovered.history().history?, recovered.identity().urls))
@@ -215,30 +221,30 @@ impl Claim {
 
     /// Whether a peer's report shows that this is the directory of the member at `url`, or was so at the confirmation,
     /// or is that of its predecessor.
-    fn fit(&self, theirs: &Cluster, url: &str) -> Fit {
+    fn fit(&self, theirs: &Cluster, url: &str) -> ClaimMatch {
         let owner = self.owner;
-        let yes_if = |fits| if fits { Fit::Yes } else { Fit::No };
+        let yes_if = |fits| if fits { ClaimMatch::Yes } else { ClaimMatch::No };
         let listed = theirs.member_by_peer_url(url).filter(|listed| listed.id == owner.member);
         match (self.confirmed, listed, theirs.birth(owner.member)) {
-            _ if theirs.id() != owner.cluster => Fit::No,
+            _ if theirs.id() != owner.cluster => ClaimMatch::No,
             // The peer replays its log, or is one of those that the rescue has left out.
-            _ if theirs.epoch() < owner.rescues => Fit::NotYet,
+            _ if theirs.epoch() < owner.rescues => ClaimMatch::NotYet,
             (None, ..) if theirs.is_removed(owner.member) => {
                 yes_if(self.has_successor(theirs, url))
             }
             // The peer has yet to apply the removal, which a repair must not undo.
-            (None, ..) if self.fault == DataFault::Removed => Fit::NotYet,
+            (None, ..) if self.fault == DataFault::Removed => ClaimMatch::NotYet,
             (_, Some(_), Some(birth)) => yes_if(birth == owner.birth),
-            (Some(then), ..) if theirs.epoch() > then.epoch => Fit::No,
+            (Some(then), ..) if theirs.epoch() > then.epoch => ClaimMatch::No,
             // A peer that has never heard of the owner may run on a copy from before its addition.
-            (Some(_), None, _) if !theirs.is_removed(owner.member) => Fit::NotYet,
+            (Some(_), None, _) if !theirs.is_removed(owner.member) => ClaimMatch::NotYet,
             (Some(then), ..) if theirs.epoch() == then.epoch => {
                 yes_if(then.history.zip(theirs.history()).is_none_or(|(was, is)| was == is.id))
             }
             // A learner that was still catching up has published nothing.
-            (None, Some(listed), None) if listed.is_learner => Fit::Yes,
-            (None, None, Some(_)) if theirs.member(owner.member).is_some() => Fit::No,
-            _ => Fit::NotYet,
+            (None, Some(listed), None) if listed.is_learner => ClaimMatch::Yes,
+            (None, None, Some(_)) if theirs.member(owner.member).is_some() => ClaimMatch::No,
+            _ => ClaimMatch::NotYet,
         }
     }
 
@@ -255,7 +261,7 @@ impl Claim {
                 .is_some_and(|listed| has_run(theirs, listed.id) || theirs.awaits_promotion(listed.id))
     }
 
-    /// Words the refusal by all members as that of a repair.
+    /// Turns a refusal by all members into the error of a refused repair.
     fn explain(&self, error: SetupError) -> SetupError {
         let reason = "it was removed or left out of a rescue, the data is another member's, or the others \
                       replace nobody";
@@ -292,7 +298,7 @@ mod tests {
         }
     }
 
-    /// M22.
+    /// A repair sets aside only what a majority has replaced (M22).
     #[test]
     fn only_the_directory_of_the_present_member_at_the_url_is_repaired() {
         let founders = [("a", [URL]), ("b", ["http://b:1"])];
@@ -303,30 +309,42 @@ mod tests {
         removed.apply(&Change::Remove(a)).expect("a member");
         let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0, history: Some(5) });
-        assert_eq!(claim(own).fit(&known, URL), Fit::Yes);
+        assert_eq!(claim(own).fit(&known, URL), ClaimMatch::Yes);
         let interrupted = Claim { confirmed, ..claim(own) };
-        assert_eq!(interrupted.fit(&removed, URL), Fit::Yes, "its own request has removed it");
+        assert_eq!(
+            interrupted.fit(&removed, URL),
+            ClaimMatch::Yes,
+            "its own request has removed it"
+        );
         let unknown = Claim { confirmed, ..claim(Owner { member: 9, ..own }) };
-        assert_eq!(unknown.fit(&removed, URL), Fit::NotYet, "M22: no removal is committed");
+        assert_eq!(unknown.fit(&removed, URL), ClaimMatch::NotYet, "M22: no removal is committed");
         let with_history = |id| removed.clone().with_history(Some(History::new(id, 9)));
-        assert_eq!(interrupted.fit(&with_history(5), URL), Fit::Yes);
-        assert_eq!(interrupted.fit(&with_history(6), URL), Fit::No, "M22: another history");
-        assert_eq!(claim(own).fit(&cluster, URL), Fit::NotYet);
+        assert_eq!(interrupted.fit(&with_history(5), URL), ClaimMatch::Yes);
+        assert_eq!(interrupted.fit(&with_history(6), URL), ClaimMatch::No, "M22: another history");
+        assert_eq!(claim(own).fit(&cluster, URL), ClaimMatch::NotYet);
         let rescued = claim(Owner { rescues: 1, ..own });
-        assert_eq!(rescued.fit(&known, URL), Fit::NotYet, "M22: its old majority replaces it");
+        assert_eq!(
+            rescued.fit(&known, URL),
+            ClaimMatch::NotYet,
+            "M22: its old majority replaces it"
+        );
         let left = Claim { fault: DataFault::Removed, ..claim(own) };
-        assert_eq!(left.fit(&known, URL), Fit::NotYet, "M22: a peer that lags undoes a removal");
+        assert_eq!(
+            left.fit(&known, URL),
+            ClaimMatch::NotYet,
+            "M22: a peer that lags undoes a removal"
+        );
         for (owner, theirs, what) in [
             (own, &removed, "removed, or left out"),
             (Owner { birth: 9, ..own }, &known, "another history"),
             (Owner { member: b, birth: 8, ..own }, &known, "another member"),
             (Owner { cluster: 1, ..own }, &known, "another cluster"),
         ] {
-            assert_eq!(claim(owner).fit(theirs, URL), Fit::No, "M22: {what}");
+            assert_eq!(claim(owner).fit(theirs, URL), ClaimMatch::No, "M22: {what}");
         }
     }
 
-    /// M22.
+    /// A repair sets aside only what a majority has replaced (M22).
     #[test]
     fn an_entry_of_a_reverted_cluster_is_told_from_the_one_in_its_place() {
         let mut log = MemStore::new();
@@ -338,13 +356,13 @@ mod tests {
         };
         log.append(&LogBatch { entries: &[entry(1), entry(2)], ..LogBatch::default() })
             .expect("written");
-        let own = Committed::at(&log, 2).expect("readable");
+        let own = EntryId::at(&log, 2).expect("readable");
         assert_eq!(json(&own), r#"{"index":2,"term":2,"crc":1007455905}"#);
         assert_eq!(own.is_in(&log), Some(true));
         for other in [
-            Committed { index: 3, ..own },
-            Committed { term: 1, ..own },
-            Committed { crc: Some(0), ..own },
+            EntryId { index: 3, ..own },
+            EntryId { term: 1, ..own },
+            EntryId { crc: Some(0), ..own },
         ] {
             assert_eq!(other.is_in(&log), Some(false), "M22: {other:?}");
         }

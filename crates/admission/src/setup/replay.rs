@@ -87,7 +87,7 @@ fn outgoing_voters(
 pub struct NoState {
     /// The members before the first entry.
     first: Option<Cluster>,
-    /// All that have been voters since.
+    /// All members that have been voters since.
     voters: BTreeMap<u64, Member>,
 }
 
@@ -111,7 +111,7 @@ impl StateMachine for NoState {
         Ok(())
     }
 
-    /// So no snapshot is opened, which has no content if the application keeps its own data.
+    /// Keeps the replay from opening a snapshot, which has no content if the application keeps its own data.
     fn applied_index(&self) -> u64 {
         u64::MAX
     }

@@ -31,15 +31,15 @@ struct Survivors {
     /// The URLs at which a process runs that the last round could not ask, with the reasons.
     unasked: BTreeMap<String, String>,
     fellows: BTreeMap<String, Option<LogEnd>>,
-    /// The applied members of those that run a node.
+    /// The applied members of the peers that run a node.
     lists: BTreeMap<String, Cluster>,
-    /// One that has been rescued since this member stopped.
+    /// A peer that has been rescued since this member stopped.
     rescued: Option<String>,
-    /// Those of another history, with this member's cluster id or with the id of one of its peers.
-    impostors: BTreeSet<String>,
-    /// Those in quarantine. They count for no majority, but one of them may have the newest log.
+    /// The peers of another history, with this member's cluster id or with the id of one of its peers.
+    other_history: BTreeSet<String>,
+    /// The peers in quarantine. They count for no majority, but one of them may have the newest log.
     quarantined: BTreeMap<String, Option<LogEnd>>,
-    /// Those that may have acknowledged other writes than this member, so that neither log is the newer one.
+    /// The peers that may have acknowledged other writes than this member, so that neither log is the newer one.
     diverged: BTreeSet<String>,
     /// A fellow that has diverged from another one, while neither side has a majority.
     split: Option<String>,
@@ -126,7 +126,7 @@ impl Survivor {
     fn may_differ_from(&self, theirs: &LogEnd, is_out: bool) -> bool {
         let is_contradicted =
             theirs.committed.is_some_and(|entry| entry.contradicts(&*self.log, self.commit))
-                || theirs.proposal.is_some_and(|entry| entry.has_twin_in(&*self.log));
+                || theirs.proposal.is_some_and(|entry| entry.has_other_data_in(&*self.log));
         let has_verdict = [self.end.out, theirs.out].contains(&Some(Exclusion::Diverged))
             && !theirs.is_same_as(&self.end);
         // A later term makes a log the newer one, even if it lacks what the other has committed.
@@ -206,8 +206,10 @@ impl StartingMember<'_> {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) && survivors.fellows_agree() {
             Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
-        } else if !survivors.impostors.is_empty() {
-            Err(SetupError::OtherHistoryAnswers { urls: survivors.impostors.into_iter().collect() })
+        } else if !survivors.other_history.is_empty() {
+            Err(SetupError::OtherHistoryAnswers {
+                urls: survivors.other_history.into_iter().collect(),
+            })
         } else if let Some(url) = survivors.diverged.pop_first().or(survivors.split.take()) {
             Err(SetupError::SurvivorDiverged { own: self.intent.url(), url })
         } else if let Some(url) = survivors.newest_before(&own.end) {
@@ -223,8 +225,9 @@ impl StartingMember<'_> {
 }
 
 impl Survivors {
-    /// Whether they can go on together with the member `own`, given the members at its commit index and at the end of
-    /// its log. The former count only if it is alone: another survivor may know that the whole log is committed.
+    /// Whether the survivors can go on together with the member `own`, given the members at its commit index and at the
+    /// end of its log. The members at the commit index count only if `own` is alone: another survivor may know that the
+    /// whole log is committed.
     fn are_majority(&self, own: u64, [committed, whole]: [&Members; 2]) -> bool {
         let runs =
             |voter: &Member| voter.id == own || self.has_answered(voter.id, &voter.peer_urls);
@@ -277,8 +280,8 @@ impl Survivors {
             return Err(SetupError::SurvivorDiverged { own: own_url, url });
         }
         let mut ends = self.fellows.values().chain(self.quarantined.values()).flatten();
-        let lacks_commit =
-            ends.any(|end| end.committed.is_some_and(|it| it.is_in(&*own.log) == Some(false)));
+        let lacks_commit = ends
+            .any(|end| end.committed.is_some_and(|entry| entry.is_in(&*own.log) == Some(false)));
         match self.newest_before(&own.end) {
             Some(url) if lacks_commit => Err(SetupError::SurvivorAhead { url }),
             _ => Ok(RescueNeed::Alone),
@@ -314,14 +317,15 @@ impl Survivors {
 
     fn has_answered(&self, id: u64, urls: &[String]) -> bool {
         self.fellows.iter().any(|(url, end)| {
-            end.is_some_and(|end| end.member == id) || urls.iter().any(|it| same_url(it, url))
+            end.is_some_and(|end| end.member == id)
+                || urls.iter().any(|listed| same_url(listed, url))
         })
     }
 
     /// Adds URLs to ask. The limit lets the questions end, whatever the answers name.
     fn learn<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>) {
         for url in urls {
-            if self.urls.len() < MAX_PEERS && !self.urls.iter().any(|it| same_url(it, url)) {
+            if self.urls.len() < MAX_PEERS && !self.urls.iter().any(|known| same_url(known, url)) {
                 self.urls.insert(url.clone());
             }
         }
@@ -330,8 +334,9 @@ impl Survivors {
     /// Takes note of the members that have dialled. This member's log may be too old to have them.
     fn hear(&mut self, diallers: &BTreeMap<u64, Vec<String>>) {
         for (id, urls) in diallers {
-            let is_known =
-                urls.iter().any(|url| self.quarantined.keys().any(|it| same_url(it, url)));
+            let is_known = urls
+                .iter()
+                .any(|url| self.quarantined.keys().any(|quarantined| same_url(quarantined, url)));
             if !self.has_answered(*id, urls) && !is_known {
                 self.learn(urls);
                 let url = urls.first().cloned().unwrap_or_else(|| "an unknown URL".into());
@@ -406,27 +411,32 @@ impl Survivors {
                 }
             };
             // During its replay, a rescued member has the new cluster's id, and still reports the old epoch.
-            let has_left = end.is_some_and(|end| ours.all().any(|it| it.id == end.member));
+            let has_left = end.is_some_and(|end| ours.all().any(|member| member.id == end.member));
             let is_same_cluster =
                 end.map(|end| end.cluster).or(theirs.as_ref().map(Cluster::id)) == Some(cluster);
             let peer = end.map_or(0, |end| end.member);
             if is_same_cluster
-                && theirs.as_ref().is_some_and(|it| own.running.objection(peer, it).is_some())
+                && theirs
+                    .as_ref()
+                    .is_some_and(|theirs| own.running.objection(peer, theirs).is_some())
             {
-                match theirs.is_some_and(|it| it.epoch() > ours.cluster.epoch()) {
+                match theirs.is_some_and(|theirs| theirs.epoch() > ours.cluster.epoch()) {
                     true => self.rescued = Some(url.clone()),
-                    false => _ = self.impostors.insert(url.clone()),
+                    false => _ = self.other_history.insert(url.clone()),
                 }
             } else if is_same_cluster && end.is_some_and(|end| own.knows_other_directory(&end)) {
-                self.impostors.insert(url.clone());
+                self.other_history.insert(url.clone());
             } else if is_same_cluster {
                 self.add(own, url, end, fitness);
-                self.learn(theirs.iter().flat_map(Cluster::members).flat_map(|it| &it.peer_urls));
+                self.learn(
+                    theirs.iter().flat_map(Cluster::members).flat_map(|member| &member.peer_urls),
+                );
                 self.lists.extend(theirs.map(|list| (url.clone(), list)));
             } else if has_left && end.is_some_and(|end| own.is_no_source_of(&end, theirs.as_ref()))
             {
-                self.impostors.insert(url.clone());
-            } else if has_left || theirs.is_some_and(|it| it.epoch() > ours.cluster.epoch()) {
+                self.other_history.insert(url.clone());
+            } else if has_left || theirs.is_some_and(|theirs| theirs.epoch() > ours.cluster.epoch())
+            {
                 self.rescued = Some(url.clone());
             }
         }
@@ -451,7 +461,7 @@ mod tests {
         (Survivor::read(&log, &disk).expect("a member"), dir)
     }
 
-    /// M18.
+    /// A rescue by the start call takes no member from a cluster that can go on (M18).
     #[test]
     fn the_summaries_of_diallers_show_who_has_diverged() {
         let urls = ["http://a:1", "http://b:1", "http://c:1"];
@@ -481,7 +491,7 @@ mod tests {
         assert_eq!(compare(&own).diverged, [urls[2].to_owned()].into(), "M18");
     }
 
-    /// M18.
+    /// A rescue by the start call takes no member from a cluster that can go on (M18).
     #[test]
     fn neither_a_missing_answer_nor_a_member_in_quarantine_disproves_a_majority() {
         let urls = ["http://a:1", "http://b:1", "http://c:1"];
@@ -509,7 +519,7 @@ mod tests {
         assert!(!survivors.disprove_majority(a, &own), "a and b need no entry of c");
     }
 
-    /// M18.
+    /// A rescue by the start call takes no member from a cluster that can go on (M18).
     #[test]
     fn a_change_of_members_in_the_tail_hides_no_majority_and_feigns_none() {
         let cluster = |urls: &[&str]| {

@@ -13,7 +13,7 @@ use super::{LOG_TARGET, SetupError};
 use crate::network::{Listener, Responder, fixed_answers};
 use crate::survey::QUERY_PLAN;
 
-/// Longer than a join's, because all founders have to run at the same time.
+/// Longer than the timeout of a join, because all founders have to run at the same time.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a member's questions between their rounds.
@@ -49,7 +49,7 @@ impl<'a> Rounds<'a> {
         if others.is_empty() && plan.is_none() {
             return Err(SetupError::NoMembers);
         }
-        // No founder may take a member for its fellow that only joins: that one may hold damaged data.
+        // A member that only joins must not count as a fellow founder, because it may hold damaged data.
         let (id, cluster) = plan.unwrap_or_else(|| (1, Cluster::new(0)));
         let mut answers = vec![(QUERY_PLAN, cluster.encode().into())];
         if let Some(application) = &member.intent.application {

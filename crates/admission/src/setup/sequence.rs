@@ -174,7 +174,7 @@ impl<'a, P: Program> Start<'a, P> {
                 .map_err(|error| self.disk.not_booted(error));
         }
         let survivor = Survivor::read(log, &self.disk)?;
-        // With the other guard, the program lets a member run above its cap, as at any restart.
+        // With `RescueGuard::Ignore`, the program lets a member run above its cap, as at any restart.
         if self.member.intent.rescue_guard == RescueGuard::AwaitMajority {
             self.member.check_reads(survivor.levels())?;
         }
@@ -361,7 +361,7 @@ impl<'a, P: Program> Start<'a, P> {
     /// The refusal that reports the damage itself.
     fn unrepaired(&mut self, mut reason: Option<String>) -> Refused<P::Error> {
         let Damage { fault, cause, .. } = self.damage.take().expect(IN_ORDER);
-        // Most removals are meant, so their error is the same with and without repairs.
+        // Most removals are intended, so their error is the same with and without repairs.
         if let Some(reason) =
             reason.take_if(|reason| fault == DataFault::Removed && reason.as_str() != HAS_ONLY_COPY)
         {

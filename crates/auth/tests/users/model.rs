@@ -126,7 +126,9 @@ impl Model {
             Change::DeleteRole { role } => {
                 require(!*is_enabled || role != ROOT, InvalidManagement)?;
                 roles.remove(&role).ok_or(RoleNotFound)?;
-                users.values_mut().for_each(|user| _ = user.1.remove(&role));
+                for user in users.values_mut() {
+                    user.1.remove(&role);
+                }
             }
             Change::GrantPermission { role, permission } => {
                 let range = (permission.key.to_vec(), permission.range_end.to_vec());

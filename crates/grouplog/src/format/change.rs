@@ -44,13 +44,23 @@ impl Change {
             release.is_some(),
         ];
         out.push(present.iter().rfold(0, |flags, is_there| flags << 1 | u8::from(*is_there)));
-        metadata.iter().for_each(|metadata| put_bytes(out, metadata));
-        install.iter().for_each(|mark| put_mark(out, mark));
+        if let Some(metadata) = metadata {
+            put_bytes(out, metadata);
+        }
+        if let Some(mark) = install {
+            put_mark(out, mark);
+        }
         let entries = entries.iter().flat_map(|it| [it.first, it.end - it.first, it.term]);
         let hard_state = hard_state.iter().flat_map(|it| [it.term, it.vote, it.commit]);
-        entries.chain(hard_state).for_each(|number| put(out, number));
-        compact.iter().for_each(|mark| put_mark(out, mark));
-        release.iter().for_each(|before| put(out, *before));
+        for number in entries.chain(hard_state) {
+            put(out, number);
+        }
+        if let Some(mark) = compact {
+            put_mark(out, mark);
+        }
+        if let Some(before) = release {
+            put(out, *before);
+        }
     }
 
     #[inline(always)]
@@ -92,7 +102,9 @@ fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
     let conf = convert::conf_state_to_record(&mark.conf_state);
     for ids in [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] {
         put(out, ids.len() as u64);
-        ids.into_iter().for_each(|id| put(out, id));
+        for id in ids {
+            put(out, id);
+        }
     }
     out.push(conf.auto_leave.into());
 }
@@ -118,7 +130,9 @@ pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Ch
     change.entries = entries.first().map(span);
     let mut out = owner.begin(32 + entries.iter().map(body_len).sum::<usize>());
     change.encode(&mut out);
-    entries.iter().for_each(|entry| put_body(&mut out, entry));
+    for entry in entries {
+        put_body(&mut out, entry);
+    }
     (change, out.into())
 }
 

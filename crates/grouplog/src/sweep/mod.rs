@@ -213,7 +213,9 @@ impl Sweep {
                 .chunks(shared.journal.record_bytes)
                 .map(|it| (Kind::TablePart, piece(it)))
                 .collect();
-            records.last_mut().into_iter().for_each(|(kind, _)| *kind = Kind::Table);
+            if let Some((kind, _)) = records.last_mut() {
+                *kind = Kind::Table;
+            }
         }
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
         shared.journal.stage(records, Origin::Sweep);

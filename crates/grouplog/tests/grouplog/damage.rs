@@ -50,7 +50,9 @@ fn filled(disk: &SimDisk) -> GroupLog {
     let log = create(disk);
     for group in 1..=3 {
         let mut store = log.create_group(group, 1).expect("new");
-        (0..3).for_each(|_| push(&mut store, 0).expect("no fault"));
+        for _ in 0..3 {
+            push(&mut store, 0).expect("no fault");
+        }
     }
     log
 }
@@ -119,7 +121,9 @@ fn damage_that_is_freed_on_a_full_disk_stays_refused_and_keeps_no_segment() {
 fn a_rotten_sector_is_refused_or_harmless_and_never_changes_an_answer() {
     let disk = SimDisk::new();
     let (log, mut work) = (create(&disk), Workload::new(1, Model::new()));
-    (0..900).for_each(|_| work.step(&log).expect("no fault"));
+    for _ in 0..900 {
+        work.step(&log).expect("no fault");
+    }
     log.close().expect("no fault");
     let mut refused = 0;
     for seed in seeds(300) {
@@ -142,7 +146,9 @@ fn no_record_is_too_strange() {
     while log.stats().sweeps == 0 {
         work.step(&log).expect("no fault");
     }
-    (0..30).for_each(|_| work.step(&log).expect("no fault"));
+    for _ in 0..30 {
+        work.step(&log).expect("no fault");
+    }
     log.sync().expect("no fault");
     let (source, mut refused) = (log.wal(), 0);
     let records = source.entries(1..source.last_index() + 1, u64::MAX).expect("all are there");

@@ -18,8 +18,12 @@ fn a_round_of_all_groups_is_one_write_and_one_sync() {
     log.sync().expect("no fault");
     let count = || (disk.count(Op::Write), disk.count(Op::Sync));
     let (writes, syncs) = count();
-    stores.iter_mut().for_each(|store| push(store, 0).expect("no fault"));
-    stores.iter_mut().for_each(|store| store.sync().expect("no fault"));
+    for store in &mut stores {
+        push(store, 0).expect("no fault");
+    }
+    for store in &mut stores {
+        store.sync().expect("no fault");
+    }
     assert_eq!(count(), (writes + 1, syncs + 1));
 }
 

@@ -44,7 +44,9 @@ fn a_killed_process_has_lost_nothing_of_a_thousand_groups() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let log = options().create(dir.path()).expect("empty");
-    (1..=GROUPS).for_each(|group| drop(log.create_group(group, 1).expect("new")));
+    for group in 1..=GROUPS {
+        drop(log.create_group(group, 1).expect("new"));
+    }
     log.close().expect("no fault");
     for seed in seeds(5) {
         let mut writer = Command::new(env::current_exe().expect("this program"));

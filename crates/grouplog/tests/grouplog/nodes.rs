@@ -106,7 +106,9 @@ fn nodes_that_share_a_log_lose_no_write_when_all_machines_lose_power() -> Outcom
             }
         }
         disks = disks.map(|disk| disk.reboot(Unsynced::Lost));
-        groups.iter().flatten().for_each(|node| drop(node.shutdown()));
+        for node in groups.iter().flatten() {
+            drop(node.shutdown());
+        }
     }
     Ok(())
 }

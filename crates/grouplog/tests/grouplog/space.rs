@@ -54,7 +54,9 @@ fn a_table_may_be_larger_than_a_segment() {
     let disk = SimDisk::new();
     let log = create(&disk);
     let mut store = log.create_group(1, 1).expect("new");
-    (0..15_000).for_each(|_| push(&mut store, 0).expect("no fault"));
+    for _ in 0..15_000 {
+        push(&mut store, 0).expect("no fault");
+    }
     sweep(&log);
     assert!(log.stats().swept_bytes > SEGMENT, "{:?}", log.stats());
     let again = options(&disk.reboot(Unsynced::Lost)).open(DIR).expect("it opens");
@@ -174,7 +176,9 @@ pub(crate) fn full_behind_live(
     disk.set_capacity(Some((5 * live * segment) as usize));
     let mut stores = [1, 2, 3, 4].map(|group| log.create_group(group, 1).expect("new"));
     while log.stats().used_bytes < live * log.wal().batch_limit() {
-        stores.iter_mut().for_each(|store| push(store, len).expect("no fault"));
+        for store in &mut stores {
+            push(store, len).expect("no fault");
+        }
         log.sync().expect("no fault");
     }
     if sweeps {
@@ -257,7 +261,7 @@ fn an_entry_from_larger_segments_stays_where_it_is() {
     assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }
 
-/// G5.
+/// Sweeps bound space and replay, and wait for no group (G5).
 #[test]
 fn a_replay_reads_little_of_groups_that_were_removed() {
     const GROUPS: u64 = 2000;
@@ -265,7 +269,9 @@ fn a_replay_reads_little_of_groups_that_were_removed() {
     let log = options(&disk).sweep_bytes(64 << 20).create(DIR).expect("an empty disk");
     for group in 1..=GROUPS {
         let mut store = log.create_group(group, 1).expect("new");
-        (0..10).for_each(|_| push(&mut store, 100).expect("no fault"));
+        for _ in 0..10 {
+            push(&mut store, 100).expect("no fault");
+        }
         log.remove_group(group).expect("it exists");
         sweep(&log);
     }

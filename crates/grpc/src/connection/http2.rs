@@ -159,7 +159,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
                 Poll::Pending => break,
             }
         }
-        earlier.into_iter().for_each(|call| self.collect(call, cx));
+        for call in earlier {
+            self.collect(call, cx);
+        }
         Poll::Pending
     }
 

@@ -227,7 +227,7 @@ async fn answers_that_nobody_reads_are_bounded_and_give_way() {
     }
 }
 
-/// S3.
+/// A stop finishes the calls in progress (S3).
 #[tokio::test]
 async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     let (sheds, shedding) = watch::channel(false);

@@ -125,7 +125,9 @@ impl Ranges {
     }
 
     fn extend(&mut self, other: Self) {
-        other.0.into_iter().for_each(|(from, end)| self.insert(from, end));
+        for (from, end) in other.0 {
+            self.insert(from, end);
+        }
     }
 }
 

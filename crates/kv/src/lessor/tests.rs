@@ -101,6 +101,8 @@ fn a_hundred_thousand_leases_cost_no_scan() {
     let mut lessor = Lessor::new(1, (1..=count).map(|id| lease(id, 10)), at(0));
     assert!((1..=count).all(|id| lessor.renew(id, at(5)) == Renewal::Renewed(10)));
     assert_eq!(due(&mut lessor, at(15)).len() as i64, count);
-    (1..=count).for_each(|id| lessor.end(id));
+    for id in 1..=count {
+        lessor.end(id);
+    }
     assert!(begun.elapsed() < at(60), "{:?}", begun.elapsed());
 }

@@ -147,7 +147,9 @@ impl Hub {
     /// Wakes every stream, whatever it watches.
     pub(crate) fn wake_all(&self) {
         let streams: Vec<_> = self.0.lock().streams.values().cloned().collect();
-        streams.iter().for_each(|stream| (stream.wake)());
+        for stream in &streams {
+            (stream.wake)();
+        }
     }
 
     /// Notes that a stream is behind, and has no pin of its own.
@@ -230,7 +232,9 @@ impl HubState {
         let are_there =
             first >= store.first_change() || self.pin.is_some_and(|kept| kept.keeps(first, pins));
         if !are_there || count > MAX_MATCHED_REVISIONS {
-            self.watches.iter().for_each(|(_, watch)| notify(watch, first));
+            for (_, watch) in self.watches.iter() {
+                notify(watch, first);
+            }
             return woken;
         }
         let (mut matches, mut changes) = (0, store.table.changes_since(first, 0));
@@ -268,6 +272,8 @@ impl HubState {
             !is_kept && needed < i64::MAX
         });
         self.pin = Some(HistoryPin::new(pins, first_change, u64::MAX));
-        former.into_iter().for_each(|kept| pins.remove(kept.pin));
+        if let Some(kept) = former {
+            pins.remove(kept.pin);
+        }
     }
 }

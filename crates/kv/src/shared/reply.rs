@@ -138,7 +138,9 @@ impl PendingReply {
         let first = reads.complete;
         let is_complete =
             first == reads.planned.len() || self.pinned.with_table(|it| reads.step(it))?;
-        reads.begun[first..].iter_mut().for_each(Read::trim);
+        for read in &mut reads.begun[first..] {
+            read.trim();
+        }
         Ok(is_complete)
     }
 

@@ -40,22 +40,22 @@ pub enum Action {
 ///
 /// It is a cache: no outcome depends on it, and no image holds it.
 #[derive(Debug, Default)]
-pub(crate) struct Verdicts(BTreeMap<i64, BTreeMap<Arc<str>, Verdict>>);
+pub(crate) struct LeaseAccessCache(BTreeMap<i64, BTreeMap<Arc<str>, LeaseAccess>>);
 
 #[derive(Clone, Copy, Debug)]
-enum Verdict {
+enum LeaseAccess {
     Allowed,
     /// This key was in the way. It may have left the lease since.
     DeniedBy(Id),
 }
 
-impl Verdicts {
+impl LeaseAccessCache {
     /// Notes that the key `id` with this name was attached to `lease`, by any caller.
     pub(crate) fn attached(&mut self, users: &Users, lease: i64, id: Id, name: &[u8]) {
-        for (user, verdict) in self.0.get_mut(&lease).into_iter().flatten() {
+        for (user, access) in self.0.get_mut(&lease).into_iter().flatten() {
             let user = Identity::User { name: Arc::clone(user), revision: u64::MAX };
             if users.rights(&user).and_then(|it| it.check(Access::Write, name, &[])).is_err() {
-                *verdict = Verdict::DeniedBy(id);
+                *access = LeaseAccess::DeniedBy(id);
             }
         }
     }
@@ -92,7 +92,7 @@ impl Store {
                 let before = self.users.generation();
                 self.users.apply(&entry.caller, change)?;
                 if self.users.generation() != before {
-                    self.verdicts = Verdicts::default();
+                    self.lease_access = LeaseAccessCache::default();
                 }
                 Ok(Reply::Done(self.revision))
             }
@@ -116,31 +116,31 @@ impl Store {
         };
         rights::op(&rights, op)?;
         for lease in leases_of(op) {
-            let verdict = self.verdict(name, &rights, lease);
+            let access = self.access_to_lease(name, &rights, lease);
             if self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some() {
-                self.verdicts.0.entry(lease).or_default().insert(Arc::clone(name), verdict);
+                self.lease_access.0.entry(lease).or_default().insert(Arc::clone(name), access);
             }
-            if let Verdict::DeniedBy(_) = verdict {
+            if let LeaseAccess::DeniedBy(_) = access {
                 return Err(AuthError::PermissionDenied);
             }
         }
         Ok(())
     }
 
-    fn verdict(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Verdict {
-        self.known_verdict(user, rights, lease).unwrap_or_else(|| {
+    fn access_to_lease(&self, user: &str, rights: &Rights<'_>, lease: i64) -> LeaseAccess {
+        self.cached_access(user, rights, lease).unwrap_or_else(|| {
             let mut keys = self.leases.keys(lease, Id::MIN);
             let denied = keys.find(|key| !self.allows(rights, Access::Write, *key));
-            denied.map_or(Verdict::Allowed, Verdict::DeniedBy)
+            denied.map_or(LeaseAccess::Allowed, LeaseAccess::DeniedBy)
         })
     }
 
-    fn known_verdict(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<Verdict> {
-        let verdict = *self.verdicts.0.get(&lease)?.get(user)?;
-        let Verdict::DeniedBy(key) = verdict else { return Some(verdict) };
+    fn cached_access(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<LeaseAccess> {
+        let access = *self.lease_access.0.get(&lease)?.get(user)?;
+        let LeaseAccess::DeniedBy(key) = access else { return Some(access) };
         // Another key may have the id by now.
         let is_attached = self.leases.keys(lease, key).next() == Some(key);
-        (is_attached && !self.allows(rights, Access::Write, key)).then_some(verdict)
+        (is_attached && !self.allows(rights, Access::Write, key)).then_some(access)
     }
 
     /// Checks the access to `count` keys of `lease`, from the id `from` on. Returns the id of the next one.
@@ -152,8 +152,9 @@ impl Store {
         count: usize,
     ) -> Result<Option<Id>, AuthError> {
         let rights = self.users.rights(caller)?;
-        let known = || self.known_verdict(caller.parts().0, &rights, lease);
-        if rights.is_root() || access == Access::Write && matches!(known(), Some(Verdict::Allowed))
+        let known = || self.cached_access(caller.parts().0, &rights, lease);
+        if rights.is_root()
+            || access == Access::Write && matches!(known(), Some(LeaseAccess::Allowed))
         {
             return Ok(None);
         }
@@ -242,6 +243,9 @@ mod tests {
         assert!((0..1000).all(|_| !apply("ann", put("a".to_owned()))));
         assert_eq!(CHECKS.take(), 1000, "one check for each refusal");
         assert!(apply("root", Op::Revoke(Revoke { id: 1 })));
-        assert!(shared.with(|store| store.verdicts.0.is_empty()), "verdicts outlive their lease");
+        assert!(
+            shared.with(|store| store.lease_access.0.is_empty()),
+            "cached results outlive their lease"
+        );
     }
 }

@@ -190,7 +190,9 @@ impl Read {
         let limit = self.limit().unwrap_or(usize::MAX);
         self.found.truncate(limit);
         if self.request.keys_only {
-            self.found.iter_mut().for_each(|kv| kv.value = Bytes::new());
+            for kv in &mut self.found {
+                kv.value = Bytes::new();
+            }
         }
         RangeResponse {
             header: Some(ResponseHeader { revision: self.header, ..Default::default() }),

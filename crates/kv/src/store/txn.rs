@@ -57,7 +57,9 @@ impl<'a> Write<'a> {
             }
             at = table.order.after(at);
         }
-        to_delete.iter().for_each(|name| self.delete(name));
+        for name in to_delete.iter() {
+            self.delete(name);
+        }
         DeleteRangeResponse { header: self.header(), deleted: to_delete.len() as i64, prev_kvs }
     }
 
@@ -66,9 +68,11 @@ impl<'a> Write<'a> {
         if !self.store.leases.contains(id) {
             return Err(Refusal::LeaseNotFound);
         }
-        self.store.lease_keys(id).iter().for_each(|name| self.delete(name));
+        for name in self.store.lease_keys(id).iter() {
+            self.delete(name);
+        }
         self.store.leases.end(id);
-        self.store.verdicts.ended(id);
+        self.store.lease_access.ended(id);
         Ok(self.store.revision)
     }
 
@@ -116,7 +120,7 @@ impl<'a> Write<'a> {
         if let Some(key) = key {
             self.store.leases.attach(key, from, to);
             if to != 0 && to != from {
-                self.store.verdicts.attached(&self.store.users, to, key, name);
+                self.store.lease_access.attached(&self.store.users, to, key, name);
             }
             self.changes += 1;
             self.store.revision = revision;

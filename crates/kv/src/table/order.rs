@@ -68,8 +68,12 @@ impl KeyIndex {
             Some((block, self.blocks[block].abbreviations.search(key?)))
         });
         for _ in 0..Search::rounds(BLOCK) {
-            searches.iter().flatten().for_each(|(_, search)| search.load());
-            searches.iter_mut().flatten().for_each(|(_, search)| search.narrow());
+            for (_, search) in searches.iter().flatten() {
+                search.load();
+            }
+            for (_, search) in searches.iter_mut().flatten() {
+                search.narrow();
+            }
         }
         searches.map(|it| it.map(|(block, search)| KeyPosition { block, at: search.finish() }))
     }

@@ -35,7 +35,9 @@ impl Slot {
         const { assert!(PAGE_BYTES < 1 << (u32::BITS - Self::LENGTH_BITS)) };
         let (offset, len) = (page.len(), parts[0].len() + parts[1].len());
         assert!((1..1 << Self::LENGTH_BITS).contains(&len), "records are short");
-        parts.iter().for_each(|part| page.extend_from_slice(part));
+        for part in &parts {
+            page.extend_from_slice(part);
+        }
         Self((offset << Self::LENGTH_BITS | len) as u32)
     }
 
@@ -249,7 +251,9 @@ mod tests {
         let mut pages = Pages::default();
         let ids: Vec<Id> = (0..20_000).map(|_| pages.insert([&[7; 500], &[]])).collect();
         assert!(pages.repack(usize::MAX), "an idle call saves no credit");
-        ids.iter().step_by(2).for_each(|id| pages.remove(*id));
+        for id in ids.iter().step_by(2) {
+            pages.remove(*id);
+        }
         let before = held(&pages);
         assert!(!pages.repack(PAGE_BYTES));
         assert!((1..=PAGE_BYTES).contains(&(before - held(&pages))));

@@ -127,7 +127,7 @@ impl Cursor {
         let until = is_prepared.then(|| self.gather(store, &mut walk, draft, reserved)).flatten();
         let Some(until) = until else {
             draft.walk = Some(walk);
-            return Piece::Within; // E3
+            return Piece::Within; // a revision comes whole (E3)
         };
         draft.events.truncate(draft.size.events);
         if draft.events.len() < draft.size.events {

@@ -221,7 +221,8 @@ impl Stream {
     /// response is not built. Once you have passed the bytes that [`Next::Needs`] asked for, they count as in use until
     /// the next response is sent.
     pub fn next_within(&mut self, now: Duration, reserved: usize) -> Next {
-        let waiting = self.parts.pop_front().or_else(|| self.next_answer()); // E1, E3
+        // A revision comes whole, and a watch's creation before its events (E1, E3).
+        let waiting = self.parts.pop_front().or_else(|| self.next_answer());
         if let Some(response) = waiting {
             return Next::Response(response);
         }
@@ -323,7 +324,7 @@ impl Stream {
             || self.kept.is_some_and(|kept| kept.keeps(next, &self.shared.0.pins.lock()));
         if !is_there {
             self.end(id);
-            return Some(Next::Response(compacted_response(id, store))); // E5
+            return Some(Next::Response(compacted_response(id, store))); // the watch has fallen behind a compaction (E5)
         }
         watch.is_behind = match watch.cursor.read(store, &mut self.draft, reserved) {
             Piece::Within => return None,
@@ -394,7 +395,8 @@ impl Stream {
         let progress = |watch_id| {
             Some(WatchResponse { header: header(revision), watch_id, ..Default::default() })
         };
-        let is_there = |watch: &Watch| !watch.is_behind && watch.start <= revision; // E4
+        // Progress never overtakes changes (E4).
+        let is_there = |watch: &Watch| !watch.is_behind && watch.start <= revision;
         while let Some(id) = self.due.pop_front() {
             if self.watches.get(&id).and_then(Option::as_deref).is_some_and(is_there) {
                 return progress(id);
@@ -413,7 +415,9 @@ impl Drop for Stream {
     fn drop(&mut self) {
         self.behind.clear();
         let ids: Vec<i64> = self.watches.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.end(id));
+        for id in ids {
+            self.end(id);
+        }
         self.shared.0.hub.close(self.number);
         let kept = self.mailbox.pending.lock().kept.take();
         if let Some(kept) = kept {

@@ -153,7 +153,9 @@ fn short_leases_and_those_that_are_renewed_often_cost_no_entry() {
 #[test]
 fn many_leases_are_recorded_once_and_in_pieces() {
     let mut leader = Leader::new();
-    (1..=20_000).for_each(|id| leader.grant(id, 3600));
+    for id in 1..=20_000 {
+        leader.grant(id, 3600);
+    }
     leader.pass(30);
     assert_eq!(std::mem::take(&mut leader.log).len(), 5);
     leader.pass(600);
@@ -162,7 +164,9 @@ fn many_leases_are_recorded_once_and_in_pieces() {
     leader.restart(true);
     assert_eq!([1, 20_000].map(|id| leader.left(id).as_secs()), [2978; 2]);
 
-    (1..=20_000).for_each(|id| leader.revoke(id));
+    for id in 1..=20_000 {
+        leader.revoke(id);
+    }
     leader.pass(60);
     assert_eq!(leader.log.len(), 60, "the clock advances for nobody");
 }
@@ -236,14 +240,18 @@ fn a_restored_lease_has_its_full_length() {
 fn checkpoints_fit_the_largest_entry_that_the_log_takes() {
     for max_bytes in [128, 1000] {
         let (mut leader, ids) = (Leader { max_bytes, ..Leader::new() }, i64::MIN..i64::MIN + 200);
-        ids.clone().for_each(|id| leader.grant(id, 9_000_000_000));
+        for id in ids.clone() {
+            leader.grant(id, 9_000_000_000);
+        }
         leader.pass(21);
         leader.now += SECOND;
         while let Some(entry) = leader.next() {
             assert!(entry.len() <= max_bytes, "{} bytes", entry.len());
             leader.apply(entry).expect("of this term");
             let recorded = leader.store.leases().filter(|it| it.remaining.is_some());
-            recorded.for_each(|lease| leader.lessor.prolong(lease.id, leader.now));
+            for lease in recorded {
+                leader.lessor.prolong(lease.id, leader.now);
+            }
         }
         assert!(leader.log.len() > 8);
         assert!(

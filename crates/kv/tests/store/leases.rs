@@ -146,7 +146,9 @@ fn no_lease_ends_early_whoever_takes_itself_for_the_leader() {
     let (mut ended, mut renewed, mut terms) = (0, 0, 0);
     for seed in 0..seeds.unwrap_or(500) {
         let mut world = World::new(seed);
-        (0..1000).for_each(|_| world.step());
+        for _ in 0..1000 {
+            world.step();
+        }
         ended += world.ended.len();
         renewed += world.renewed;
         terms += world.leaders.len();

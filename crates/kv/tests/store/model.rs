@@ -123,7 +123,9 @@ impl Model {
             Op::Revoke(revoke) => {
                 let state = self.state(self.revision);
                 let attached = state.into_values().filter(|kv| kv.lease == revoke.id);
-                attached.for_each(|kv| self.change(kv.key, None, next));
+                for kv in attached {
+                    self.change(kv.key, None, next);
+                }
                 Ok(Reply::Done(self.revision))
             }
             Op::Alarm(change) => {
@@ -203,7 +205,9 @@ impl Model {
         let to_delete =
             state.into_values().filter(|kv| is_within(&kv.key, &delete.key, &delete.range_end));
         let to_delete: Vec<_> = to_delete.collect();
-        to_delete.iter().for_each(|kv| self.change(kv.key.clone(), None, revision));
+        for kv in &to_delete {
+            self.change(kv.key.clone(), None, revision);
+        }
         DeleteRangeResponse {
             header: header(self.revision),
             deleted: to_delete.len() as i64,
@@ -299,7 +303,9 @@ impl Model {
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if range.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+            for kv in &mut kvs {
+                kv.value = Bytes::new();
+            }
         }
         RangeResponse { header, kvs, more, count }
     }

@@ -57,7 +57,9 @@ fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
     for (seed, level) in (0..20).flat_map(|seed| [(seed, Level::Latest), (seed, Level::History)]) {
         let mut rng = Rng::with_seed(seed);
         let shared = filled(level, u64::MAX);
-        (0..rng.usize(..300)).for_each(|_| change(&mut rng, &shared));
+        for _ in 0..rng.usize(..300) {
+            change(&mut rng, &shared);
+        }
         let descending =
             RangeRequest { sort_order: SortOrder::Descend.into(), limit: 10, ..everything() };
         for request in [everything(), RangeRequest { count_only: true, ..everything() }, descending]
@@ -67,7 +69,9 @@ fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
             let revision = shared.with(Store::revision);
             let mut reading = shared.read(&request).expect("the latest");
             while !reading.step().expect("its allowance has no end") {
-                (0..rng.usize(..300)).for_each(|_| change(&mut rng, &shared));
+                for _ in 0..rng.usize(..300) {
+                    change(&mut rng, &shared);
+                }
             }
             assert_eq!(reading.finish(), expected, "seed {seed}, {level:?}: {request:?}");
             if shared.with(|store| store.compacted() <= revision) {

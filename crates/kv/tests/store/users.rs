@@ -263,7 +263,9 @@ fn every_piece_of_a_large_lease_is_checked() {
     let attach =
         |key: &str| shared.apply(&Op::Put(put(key, OWN)), Answer::Unwanted).expect("a put");
     let check = |user, lease| shared.check_lease(&Identity::by_name(user), lease, Access::Write);
-    (0..5000).for_each(|number| drop(attach(&format!("a{number}"))));
+    for number in 0..5000 {
+        drop(attach(&format!("a{number}")));
+    }
     assert_eq!(check("ann", OWN), Ok(()));
     attach("z");
     assert_eq!(check("ann", OWN), Err(AuthError::PermissionDenied));

@@ -89,7 +89,9 @@ impl Applied {
     }
 
     fn apply_all(&mut self, entries: &[PlannedEntry]) {
-        entries.iter().for_each(|entry| self.apply(&entry.view()));
+        for entry in entries {
+            self.apply(&entry.view());
+        }
     }
 }
 

@@ -166,7 +166,7 @@ impl Node {
         self.publish_counters();
         self.raise_levels();
         self.reconnect_disputed_peers();
-        self.core.propose_awaited_promotion(|| self.shared.next_id()); // M4
+        self.core.propose_awaited_promotion(|| self.shared.next_id()); // once it has caught up (M4)
         self.compaction.request();
         let peers = self.shared.connected(&self.out.peers.ids().collect());
         self.shared.subscribers.update(|now| now.peers = peers);
@@ -188,7 +188,9 @@ impl Node {
         for report in reports.in_order() {
             self.on_control(report)?;
         }
-        ack.into_iter().for_each(|ack| ack.send(&self.shared));
+        if let Some(ack) = ack {
+            ack.send(&self.shared);
+        }
         if !is_routine || self.ticker.is_inert() {
             self.shared.runtime.wake(Work::Write);
         }
@@ -202,7 +204,8 @@ impl Node {
     }
 
     fn answer_reads(&mut self) {
-        self.callers.reads.note_leadership(self.core.leads_in(), self.core.vitals().leader); // O31
+        // A majority confirms a leader's term (O31).
+        self.callers.reads.note_leadership(self.core.leads_in(), self.core.vitals().leader);
         let answered = self.callers.reads.answer(self.applied());
         self.shared.counters.reads.add(answered);
     }

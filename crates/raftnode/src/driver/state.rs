@@ -332,7 +332,9 @@ impl NodeState {
             self.ended.notify_all();
             self.subscribers.close();
             let waiters = std::mem::take(&mut *self.end_waiters.lock());
-            waiters.into_iter().for_each(|waiter| waiter.resolve(Ok(end.clone())));
+            for waiter in waiters {
+                waiter.resolve(Ok(end.clone()));
+            }
         }
     }
 

@@ -28,8 +28,8 @@ use crate::{NodeBuilder, NodeHandle};
 mod mode;
 pub use mode::StartMode;
 
+mod admitting;
 mod program;
-mod sponsor;
 
 /// How long the first start of a joiner waits for its promotion.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -355,7 +355,7 @@ impl NodeSetup {
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
         (self.customize)(builder)
             .data_dir(&self.dir)
-            .start_sponsoring(joins, TcpNetwork::new(self.transport), machine, |handler| {
+            .start_admitting(joins, TcpNetwork::new(self.transport), machine, |handler| {
                 transport.start(handler)?;
                 Ok(Arc::new(transport))
             })

@@ -78,10 +78,14 @@ fn an_older_copy_that_nobody_notices_gets_no_answers_of_its_earlier_run() {
         cluster.handle(away).propose("earlier").wait().expect("applied");
     }
     cluster.settle(4);
-    cluster.ids().into_iter().for_each(|id| _ = cluster.stop(id));
+    for id in cluster.ids() {
+        _ = cluster.stop(id);
+    }
     cluster.boot(away, older.crash(), snapshots, &Boot::Restart);
     let later = cluster.handle(away).propose("later");
-    cluster.ids().into_iter().filter(|id| *id != away).for_each(|id| cluster.restart(id));
+    for id in cluster.ids().into_iter().filter(|id| *id != away) {
+        cluster.restart(id);
+    }
     later.wait().expect("applied");
     assert!(
         cluster.nodes[&away].lines().iter().any(|line| line.contains("later")),

@@ -200,7 +200,9 @@ fn commands_are_shown_sixteen_at_a_time_before_they_are_applied() {
     wait_for("their commit", || (node.status().commit >= before + 40).then_some(()));
     commits.shown.lock().clear();
     drop(gate);
-    writes.into_iter().for_each(|write| _ = write.wait().expect("applied"));
+    for write in writes {
+        _ = write.wait().expect("applied");
+    }
     let shown = commits.shown.lock();
     assert!(shown.iter().all(|group| group.len() <= 16), "{shown:?}");
     let seen = lines.filter(|line| shown.iter().flatten().any(|data| data == line));

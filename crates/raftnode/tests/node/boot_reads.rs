@@ -32,7 +32,9 @@ impl Reads {
     ) -> Result<Vec<Entry>, LogError> {
         let entries = log.entries(low, high, max_bytes)?;
         let mut times = self.times.lock();
-        entries.iter().for_each(|entry| *times.entry(entry.index).or_default() += 1);
+        for entry in entries.iter() {
+            *times.entry(entry.index).or_default() += 1;
+        }
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         let mut most = self.most.lock();
         *most = bytes.max(*most);

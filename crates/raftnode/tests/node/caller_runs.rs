@@ -68,7 +68,9 @@ fn change_leader(cluster: &TestCluster) {
 fn callbacks_leave_the_node_thread_only_with_shared_passes() {
     let on_callers = |roles: &Roles| roles.threads.lock().iter().any(|name| name != "oarlock-node");
     let (cluster, roles) = observed(config());
-    (0..20).for_each(|_| change_leader(&cluster));
+    for _ in 0..20 {
+        change_leader(&cluster);
+    }
     assert!(
         !roles.threads.lock().is_empty() && !on_callers(&roles),
         "a caller runs the loop without the setting"

@@ -96,7 +96,9 @@ fn a_snapshot_that_the_leader_cannot_read_is_written_again() {
     for node in cluster.nodes.values().filter(|node| node.id != away) {
         let index = node.handle().read_index().wait().expect("two of three");
         node.handle().compact_log(index, PATIENCE).wait().expect("compacted");
-        node.snapshots.ids().into_iter().for_each(|id| node.snapshots.lose(id));
+        for id in node.snapshots.ids() {
+            node.snapshots.lose(id);
+        }
     }
     cluster.restart(away);
     wait_for("a new snapshot to arrive (O48)", || {

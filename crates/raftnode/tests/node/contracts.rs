@@ -78,7 +78,9 @@ fn no_write_is_answered_before_a_majority_has_synced() {
     cluster.settle(1);
     cluster.lead(leader);
     cluster.settle(1);
-    traces.iter().for_each(|trace| trace.shut(true));
+    for trace in &traces {
+        trace.shut(true);
+    }
     let waiting = cluster.handle(leader).propose("b");
     let waiting = waiting.wait_timeout(Duration::from_millis(300));
     traces[0].shut(false);

@@ -16,7 +16,8 @@ fn counters_with_certificates_count_together() {
 #[path = "../../examples/counter_upgrade.rs"]
 mod counter_upgrade;
 
-/// L1, L4, L8.
+/// Levels are raised only while every member reads the next ones (L1). A program does not start on a log that it cannot
+/// read (L4). The state machine knows the level of what it gets (L8).
 #[test]
 fn the_counter_gets_a_second_command_while_it_counts() {
     counter_upgrade::main().expect("it goes on");

@@ -121,7 +121,9 @@ fn a_snapshot_is_written_in_a_hurry_once_the_log_outruns_it() {
     let founder = Running::founder(&MemNetwork::new(1), config().snapshot_bytes(STATE / 8));
     let closed = founder.machine.gate.lock();
     // Half of the state makes the first snapshot due.
-    (0..STATE * 7 / 8 / ENTRY as u64).for_each(|_| founder.write());
+    for _ in 0..STATE * 7 / 8 / ENTRY as u64 {
+        founder.write();
+    }
     drop(closed);
     founder.wait_for_snapshots(1);
     assert!(founder.syncs() <= HURRIED_SYNCS, "{} syncs", founder.syncs());

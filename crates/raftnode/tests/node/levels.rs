@@ -229,7 +229,9 @@ fn a_rescue_keeps_the_levels_of_its_log() {
     let mut members = found(&founders(&["a", "b"]), &[2, 2], &network);
     let levels = Levels { library: LIBRARY, machine: 2 };
     wait_for_levels(&members, levels);
-    members.iter_mut().for_each(Member::stop);
+    for member in members.iter_mut() {
+        member.stop();
+    }
     let alone = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
     let survivor = &mut members[0];
     let recovered = boot(&mut survivor.store, &survivor.snapshots, &Boot::Standalone(alone));

@@ -134,7 +134,9 @@ fn write(node: &NodeHandle<()>) -> u64 {
 #[test]
 fn without_the_declaration_each_keeps_its_thread() {
     let nodes = start(&config(), false);
-    (0..20).for_each(|_| _ = write(&nodes[0].0));
+    for _ in 0..20 {
+        _ = write(&nodes[0].0);
+    }
     assert_eq!(nodes[0].1.threads_of("append"), ["oarlock-writer"], "(O52)");
     assert_eq!(nodes[0].1.threads_of("apply"), ["oarlock-apply"], "(O52)");
 }

@@ -446,7 +446,9 @@ fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
     let leader = cluster.handle(ids[0]);
     leader.propose("fast").wait().expect("applied");
     let term = leader.vitals().term;
-    traces.iter().for_each(|trace| trace.slow(timeout * 6 / 10));
+    for trace in &traces {
+        trace.slow(timeout * 6 / 10);
+    }
     let mut writes = Vec::new();
     wait_for("the leader to notice two slow writes", || {
         writes.push(leader.propose("slow"));
@@ -454,6 +456,8 @@ fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
     });
     traces[0].slow(Duration::ZERO); // followers that were fast first would be a reason to hand over
     let failed = writes.into_iter().filter_map(|write| write.wait().err()).count();
-    traces.iter().for_each(|trace| trace.slow(Duration::ZERO));
+    for trace in &traces {
+        trace.slow(Duration::ZERO);
+    }
     assert_eq!((leader.vitals().term, failed), (term, 0), "(O49)");
 }

@@ -138,7 +138,9 @@ pub(crate) fn check(config: &Config) -> Result<(), Failure> {
 
 /// Also loads the keys for tokens.
 fn check_flags(config: &Config) -> Result<UsersConfig, Failure> {
-    config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
+    for warning in config.warnings().iter() {
+        log::warn!("{warning}");
+    }
     api_config::users(&config.users)
 }
 

@@ -117,7 +117,7 @@ fn run(
         .moved_members(move |member| moved_members::new_urls(&moved, member))
         .observer(Arc::new(moved_members::Advice { is_unexpectedly_alone }))
         .answer_questions(move |question| drop(asked.send(question)))
-        .start_sponsoring(joins, TcpNetwork::new(network), machine, |handler| {
+        .start_admitting(joins, TcpNetwork::new(network), machine, |handler| {
             transport.start(handler)?;
             Ok(Arc::clone(&transport))
         })
@@ -152,7 +152,7 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .small_state_bytes(4 << 20) // 10,000 entries can take a quarter of a second
         .snapshot_catchup_entries(config.snapshot_catchup)
         .shared_passes(true)
-        .sync_commits_of(changes_users) // U10
+        .sync_commits_of(changes_users) // a restart serves no state from before its users (U10)
         .frees_space(is_compaction)
         .max_levels(config.max_levels)
         .max_learners(config.max_learners)

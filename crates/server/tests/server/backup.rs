@@ -179,7 +179,9 @@ fn a_cluster_restored_from_an_etcd_serves_every_key_at_its_revision() {
         // All of them are killed, and go on with what was written since.
         let put = etcdctl(&ctl, &cluster.endpoints(), &["put", "new", "one"])?;
         assert_eq!(put, "OK\n");
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         cluster.start_all()?;
         for member in &cluster.members {
             let (revision, found) = keys(&ctl, &member.flags.client_url(), 0)?;

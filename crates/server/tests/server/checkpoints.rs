@@ -37,7 +37,9 @@ fn leases_keep_their_remaining_time_and_their_renewals_when_all_members_are_kill
         };
         let (before, asked) = eventually("the leases have aged", BOUND * 3, aged)?;
         assert_eq!(seconds(&client.must("LeaseKeepAlive", json!({"ID": 2}))?)?, 600);
-        cluster.members.iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members {
+            member.kill();
+        }
         cluster.start_all()?;
         let (aged, renewed) = (left(&cluster.members[0], 1)?, left(&cluster.members[0], 2)?);
         let passed = asked.elapsed().as_secs().cast_signed() + 1;

@@ -125,7 +125,9 @@ fn streams_that_clients_close_are_cancelled_and_no_failures() {
         let create = json!({"create_request": {"key": "k"}});
         let mut watches = Via::ALL.map(|via| client.via(via).open("Watch", &create));
         let mut renewals = client.open("LeaseKeepAlive", &json!({"ID": 1}));
-        watches.iter_mut().chain([&mut renewals]).for_each(|it| _ = it.next().expect("an answer"));
+        for stream in watches.iter_mut().chain([&mut renewals]) {
+            _ = stream.next().expect("an answer");
+        }
         watches[0].send(&create);
         watches[0].next().expect("a second watch");
         let page = Page::of(member)?;

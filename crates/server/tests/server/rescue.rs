@@ -25,7 +25,9 @@ fn three_dead(scratch: &Scratch) -> Outcome<(Cluster, usize)> {
     for key in 0..KEYS {
         client.put(&format!("k{key:03}"), "v")?;
     }
-    cluster.members.iter_mut().for_each(Member::kill);
+    for member in &mut cluster.members {
+        member.kill();
+    }
     Ok((cluster, leader))
 }
 
@@ -159,7 +161,9 @@ fn forcing_without_data_is_a_contradiction() {
 fn member_among_strangers_waits_for_its_peers() {
     scenario("foreign cluster", |scratch| {
         let mut ours = Cluster::start(scratch, 2)?;
-        ours.members.iter_mut().for_each(Member::kill);
+        for member in &mut ours.members {
+            member.kill();
+        }
         let mut stranger = Flags::new(scratch.path(), "stranger")?;
         stranger.peer_port = ours.members[1].flags.peer_port;
         stranger.token = "another".into();

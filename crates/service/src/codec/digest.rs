@@ -129,7 +129,7 @@ impl<'w, 'o> Walker<'w, 'o> {
     fn nest(mut self) -> Result<Self, CodecError> {
         self.depth += 1;
         match self.depth > self.walk.max_depth {
-            true => Err(CodecError::TooDeep { limit: self.walk.max_depth }), // V3
+            true => Err(CodecError::TooDeep { limit: self.walk.max_depth }), // it could not be decoded (V3)
             false => Ok(self),
         }
     }

@@ -77,7 +77,7 @@ fn versions_read_each_others_commands_with_added_fields_and_variants() {
     assert_eq!(read, Old::Set { key: 7 });
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_newer_command_is_refused_although_serde_could_decode_it() {
     let new = entry::<Program<New, 1, 1>>(&New::Set { ttl: 5, key: 7 });
@@ -85,7 +85,7 @@ fn a_newer_command_is_refused_although_serde_could_decode_it() {
     assert!(matches!(read, Err(CodecError::Version { needed: 1, own: 0 })), "V2: {read:?}");
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_field_that_was_added_without_a_new_version_is_not_skipped() {
     let new = entry::<Program<New, 0, 0>>(&New::Set { ttl: 5, key: 7 });
@@ -168,7 +168,7 @@ fn refusal<T: Serialize + DeserializeOwned>(value: &T) -> String {
     encode_answer(value, usize::MAX).expect_err("V3: it would change").to_string()
 }
 
-/// V3.
+/// A command is proposed only if it comes back unchanged (V3).
 #[test]
 fn a_value_that_would_change_is_refused_with_its_path_and_without_its_keys() {
     #[derive(Serialize, Deserialize)]
@@ -208,7 +208,7 @@ fn a_value_that_would_change_is_refused_with_its_path_and_without_its_keys() {
     assert!(refusal(&Some(())).starts_with("it comes back"));
 }
 
-/// V3.
+/// A command is proposed only if it comes back unchanged (V3).
 #[test]
 fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion() {
     #[derive(Serialize, Deserialize)]
@@ -228,7 +228,7 @@ fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion
     std::mem::forget(list);
 }
 
-/// V10.
+/// Members compare their states, without false alarms (V10).
 #[test]
 fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
     type Rest = (Result<f32, ()>, Option<Option<char>>, i64, bool, Vec<u32>);
@@ -293,7 +293,7 @@ fn findings<T: Serialize + DeserializeOwned>(
     (dropped, has_alias)
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
     #[derive(Default, Serialize, Deserialize)]
@@ -341,7 +341,7 @@ fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
     }
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() {
     #[derive(Serialize, Deserialize)]
@@ -377,7 +377,7 @@ fn a_field_is_dropped_by_one_of_two_variants_or_by_its_move_or_below_an_alias() 
     );
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
     #[derive(Debug, Serialize, Deserialize)]
@@ -401,7 +401,7 @@ fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
     }
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_narrower_type_is_found_only_if_it_changes_a_stored_value() {
     #[derive(Default, Serialize, Deserialize)]
@@ -432,7 +432,7 @@ fn a_narrower_type_is_found_only_if_it_changes_a_stored_value() {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn nested_options_keep_their_bytes_and_wait_for_their_level() {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -462,7 +462,7 @@ fn nested_options_keep_their_bytes_and_wait_for_their_level() {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn a_state_that_changes_is_stored_only_if_a_start_accepts_it() {
     #[derive(Clone, Serialize, Deserialize)]

@@ -68,7 +68,9 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        self.queue.results.drain(..).for_each(|(resolver, result)| resolver.resolve(result));
+        for (resolver, result) in self.queue.results.drain(..) {
+            resolver.resolve(result);
+        }
     }
 
     fn journal(&self) -> Vec<u64> {
@@ -76,7 +78,7 @@ impl World {
     }
 }
 
-/// V1.
+/// A command takes effect at most once, and once if it is answered (V1).
 #[test]
 fn a_command_takes_effect_once_if_answered_and_never_if_refused() {
     let (mut answered, mut refused, mut late, mut forgotten) = (0, 0, 0, 0);
@@ -168,7 +170,7 @@ fn commands_beyond_the_window_of_a_session_wait_for_the_oldest() {
     assert!(calls.into_iter().all(|call| call.wait().is_ok()));
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_command_waits_for_its_version_and_holds_up_no_other() {
     let mut world = World::new();
@@ -223,7 +225,9 @@ fn long_answers_end_no_session_and_are_not_kept() {
     };
     for client in 1..=5 {
         apply(client, SessionCommand::Open(0));
-        (1..=1000).for_each(|number| drop(apply(9, request(client, number, 16_000))));
+        for number in 1..=1000 {
+            drop(apply(9, request(client, number, 16_000)));
+        }
     }
     assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Applied(Some(_))), "V6");
     assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Repeated(None)));

@@ -62,7 +62,9 @@ fn each_stored_value_arrives_or_the_start_is_refused() {
         let mut run =
             Run { seed, random: Rng::with_seed(seed), names: NAMES.into(), programs: Vec::new() };
         run.random.shuffle(&mut run.names);
-        (0..run.random.u32(2..=5)).for_each(|_| run.draw_program());
+        for _ in 0..run.random.u32(2..=5) {
+            run.draw_program();
+        }
         for first in 0..run.programs.len() {
             let mut stored = vec![(first, Data::founded_by(&run.programs[first].0), Values::new())];
             for at in first..run.programs.len() {

@@ -19,7 +19,9 @@ fn three_founders_restore_one_backup_of_a_hash_map_and_restart() {
     let path = sites.root.path().join("the backup");
     let old = started(sites.at::<Tally>(3).found(&sites.urls[3..]));
     old.backup(&path).wait().expect("an empty state");
-    (0..50).for_each(|number| _ = old.propose(number).wait().expect("it is applied"));
+    for number in 0..50 {
+        _ = old.propose(number).wait().expect("it is applied");
+    }
     old.backup(&path).wait().expect("it replaces the first");
     drop(old);
 

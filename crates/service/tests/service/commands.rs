@@ -98,7 +98,7 @@ fn every_call_can_be_awaited_in_a_task() {
     runtime.block_on(task).expect("no panic").expect("every call succeeds");
 }
 
-/// V1.
+/// A command takes effect at most once, and once if it is answered (V1).
 #[test]
 fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() {
     let sites = Sites::new(2);
@@ -137,7 +137,7 @@ fn a_command_is_definitely_refused_while_no_leader_is_known() {
     assert!(matches!(refused, Err(Error::Refused(ProposeError::NoLeader))), "{refused:?}");
 }
 
-/// V1.
+/// A command takes effect at most once, and once if it is answered (V1).
 #[test]
 fn a_forgotten_session_gives_an_unknown_outcome_and_no_repetition() {
     let sites = Sites::new(1);
@@ -174,7 +174,7 @@ impl Service for Fragile {
     }
 }
 
-/// V3.
+/// A command is proposed only if it comes back unchanged (V3).
 #[test]
 fn a_command_that_is_unreadable_or_too_large_is_refused_and_ends_no_member() {
     let sites = Sites::new(1);
@@ -190,7 +190,7 @@ fn a_command_that_is_unreadable_or_too_large_is_refused_and_ends_no_member() {
     assert_eq!(node.propose(Risk::Harmless(String::new())).wait().ok(), Some(2));
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn an_entry_that_cannot_be_read_ends_the_member_at_every_start() {
     let sites = Sites::new(1);

@@ -75,7 +75,9 @@ fn a_rolling_upgrade_raises_no_alarm() {
     drop(c);
     let c = compared::<New>(&sites, 2);
     c.propose(NewCommand::Add { step: 2, twice: false }).wait().expect("an old command");
-    (0..3).for_each(|_| assert_equal(&a, 2));
+    for _ in 0..3 {
+        assert_equal(&a, 2);
+    }
     assert!(
         !a.handle().comparison().answered.contains(&c.handle().id()),
         "V10: it has another type"

@@ -30,7 +30,7 @@ fn add_twice(nodes: &[Node<Tally>], number: u64) {
     }
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn of_two_diverged_survivors_neither_is_recommended_and_either_can_be_chosen() {
     let sites = Sites::new(2);
@@ -68,7 +68,7 @@ fn of_two_diverged_survivors_neither_is_recommended_and_either_can_be_chosen() {
     }
 }
 
-/// M22.
+/// A repair sets aside only what a majority has replaced (M22).
 #[test]
 fn the_old_majority_does_not_repair_a_rescued_member() {
     let sites = Sites::new(3);
@@ -83,7 +83,7 @@ fn the_old_majority_does_not_repair_a_rescued_member() {
     assert!(!sites.dir(2).join("set-aside").exists());
 }
 
-/// M22.
+/// A repair sets aside only what a majority has replaced (M22).
 #[test]
 fn a_volume_that_was_missing_for_one_start_is_repaired() {
     let sites = Sites::new(3);

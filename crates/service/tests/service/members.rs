@@ -14,7 +14,7 @@ fn holds_member(sites: &Sites, site: usize) -> bool {
     is_initialised(&log).expect("it is readable")
 }
 
-/// M10.
+/// Only invited URLs join (M10).
 #[test]
 fn only_an_invited_url_joins_and_it_is_a_learner_until_it_has_caught_up() {
     let sites = Sites::new(2);
@@ -54,7 +54,7 @@ fn with_open_joins_several_join_at_once_also_before_the_founder_runs() {
     assert_eq!(others[2].propose(1).wait().ok(), Some(1));
 }
 
-/// M10.
+/// Only invited URLs join (M10).
 #[test]
 fn a_join_that_fails_founds_nothing_and_adds_nobody() {
     let sites = Sites::new(2);
@@ -104,7 +104,7 @@ fn wiped_founder(sites: &Sites) -> [Node<Tally>; 2] {
     others
 }
 
-/// M9.
+/// A sole founder does not found beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     let sites = Sites::new(3);
@@ -121,7 +121,7 @@ fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
 }
 
-/// M9.
+/// A sole founder does not found beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     let sites = Sites::new(3);
@@ -154,7 +154,7 @@ fn a_join_does_not_restart_a_cluster_that_a_removed_founder_has_begun() {
     assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
 }
 
-/// M1.
+/// One member, one data directory (M1).
 #[test]
 fn one_of_several_founders_is_refused_after_it_was_wiped() {
     let sites = Sites::new(3);
@@ -210,7 +210,7 @@ fn a_removal_that_would_stop_the_cluster_is_refused() {
     nodes[0].remove(&sites.urls[2]).wait().expect("the member that is down");
 }
 
-/// L1.
+/// Levels are raised only while every member reads the next ones (L1).
 #[test]
 fn two_of_three_founders_take_commands_of_a_later_version_and_invite() {
     let sites = Sites::new(4);
@@ -223,7 +223,7 @@ fn two_of_three_founders_take_commands_of_a_later_version_and_invite() {
     until("a history id", || nodes[0].handle().cluster().history());
 }
 
-/// M13.
+/// One decision admits a start (M13).
 #[test]
 fn a_member_that_was_tried_alone_does_not_join() {
     let sites = Sites::new(2);
@@ -241,7 +241,9 @@ fn an_invitation_straight_after_a_restart_invites() {
     node.invite(&sites.urls[1]).wait().expect("it is invited");
     node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
     let calls: Vec<_> = (0..2000).map(|number| node.propose(number)).collect();
-    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    for call in calls {
+        _ = call.wait().expect("it is applied");
+    }
     node.remove(&sites.urls[1]).wait().expect("the invitation is withdrawn");
     node.stop().wait().expect("it stops");
     let node = sites.found::<Tally>(1).remove(0);

@@ -45,7 +45,7 @@ impl Service for Folder {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn a_state_that_is_nested_too_deeply_is_reported_and_ends_no_member() {
     let sites = Sites::new(1);

@@ -21,7 +21,7 @@ fn others(site: usize) -> [usize; 2] {
     [(site + 1) % 3, (site + 2) % 3]
 }
 
-/// V1.
+/// A command takes effect at most once, and once if it is answered (V1).
 #[test]
 fn each_acknowledged_command_counts_once_while_leaders_are_killed() {
     member::run_if_child();
@@ -39,14 +39,16 @@ fn each_acknowledged_command_counts_once_while_leaders_are_killed() {
         if round % 4 == 0 {
             cluster.progress(&others(leader));
         }
-        killed.iter().for_each(|&site| cluster.start(site, 0, Begin::Found));
+        for &site in killed.iter() {
+            cluster.start(site, 0, Begin::Found);
+        }
         cluster.progress(&ALL);
     }
     cluster.check();
     cluster.summarize(rounds(8));
 }
 
-/// V1.
+/// A command takes effect at most once, and once if it is answered (V1).
 #[test]
 fn a_member_that_is_killed_in_its_first_start_or_its_join_starts_again() {
     member::run_if_child();
@@ -80,7 +82,7 @@ fn a_member_that_is_killed_in_its_first_start_or_its_join_starts_again() {
     cluster.summarize(rounds(4));
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_new_version_is_rolled_out_member_by_member_under_load() {
     member::run_if_child();
@@ -107,7 +109,9 @@ fn a_new_version_is_rolled_out_member_by_member_under_load() {
             waiting.push(cluster.ask(site, "mark"));
             cluster.progress(&ALL);
         }
-        waiting.iter().for_each(|id| cluster.until_acknowledged(id));
+        for id in waiting.iter() {
+            cluster.until_acknowledged(id);
+        }
         assert_eq!(cluster.check(), waiting.len(), "V2: the effects of the new command");
 
         let site = cluster.rng.usize(..3);

@@ -52,7 +52,7 @@ fn deposit<const V: u32>(start: Call<Node<Account<V>>>) -> (Node<Account<V>>, Ve
     (node, std::mem::take(&mut *WARNINGS.0.lock()))
 }
 
-/// V12.
+/// No state skips a migration (V12).
 #[test]
 fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
     const NONE: [&str; 0] = [];
@@ -90,7 +90,7 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
     }
 }
 
-/// V12.
+/// No state skips a migration (V12).
 #[test]
 fn a_simulated_upgrade_fails_if_a_migration_is_dropped_without_being_named() {
     fn upgrade<Old, New>() -> Result<(), String>

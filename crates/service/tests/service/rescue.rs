@@ -26,14 +26,18 @@ fn stopped_with_a_tail(sites: &Sites) -> usize {
     }
     until("a command that only the leader has", || {
         let site = leader(&nodes);
-        nodes.iter().for_each(|node| node.handle().pause());
+        for node in nodes.iter() {
+            node.handle().pause();
+        }
         let (handle, data) = (nodes[site].handle(), nodes[site].encode(&2).expect("a command"));
         let before = handle.status();
         let _ = handle.propose_in_term(before.term, data).wait_timeout(Duration::from_millis(200));
         if handle.status().durable > before.last_index {
             return Some(site);
         }
-        nodes.iter().for_each(|node| node.handle().resume());
+        for node in nodes.iter() {
+            node.handle().resume();
+        }
         None
     })
 }
@@ -44,11 +48,15 @@ fn has_the_tail(node: &Node<Tally>) -> bool {
 
 /// The first of three members, rescued, with the two others that have joined it again.
 fn regrown(sites: &Sites) -> Vec<Node<Tally>> {
-    [1, 2].into_iter().for_each(|site| sites.wipe(site));
+    for site in [1, 2] {
+        sites.wipe(site);
+    }
     let others = [1, 2].map(|site| sites.at(site).start(&sites.urls));
     let mut nodes = vec![started(sites.at(0).rescue())];
     nodes.extend(others.map(started));
-    nodes.iter().for_each(|node| until_voters(node, 3));
+    for node in &nodes {
+        until_voters(node, 3);
+    }
     nodes
 }
 
@@ -66,7 +74,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u32> {
     found
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn a_rescue_keeps_the_tail_of_the_log() {
     let sites = Sites::new(2);
@@ -75,7 +83,7 @@ fn a_rescue_keeps_the_tail_of_the_log() {
     assert_eq!(node.handle().cluster().members().len(), 1);
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn a_rescue_that_is_left_in_the_program_never_splits_the_regrown_cluster() {
     let sites = Sites::new(3);
@@ -116,7 +124,9 @@ fn a_peer_that_asks_during_the_replay_does_not_take_a_removed_id() {
     nodes[0].invite(&sites.urls[2]).wait().expect("it is invited");
     nodes[0].handle().snapshot_now(BOUND).wait().expect("a snapshot");
     let calls: Vec<_> = (0..5).map(|number| nodes[0].propose(number)).collect();
-    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    for call in calls {
+        _ = call.wait().expect("it is applied");
+    }
     drop(nodes);
     let waiting = sites.at::<Tally>(2).start(&sites.urls);
     let _rescued = started(sites.at::<slow::Tally>(0).rescue());
@@ -141,7 +151,7 @@ mod slow {
     }
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn no_member_is_rescued_while_a_majority_answers() {
     let sites = Sites::new(3);
@@ -172,13 +182,15 @@ fn a_rescue_that_was_refused_does_not_happen_later_by_itself() {
     assert_eq!(total(&started(sites.at(2).rescue())), 0);
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn no_survivor_is_rescued_while_a_rescued_one_replays_its_log() {
     let sites = Sites::new(2);
     let nodes = running(&sites, 2);
     let calls: Vec<_> = (0..30).map(|number| nodes[0].propose(number)).collect();
-    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    for call in calls {
+        _ = call.wait().expect("it is applied");
+    }
     drop(nodes);
     let first = sites.at::<slow::Tally>(0).rescue();
     until("it replays", || ask_members(&[sites.urls[..1].to_vec()], BOUND).pop()?);
@@ -199,13 +211,15 @@ fn a_process_that_does_not_answer_is_no_lost_member() {
     fails(rescued, &format!("a process runs at {}", sites.urls[1]));
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[cfg(feature = "tls")]
 #[test]
 fn members_with_another_authority_are_not_lost() {
     use oarlock_transport::tls::{Authority, Request};
     let mut sites = Sites::new(3);
-    sites.urls.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
+    for url in &mut sites.urls {
+        *url = url.replace("http:", "https:");
+    }
     let [ours, other] = ["ours", "other"].map(|name| {
         let files = ["crt", "key", "ca"].map(|it| sites.root.path().join(name).with_extension(it));
         let authority = Authority::new(name).expect("a CA");
@@ -222,7 +236,7 @@ fn members_with_another_authority_are_not_lost() {
     fails(rescued, "no TLS connection");
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn a_stale_log_is_not_rescued_beside_members_that_it_does_not_know() {
     let sites = Sites::new(6);
@@ -250,14 +264,16 @@ fn a_repeated_rescue_still_invites_the_former_members() {
     let sites = Sites::new(2);
     drop(running(&sites, 2));
     sites.wipe(1);
-    (0..2).for_each(|_| drop(started(sites.at::<Tally>(0).rescue())));
+    for _ in 0..2 {
+        drop(started(sites.at::<Tally>(0).rescue()));
+    }
     let marker = fs::read_to_string(sites.dir(0).join("rescued")).expect("it exists");
     assert_eq!(marker, format!(r#"["{}"]"#, sites.urls[1]));
     let _rescued = started(sites.at::<Tally>(0).rescue());
     assert_eq!(total(&started(sites.at(1).start(&sites.urls))), 0);
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn the_last_voter_of_a_joint_configuration_needs_the_outgoing_ones_or_a_rescue() {
     for has_snapshot in [false, true] {
@@ -289,7 +305,7 @@ fn a_directory_without_data_is_not_rescued() {
     fails(sites.at::<Tally>(0).backup(sites.dir(7)).wait(), "holds no data");
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn only_the_survivor_with_the_newest_log_is_rescued() {
     let sites = Sites::new(4);
@@ -308,7 +324,7 @@ fn only_the_survivor_with_the_newest_log_is_rescued() {
     fails(sites.at::<Tally>(1).rescue().wait(), "has been rescued already");
 }
 
-/// M18.
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
 #[test]
 fn of_two_survivors_that_are_rescued_together_one_goes_on() {
     let sites = Sites::new(4);
@@ -339,7 +355,7 @@ fn the_check_of_the_program_runs_in_every_kind_of_start() {
     assert_eq!(total(&started(sites.at(0).rescue())), 0);
 }
 
-/// V7.
+/// The backup of a stopped member has its whole log (V7).
 #[test]
 fn the_backup_of_a_stopped_member_has_its_tail_and_changes_nothing() {
     let (sites, new) = (Sites::new(2), Sites::new(1));

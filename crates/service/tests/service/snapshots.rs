@@ -66,7 +66,7 @@ impl Service for Unreadable {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn a_state_that_does_not_decode_gets_no_snapshot_and_keeps_its_log() {
     let sites = Sites::new(1);
@@ -83,7 +83,9 @@ fn a_joiner_gets_the_state_by_a_snapshot() {
     let sites = Sites::new(2);
     let a = sites.found::<Tally>(1).remove(0);
     let calls: Vec<_> = (0..100).map(|number| a.propose(number)).collect();
-    calls.into_iter().for_each(|call| _ = call.wait().expect("it is applied"));
+    for call in calls {
+        _ = call.wait().expect("it is applied");
+    }
     a.handle().compact_log(a.handle().vitals().commit, BOUND).wait().expect("it is compacted");
     a.invite(&sites.urls[1]).wait().expect("it is invited");
     let b = started(sites.at(1).join(&sites.urls));
@@ -116,7 +118,7 @@ impl Service for Door {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn a_state_that_a_snapshot_changes_is_reported_until_it_is_mended() {
     let sites = Sites::new(1);
@@ -149,7 +151,7 @@ impl Service for Job {
     }
 }
 
-/// V4.
+/// A snapshot is checked before it replaces the log (V4).
 #[test]
 fn a_null_in_an_option_waits_for_its_level_and_survives_snapshots_and_backups() {
     let (sites, other) = (Sites::new(1), Sites::new(1));

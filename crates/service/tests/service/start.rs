@@ -21,7 +21,9 @@ pub(crate) fn start_all(
 ) -> Vec<Node<Tally>> {
     let calls: Vec<_> = (0..count).map(|site| setup(site).start(&sites.urls[..count])).collect();
     let nodes: Vec<_> = calls.into_iter().map(started).collect();
-    nodes.iter().for_each(|node| until_voters(node, count));
+    for node in &nodes {
+        until_voters(node, count);
+    }
     nodes
 }
 
@@ -59,7 +61,7 @@ fn one_wiped(sites: &Sites, setup: impl Fn(usize) -> Setup<Tally>) -> (Vec<Node<
     (nodes, id)
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn founders_wait_for_the_last_peer_and_restart_without_it() {
     let sites = Sites::new(3);
@@ -88,18 +90,20 @@ fn mistakes_in_the_list_are_named() {
     assert_eq!((b.propose(1).wait().ok(), total(&others[0])), (Some(1), 1));
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn a_list_that_grows_from_one_to_three_gives_one_cluster() {
     let sites = Sites::new(3);
     let a = start_all(&sites, 1, |site| sites.at(site)).remove(0);
     a.propose(1).wait().expect("it is applied");
     let new_ones = || [1, 2].map(|site| brief(sites.at(site)).start(&sites.urls));
-    new_ones()
-        .into_iter()
-        .for_each(|call| _ = fails(call.wait(), "restarted with a list that has this URL"));
+    for call in new_ones() {
+        _ = fails(call.wait(), "restarted with a list that has this URL");
+    }
     drop(a);
-    new_ones().into_iter().for_each(|call| _ = fails(call.wait(), "does not answer"));
+    for call in new_ones() {
+        _ = fails(call.wait(), "does not answer");
+    }
 
     let early = sites.at::<Tally>(1).start(&sites.urls);
     let a = started(sites.at::<Tally>(0).start(&sites.urls));
@@ -154,7 +158,7 @@ fn a_founder_that_has_missed_everything_admits_no_wiped_member() {
     assert_eq!(total(&sleeper), 1);
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn a_wiped_majority_founds_nothing_beside_a_survivor() {
     let sites = Sites::new(3);
@@ -163,13 +167,17 @@ fn a_wiped_majority_founds_nothing_beside_a_survivor() {
     drop(nodes.pop());
     sites.wipe(1);
     let wiped = || [1, 2].map(|site| brief(replacing(site)).start(&sites.urls));
-    wiped().into_iter().for_each(|call| _ = fails(call.wait(), "cannot admit this member now"));
+    for call in wiped() {
+        _ = fails(call.wait(), "cannot admit this member now");
+    }
     assert_eq!(nodes[0].handle().cluster().voters().count(), 3);
     drop(nodes);
-    wiped().into_iter().for_each(|call| _ = fails(call.wait(), "rescue a survivor"));
+    for call in wiped() {
+        _ = fails(call.wait(), "rescue a survivor");
+    }
 }
 
-/// M15.
+/// The one start call founds only if every peer is a fellow founder (M15).
 #[test]
 fn wiped_founders_are_refused_while_a_member_outside_their_list_runs() {
     for count in [1, 2] {
@@ -177,7 +185,9 @@ fn wiped_founders_are_refused_while_a_member_outside_their_list_runs() {
         let nodes = start_all(&sites, count, |site| sites.at(site));
         let _outside = sites.grow(&nodes[0], 2);
         drop(nodes);
-        (0..count).for_each(|site| sites.wipe(site));
+        for site in 0..count {
+            sites.wipe(site);
+        }
         // The calls end as soon as the survivor dials, so the long delay only guards against a slow machine.
         let listening = |site| brief(sites.at(site)).raftnode(|it| it.founding_delay(BOUND / 6));
         let calls: Vec<_> =
@@ -201,7 +211,7 @@ fn a_removed_member_of_the_list_returns_only_with_an_empty_directory() {
     assert_eq!(total(&started(again())), 1);
 }
 
-/// M16.
+/// Only a silent member is replaced, and only on request (M16).
 #[test]
 fn a_lost_member_is_replaced_only_if_it_and_the_others_ask_for_that() {
     let sites = Sites::new(3);
@@ -218,7 +228,9 @@ fn a_lost_member_is_replaced_only_if_it_and_the_others_ask_for_that() {
     assert!(nodes[2].handle().cluster().is_removed(old));
     // In turn, each loses its directory, the leader too.
     for site in 0..3 {
-        nodes.iter().for_each(|node| until_voters(node, 3));
+        for node in &nodes {
+            until_voters(node, 3);
+        }
         drop(nodes.remove(site));
         sites.wipe(site);
         nodes.insert(site, started(replacing(site).start(&sites.urls)));
@@ -228,7 +240,7 @@ fn a_lost_member_is_replaced_only_if_it_and_the_others_ask_for_that() {
     assert_eq!(total(&start_all(&sites, 3, replacing)[0]), 4);
 }
 
-/// M16.
+/// Only a silent member is replaced, and only on request (M16).
 #[test]
 fn a_second_process_with_the_url_of_a_running_member_replaces_nothing() {
     let sites = Sites::new(4);
@@ -240,7 +252,7 @@ fn a_second_process_with_the_url_of_a_running_member_replaces_nothing() {
     fails(twin, "the earlier member at");
 }
 
-/// M16.
+/// Only a silent member is replaced, and only on request (M16).
 #[test]
 fn a_replacement_waits_for_another_joiner() {
     let sites = Sites::new(4);
@@ -254,7 +266,7 @@ fn a_replacement_waits_for_another_joiner() {
     assert_eq!(total(&started(waiting)), 1);
 }
 
-/// M16.
+/// Only a silent member is replaced, and only on request (M16).
 #[test]
 fn a_replacement_respects_the_limit_of_learners_and_keeps_a_learner_one() {
     let sites = Sites::new(4);
@@ -289,13 +301,15 @@ fn replace_outside_the_list(
     let nodes = start_all(sites, 2, replacing);
     let third = started(replacing(2).start(&sites.urls));
     third.propose(1).wait().expect("it is applied");
-    nodes.iter().for_each(|node| until_voters(node, 3));
+    for node in nodes.iter() {
+        until_voters(node, 3);
+    }
     drop(third);
     sites.wipe(2);
     replacing(2).start(&sites.urls).wait().map(|node| total(&node))
 }
 
-/// M16.
+/// Only a silent member is replaced, and only on request (M16).
 #[test]
 fn without_tls_only_a_url_of_the_list_is_replaced() {
     let sites = Sites::new(3);
@@ -309,7 +323,9 @@ fn without_tls_only_a_url_of_the_list_is_replaced() {
 fn with_tls_the_holder_of_a_certificate_replaces_its_predecessor() {
     use oarlock_transport::tls::{Authority, Request};
     let mut sites = Sites::new(3);
-    sites.urls.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
+    for url in &mut sites.urls {
+        *url = url.replace("http:", "https:");
+    }
     let [cert, key, ca] = ["crt", "key", "ca"].map(|name| sites.root.path().join(name));
     let authority = Authority::new("ours").expect("a CA");
     let issued = authority.issue(&Request::new(["127.0.0.1"])).expect("a certificate");
@@ -319,7 +335,7 @@ fn with_tls_the_holder_of_a_certificate_replaces_its_predecessor() {
     assert_eq!(replaced.expect("it is replaced"), 1);
 }
 
-/// M22.
+/// A repair sets aside only what a majority has replaced (M22).
 #[test]
 fn a_damaged_member_is_repaired_only_on_request_and_only_once() {
     let sites = Sites::new(3);

@@ -38,7 +38,7 @@ fn is_refused(result: Result<Node<Notes<String>>, Error>, by: &str) {
     fails(result, &text);
 }
 
-/// M17.
+/// A program of another application does not join (M17).
 #[test]
 fn another_service_is_refused_before_it_is_added() {
     let sites = Sites::new(2);
@@ -52,7 +52,7 @@ fn another_service_is_refused_before_it_is_added() {
     assert_eq!(started(sites.at::<Tally>(1).join(&sites.urls)).propose(1).wait().ok(), Some(1));
 }
 
-/// M17.
+/// A program of another application does not join (M17).
 #[test]
 fn another_service_is_no_fellow_founder() {
     let sites = Sites::new(2);

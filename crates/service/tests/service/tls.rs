@@ -7,7 +7,9 @@ use crate::support::{Sites, Tally, fails, impatient, started, total};
 
 fn secure_sites(count: usize) -> Sites {
     let mut sites = Sites::new(count);
-    sites.urls.iter_mut().for_each(|url| *url = url.replace("http:", "https:"));
+    for url in &mut sites.urls {
+        *url = url.replace("http:", "https:");
+    }
     sites
 }
 
@@ -20,7 +22,7 @@ fn certified(sites: &Sites, site: usize, issuer: &Authority, trusted: &Authority
     sites.at(site).tls(cert, key, ca)
 }
 
-/// V5.
+/// Certificates admit a joiner only over TLS (V5).
 #[test]
 fn only_the_holder_of_a_trusted_certificate_joins_without_an_invitation() {
     let sites = secure_sites(2);
@@ -39,7 +41,7 @@ fn only_the_holder_of_a_trusted_certificate_joins_without_an_invitation() {
     assert_eq!(total(&started(listening.join(&sites.urls))), 1);
 }
 
-/// V5.
+/// Certificates admit a joiner only over TLS (V5).
 #[test]
 fn certificates_need_https_urls_and_readable_files() {
     let (sites, ca) = (Sites::new(1), Authority::new("ours").expect("a CA"));

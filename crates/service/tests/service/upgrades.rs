@@ -124,7 +124,7 @@ fn with_mail(count: usize) -> Sites {
     sites
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_version_that_would_drop_a_field_does_not_start_and_the_old_one_does() {
     let sites = with_mail(1);
@@ -147,7 +147,7 @@ fn a_version_that_would_drop_a_field_does_not_start_and_the_old_one_does() {
     );
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_joiner_that_would_drop_a_field_ends() {
     let sites = with_mail(2);
@@ -159,7 +159,7 @@ fn a_joiner_that_would_drop_a_field_ends() {
     fails(joined.and_then(|node| node.read(Clone::clone).wait()), "would drop the field `mail`");
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn a_field_of_a_command_in_the_log_is_checked_before_the_member_runs() {
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -213,7 +213,7 @@ fn a_declared_removal_passes_and_a_version_that_was_reached_is_never_refused() {
     );
 }
 
-/// V8.
+/// A new version drops no stored value unasked (V8).
 #[test]
 fn the_old_program_refuses_a_snapshot_in_which_its_field_has_a_new_name() {
     let sites = with_mail(1);
@@ -226,7 +226,7 @@ fn the_old_program_refuses_a_snapshot_in_which_its_field_has_a_new_name() {
     }
 }
 
-/// V9.
+/// A migration runs once, at one entry (V9).
 #[test]
 fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version() {
     let sites = Sites::new(3);
@@ -251,13 +251,15 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
     // As a second leader may propose it.
     nodes[0].handle().propose(&b"\x02\x01\0\0\0\x01\0\0\0"[..]).wait().expect("it is applied");
     assert_eq!(state(&nodes[0]), expected, "V9: it has run twice");
-    nodes.iter().for_each(|node| _ = (state(node), node.handle().snapshot_now(BOUND).wait()));
+    for node in &nodes {
+        _ = (state(node), node.handle().snapshot_now(BOUND).wait());
+    }
     drop(nodes);
     assert_eq!(state(&sites.found::<Migrated>(3)[1]), expected, "V9");
     assert_eq!(state(&sites.found::<Cleaned>(3)[2]).addresses, expected.addresses);
 }
 
-/// V9.
+/// A migration runs once, at one entry (V9).
 #[test]
 fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
     let sites = with_mail(1);
@@ -286,7 +288,7 @@ fn a_member_that_lacks_a_migration_in_its_log_ends_and_says_so() {
     assert!(matches!(error, Error::Ended(NodeEnd::Failed(_))));
 }
 
-/// V9.
+/// A migration runs once, at one entry (V9).
 #[test]
 fn a_migration_that_is_added_without_a_new_version_ends_the_member() {
     let sites = Sites::new(1);
@@ -335,7 +337,7 @@ fn a_panic_names_its_entry() {
     assert!(text.contains(&format!("at entry {index})")), "{text}");
 }
 
-/// V12.
+/// No state skips a migration (V12).
 #[test]
 fn no_log_snapshot_or_backup_skips_a_migration_that_was_removed() {
     let (sites, other) = (Sites::new(1), Sites::new(1));
@@ -370,7 +372,7 @@ fn no_log_snapshot_or_backup_skips_a_migration_that_was_removed() {
     }
 }
 
-/// V12.
+/// No state skips a migration (V12).
 #[test]
 fn a_new_cluster_begins_after_the_migration_that_was_removed() {
     let sites = Sites::new(1);
@@ -384,7 +386,7 @@ fn a_new_cluster_begins_after_the_migration_that_was_removed() {
     }
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_field_that_is_renamed_without_a_version_is_missed_also_after_an_upgrade() {
     contact!(Kept, 1, mail, &[]);

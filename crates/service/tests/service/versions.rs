@@ -63,7 +63,7 @@ fn hasty(node: &Node<New>) -> Node<New> {
     node.with_timeout(Duration::from_millis(300))
 }
 
-/// V2.
+/// No member skips a command, or a part of one (V2).
 #[test]
 fn a_new_command_waits_until_the_last_member_is_upgraded() {
     let sites = Sites::new(3);

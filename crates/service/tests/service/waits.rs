@@ -48,7 +48,7 @@ fn a_wait_for_leadership_does_not_keep_its_member_running() {
     assert!(matches!(leadership.wait(), Err(Error::Ended(_))));
 }
 
-/// V11.
+/// A `Leadership` acts only in its term (V11).
 #[test]
 fn a_former_leader_is_fenced_also_when_it_leads_again() {
     let sites = Sites::new(3);
@@ -83,5 +83,7 @@ fn the_first_leader_s_command_waits_for_its_version() {
     drop(leader.propose(NewCommand::Add { step: 2, twice: true })); // which cancels nothing
     assert_eq!(leader.propose(NewCommand::Add { step: 1, twice: true }).wait().ok(), Some(6));
     node.stop().wait().expect("it stops");
-    (0..2).for_each(|_| leader.until_lost().wait().expect("it has ended"));
+    for _ in 0..2 {
+        leader.until_lost().wait().expect("it has ended");
+    }
 }

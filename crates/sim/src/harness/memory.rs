@@ -80,7 +80,9 @@ impl StateMachine for Words {
 
     fn restore(&mut self, _: SnapshotId, from: &mut dyn io::Read) -> Result<(), RestoreError> {
         *self = Self::default();
-        io::read_to_string(from)?.lines().for_each(|word| self.push(word));
+        for word in io::read_to_string(from)?.lines() {
+            self.push(word);
+        }
         Ok(())
     }
 }

@@ -104,10 +104,9 @@ impl Summary {
                 self.time += outcome.time;
                 self.healed_in = self.healed_in.max(outcome.healed_in);
                 let mut counts = outcome.counts().into_iter();
-                self.counts
-                    .iter_mut()
-                    .zip(&mut counts)
-                    .for_each(|(sum, (_, count))| sum.1 += count);
+                for (sum, (_, count)) in self.counts.iter_mut().zip(&mut counts) {
+                    sum.1 += count;
+                }
                 self.counts.extend(counts);
                 false
             }

@@ -105,7 +105,9 @@ fn nothing_is_lost_whatever_fails() {
         simulation(case)
     };
     if number("OARLOCK_TRACE", 0) > 0 {
-        simulation(first).run_in_words().0.iter().for_each(|line| println!("{line}"));
+        for line in simulation(first).run_in_words().0.iter() {
+            println!("{line}");
+        }
     }
     let keep_going = number("OARLOCK_KEEP_GOING", 0) > 0;
     let search = Search { seeds: first..first + count, keep_going, ..Search::default() };
@@ -170,7 +172,9 @@ fn traces() {
             });
         }
     });
-    simulation(20).run_in_words().0.iter().for_each(|line| println!("trace {line}"));
+    for line in simulation(20).run_in_words().0.iter() {
+        println!("trace {line}");
+    }
 }
 
 /// Neither the folder, the environment, the number of threads nor the keys of the standard library's hash maps change a

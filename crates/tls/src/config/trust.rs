@@ -80,7 +80,9 @@ impl TrustStore {
             store.revocations = Revocations::load(path, bytes, &keys)?;
             store.mark_revoked();
         }
-        store.entries.iter().for_each(|entry| entry.warn_if_unfit(path, ignores_limits));
+        for entry in &store.entries {
+            entry.warn_if_unfit(path, ignores_limits);
+        }
         Ok(store)
     }
 

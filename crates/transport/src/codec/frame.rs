@@ -321,7 +321,9 @@ mod tests {
         let mut bytes = Vec::new();
         assert!(seal(key, kind, head, payloads, &mut bytes));
         bytes.extend_from_slice(head);
-        payloads.iter().for_each(|payload| bytes.extend_from_slice(payload));
+        for payload in payloads {
+            bytes.extend_from_slice(payload);
+        }
         bytes
     }
 

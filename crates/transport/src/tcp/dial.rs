@@ -216,7 +216,9 @@ fn write_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::R
         return Err(io::ErrorKind::InvalidInput.into());
     }
     bytes.extend_from_slice(&head);
-    payloads.iter().for_each(|payload| bytes.extend_from_slice(payload));
+    for payload in payloads.iter() {
+        bytes.extend_from_slice(payload);
+    }
     write_all(stream, &bytes)
 }
 

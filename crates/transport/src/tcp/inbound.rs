@@ -319,7 +319,9 @@ fn deliver(
         stats.received_bytes += bytes;
     });
     let faults = handler.receive_many(id, lane, messages);
-    faults.iter().for_each(|fault| record_faulty_message(shared, id, fault));
+    for fault in faults.iter() {
+        record_faulty_message(shared, id, fault);
+    }
     faults
 }
 

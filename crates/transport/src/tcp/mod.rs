@@ -518,15 +518,21 @@ impl Transport for TcpTransport {
         let end = Instant::now() + STOP_TIMEOUT;
         // The lanes end first, so that queued messages, such as the last transfer of leadership, can be sent (O14).
         if shared.lanes.begin_stop() {
-            shared.peers.lock().values().for_each(|peer| peer.finish(STOP_GRACE));
+            for peer in shared.peers.lock().values() {
+                peer.finish(STOP_GRACE);
+            }
             shared.lanes.wait(Instant::now() + STOP_GRACE);
             shared.threads.begin_stop();
             shared.reporter.stop();
             shared.sockets.close();
-            shared.peers.lock().values().for_each(|peer| peer.snapshot_sockets.close());
+            for peer in shared.peers.lock().values() {
+                peer.snapshot_sockets.close();
+            }
             shared.incoming_snapshots.cancel(|_| true);
             self.listeners.lock().clear();
-            self.addresses.iter().copied().for_each(accept::wake);
+            for address in self.addresses.iter().copied() {
+                accept::wake(address);
+            }
         }
         let mut left = shared.lanes.wait(end);
         left.extend(shared.threads.wait(end));

@@ -91,7 +91,9 @@ impl Output {
         for Envelope { head, payloads, .. } in envelopes {
             seal(&mut self.key, Kind::Envelope, head, payloads, &mut frames);
             frames.extend_from_slice(head);
-            payloads.iter().for_each(|payload| frames.extend_from_slice(payload));
+            for payload in payloads.iter() {
+                frames.extend_from_slice(payload);
+            }
         }
         let sent = self.stream.send_now(&frames).unwrap_or(0);
         self.unsent.extend_from_slice(&frames[sent..]);

@@ -101,7 +101,9 @@ impl Peer {
 
     /// The peer has dialled this member, so it is running.
     pub(super) fn dialled_in(&self) {
-        self.lanes.iter().for_each(Mailbox::peer_dialled_in);
+        for lane in &self.lanes {
+            lane.peer_dialled_in();
+        }
     }
 
     /// The reverse connections to request from the peer, because it cannot be dialled.

@@ -79,7 +79,9 @@ impl Queue {
             .drain(..)
             .partition::<VecDeque<_>, _>(|waiting| waiting.shed == Shed::Normal);
         self.waiting = rest;
-        appends.iter().for_each(|append| self.subtract(append));
+        for append in appends.iter() {
+            self.subtract(append);
+        }
         appends.len() as u64
     }
 

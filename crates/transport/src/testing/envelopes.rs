@@ -56,8 +56,11 @@ fn send_never_waits<F: TransportFixture>(fixture: &mut F) {
     let transport = Arc::clone(&sender.transport);
     let envelope =
         Envelope::new(RECEIVER, Lane::Append, "flood").with_payloads(vec![PAYLOAD.into()]);
-    let flood =
-        thread::spawn(move || (0..ENVELOPES).for_each(|_| transport.send(vec![envelope.clone()])));
+    let flood = thread::spawn(move || {
+        for _ in 0..ENVELOPES {
+            transport.send(vec![envelope.clone()]);
+        }
+    });
     sender.wait_for("`send` to return while the receiver is blocked", || flood.is_finished());
     flood.join().expect("`send` panicked");
 }

@@ -25,7 +25,9 @@ fn assert_two_halves_take_a_second(sender: &impl Transport) {
         );
         outcome
     });
-    running.iter().for_each(|outcome| outcome.get().expect("accepted"));
+    for outcome in running.iter() {
+        outcome.get().expect("accepted");
+    }
     assert!(start.elapsed() >= Duration::from_millis(950), "too fast: {:?}", start.elapsed());
 }
 
@@ -50,7 +52,9 @@ fn the_in_memory_network_has_a_bandwidth_too() {
         endpoint
     };
     let (sender, _receivers) = (start(1), RECEIVERS.map(start));
-    RECEIVERS.iter().for_each(|id| sender.add_peer(*id, &[]).expect("a good peer"));
+    for id in RECEIVERS.iter() {
+        sender.add_peer(*id, &[]).expect("a good peer");
+    }
     assert!(sender.set_snapshot_bandwidth(NonZeroU64::new(BYTES_PER_SECOND)), "`Arc` forwards it");
     assert_two_halves_take_a_second(&sender);
 }

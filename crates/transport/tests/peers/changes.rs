@@ -69,9 +69,13 @@ fn a_peer_that_moves_while_it_is_being_dialled_is_followed() {
     one.add_peer(2, &[acceptor.url()]).expect("a good url");
     let waiting = [acceptor.next().0, acceptor.next().0];
     one.update_peer(2, &[url(&two)]).expect("known");
-    waiting.iter().for_each(SlowAcceptor::welcome);
+    for stream in &waiting {
+        SlowAcceptor::welcome(stream);
+    }
     eventually("both lanes at the new address", || {
-        Lane::ALL.iter().for_each(|&lane| one.send(vec![envelope(2, lane, "here?")]));
+        for lane in Lane::ALL {
+            one.send(vec![envelope(2, lane, "here?")]);
+        }
         Lane::ALL.iter().all(|lane| !inbox.heads(*lane).is_empty())
     });
 }

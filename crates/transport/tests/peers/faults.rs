@@ -64,7 +64,9 @@ impl Pair {
     /// Sends a message until it arrives.
     fn gets_through(&self, what: &'static str) {
         eventually(what, || {
-            Lane::ALL.iter().for_each(|&lane| self.one.send(vec![envelope(2, lane, what)]));
+            for lane in Lane::ALL {
+                self.one.send(vec![envelope(2, lane, what)]);
+            }
             Lane::ALL.iter().all(|lane| self.second.heads(*lane).iter().any(|head| head == what))
         });
     }

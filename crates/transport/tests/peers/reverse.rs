@@ -39,7 +39,9 @@ fn one_way() -> [(TcpTransport, Arc<Recorder>); 2] {
 #[track_caller]
 fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
     eventually(word, || {
-        Lane::ALL.iter().for_each(|&lane| from.send(vec![envelope(to, lane, word)]));
+        for lane in Lane::ALL {
+            from.send(vec![envelope(to, lane, word)]);
+        }
         Lane::ALL.iter().all(|lane| inbox.heads(*lane).contains(&Bytes::from(word)))
     });
 }

@@ -127,6 +127,8 @@ impl Sink for Vec<u8> {
 
     fn column(&mut self, tag: u32, len: usize, values: impl Iterator<Item = u64>) {
         self.begin(tag, len);
-        values.for_each(|value| self.varint(value));
+        for value in values {
+            self.varint(value);
+        }
     }
 }

@@ -69,7 +69,9 @@ fn only_the_latest_keys_are_kept() {
     let mut ask = |key: usize, answer: &str| {
         answers.once(Request { key: Some(key.to_string()), command: () }, |()| Ok(answer.into()))
     };
-    (0..=MAX_KEYS).for_each(|key| drop(ask(key, "first")));
+    for key in 0..=MAX_KEYS {
+        drop(ask(key, "first"));
+    }
     assert_eq!((ask(1, "again"), ask(0, "again")), (Ok("first".into()), Ok("again".into())));
     assert_eq!((answers.by_key.len(), answers.oldest_first.len()), (MAX_KEYS, MAX_KEYS));
 }

@@ -135,7 +135,9 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        (0..10).for_each(|member| self.kill(member));
+        for member in 0..10 {
+            self.kill(member);
+        }
     }
 }
 

@@ -29,8 +29,9 @@ fn main() -> ExitCode {
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("{error}");
-    iter::successors(error.source(), |cause| cause.source())
-        .for_each(|cause| eprintln!("  cause: {cause}"));
+    for cause in iter::successors(error.source(), |cause| cause.source()) {
+        eprintln!("  cause: {cause}");
+    }
     ExitCode::FAILURE
 }
 

@@ -163,7 +163,9 @@ fn old_or_lost_data_is_refused_with_both_indexes_and_the_member_can_be_replaced(
         assert!(output.contains(&format!("durable up to entry {head}:")), "{output}");
     }
     // A member whose database is lost is the wrong one to rescue.
-    (0..2).for_each(|member| cluster.kill(member));
+    for member in 0..2 {
+        cluster.kill(member);
+    }
     cluster.start(2, &["--rescue", "true"])?;
     assert!(cluster.failure(2)?.contains("ends at entry 0,"));
     (0..2).try_for_each(|member| cluster.start(member, &[]))?;
@@ -194,7 +196,9 @@ fn a_rescued_member_keeps_its_rows_and_takes_new_members() -> Result {
     let mut client = cluster.client([0]);
     compact(&cluster)?;
     add_one(&mut client)?;
-    (0..3).for_each(|member| cluster.kill(member));
+    for member in 0..3 {
+        cluster.kill(member);
+    }
     cluster.start(0, &["--rescue", "true"])?;
     assert_eq!(add_one(&mut client)?, 2);
     cluster.join(3)?;

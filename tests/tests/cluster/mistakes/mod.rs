@@ -110,7 +110,9 @@ fn the_founder_of_a_grown_cluster_is_wiped(sites: &mut impl Deployment) -> Outco
 
 fn a_wiped_founder_starts_before_its_cluster(sites: &mut impl Deployment) -> Outcome {
     sites.three(1)?;
-    (0..3).for_each(|site| sites.stop(site));
+    for site in 0..3 {
+        sites.stop(site);
+    }
     sites.wipe(0)?;
     sites.found(0, 1)?;
     sites.must_write(0, 2)?; // nothing tells it that it has run before
@@ -159,7 +161,9 @@ fn a_member_gets_the_disk_of_another(sites: &mut impl Deployment) -> Outcome {
             .iter()
             .try_for_each(|(from, to)| fs::rename(from, to))
     };
-    (0..2).for_each(|site| sites.stop(site));
+    for site in 0..2 {
+        sites.stop(site);
+    }
     swap()?;
     sites.found(0, 3)?;
     eventually("the refusal", BOUND, || sites.is_out(0).then_some(()))?;

@@ -43,10 +43,9 @@ pub(super) fn faults(file: &Path, text: &str) -> Vec<String> {
             fault("only rustdoc hides this line: show it, or do without it");
         }
         let line = line.to_lowercase();
-        REFUSED
-            .iter()
-            .filter(|(text, _)| line.contains(text))
-            .for_each(|(_, remedy)| fault(remedy));
+        for (_, remedy) in REFUSED.iter().filter(|(text, _)| line.contains(text)) {
+            fault(remedy);
+        }
     }
     faults
 }

@@ -97,14 +97,20 @@ impl Index {
     pub(crate) fn matching_any(&self, mut keys: Vec<&[u8]>, mut found: impl FnMut(Id)) {
         keys.sort_unstable();
         keys.dedup();
-        keys.iter().for_each(|key| self.matching_key(key, &mut found));
+        for key in &keys {
+            self.matching_key(key, &mut found);
+        }
         self.ranges.matching_any(&keys, &mut found);
     }
 
     fn matching_key(&self, key: &[u8], found: &mut impl FnMut(Id)) {
         match self.keys.get(key) {
             Some(Ids::One(id)) => found(*id),
-            Some(Ids::Many(ids)) => ids.iter().for_each(|id| found(*id)),
+            Some(Ids::Many(ids)) => {
+                for id in ids.iter() {
+                    found(*id);
+                }
+            }
             None => {}
         }
     }

@@ -36,7 +36,9 @@ impl Ranges {
         node.left.matching(key, found);
         if *node.span.from <= *key {
             if node.span.contains(key) {
-                node.ids.iter().for_each(|id| found(*id));
+                for id in &node.ids {
+                    found(*id);
+                }
             }
             node.right.matching(key, found);
         }
@@ -49,7 +51,9 @@ impl Ranges {
         let keys = &keys[keys.partition_point(|key| **key < *node.span.from)..];
         let Some(first) = keys.first() else { return };
         if node.span.contains(first) {
-            node.ids.iter().for_each(|id| found(*id));
+            for id in &node.ids {
+                found(*id);
+            }
         }
         node.right.matching_any(keys, found);
     }

@@ -82,9 +82,15 @@ fn watches_of_every_width_get_their_changes_within_what_they_reserved() {
             _ => apply(&shared, &Op::Put(put(format!("b/{}", rng.u32(..50)), vec![0; 200]))),
         };
         for _ in 0..2 {
-            (0..4000).for_each(|_| write(&mut rng));
+            for _ in 0..4000 {
+                write(&mut rng);
+            }
             let (free, mut more) = ([0, 1000, usize::MAX][rng.usize(..3)], 0..100);
-            client.read(free, || more.next().into_iter().for_each(|_| write(&mut rng)));
+            client.read(free, || {
+                if more.next().is_some() {
+                    write(&mut rng);
+                }
+            });
         }
         for (id, prefix) in (0..).zip(PREFIXES) {
             let expected: Vec<Event> = shared.with(|store| {
@@ -110,7 +116,9 @@ fn a_watch_does_not_look_at_the_changes_of_all_others() {
     let mut client = Client::watching(&shared, (0..WATCHES).map(|watch| format!("{watch:03}/")));
     let bystander = Client::watching(&shared, ["other".to_owned()]);
     apply(&shared, &delete("0"));
-    (0..20_000).for_each(|number| apply(&shared, &Op::Put(put(format!("x{}", number % 9), ""))));
+    for number in 0..20_000 {
+        apply(&shared, &Op::Put(put(format!("x{}", number % 9), "")));
+    }
     apply(&shared, &Op::Put(put("000/last", "")));
     client.read(usize::MAX, || {});
     assert_eq!(client.events.values().map(Vec::len).sum::<usize>(), WATCHES * KEYS + 1);
@@ -121,10 +129,14 @@ fn a_watch_does_not_look_at_the_changes_of_all_others() {
 #[test]
 fn a_wide_watch_does_not_visit_the_keys_that_have_not_changed() {
     let shared = Shared::new(Store::default(), 0);
-    (0..20_000).for_each(|key| apply(&shared, &Op::Put(put(format!("wide/{key}"), ""))));
+    for key in 0..20_000 {
+        apply(&shared, &Op::Put(put(format!("wide/{key}"), "")));
+    }
     let mut client = Client::watching(&shared, vec!["wide/".to_owned(); 20]);
     apply(&shared, &Op::Put(put("wide/1", "")));
-    (0..20_000).for_each(|_| apply(&shared, &Op::Put(put("x", ""))));
+    for _ in 0..20_000 {
+        apply(&shared, &Op::Put(put("x", "")));
+    }
     apply(&shared, &Op::Put(put("wide/9", "")));
     client.read(usize::MAX, || {});
     assert!(client.events.len() == 20 && client.events.values().all(|events| events.len() == 2));
@@ -136,7 +148,9 @@ fn after_a_compacted_deletion(level: Level) -> Script {
     let mut script = Script::new(0, Settings::default());
     script.shared.raise(level);
     script.run("put quiet 1");
-    (0..3000).for_each(|key| apply(&script.shared, &Op::Put(put(format!("old/{key:04}"), ""))));
+    for key in 0..3000 {
+        apply(&script.shared, &Op::Put(put(format!("old/{key:04}"), "")));
+    }
     script.run("del old/ old0; compact 3003");
     while !script.shared.purge(10_000) {}
     script

@@ -261,7 +261,9 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
     let mut clients: Vec<Client> =
         (0..clients).map(|number| Client::new(number % 3, &members, number % 3 == 0)).collect();
     for client in &mut clients {
-        (0..watches).for_each(|_| client.begin(&mut rng, &members, 1));
+        for _ in 0..watches {
+            client.begin(&mut rng, &members, 1);
+        }
     }
     let mut responses = 0;
     while cluster.commands.len() < commands {
@@ -293,7 +295,9 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
         }
     }
     for member in &mut members {
-        (0..commands).for_each(|_| member.apply(&cluster));
+        for _ in 0..commands {
+            member.apply(&cluster);
+        }
     }
     for client in &mut clients {
         while client.read(&members, &cluster) {

@@ -60,7 +60,9 @@ fn keys(response: &WatchResponse) -> impl Iterator<Item = (i64, &Bytes)> {
 fn a_long_history_comes_in_whole_revisions_and_in_turns() {
     let shared = Shared::new(Store::default(), 0);
     let name = |number: i64| format!("{}{number:05}", ["a", "b"][number as usize % 2]);
-    (2..5000).for_each(|number| apply(&shared, &Op::Put(put(name(number), vec![0; 100]))));
+    for number in 2..5000 {
+        apply(&shared, &Op::Put(put(name(number), vec![0; 100])));
+    }
     let mut client = Client::new(&shared);
     client.watch("a", "b", 1);
     client.watch("b", "c", 1);

@@ -140,7 +140,9 @@ fn show(response: WatchResponse) -> String {
         text += &format!(" ({})", response.cancel_reason);
     }
     text += &format!(" @{}", response.header.expect("every response has one").revision);
-    response.events.iter().for_each(|event| text += &show_event(event));
+    for event in response.events.iter() {
+        text += &show_event(event);
+    }
     text
 }
 

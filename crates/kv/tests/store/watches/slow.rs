@@ -25,7 +25,9 @@ fn a_compaction_ends_only_watches_that_need_more_than_their_allowance() {
             "0 created @1 | 1 created @1"
         );
         // 200 old values of 100 bytes, and a later change for a watch that needs none of them.
-        (0..200).for_each(|_| apply(&script.shared, &Op::Put(put("b", vec![b'b'; 100]))));
+        for _ in 0..200 {
+            apply(&script.shared, &Op::Put(put("b", vec![b'b'; 100])));
+        }
         script.run("compact 200; put c 3");
         while !script.shared.purge(1000) {}
         assert_eq!(script.run("read"), expected, "{allowance} bytes");
@@ -107,7 +109,9 @@ fn many_changes_for_many_watches_wake_only_those_that_they_concern() {
             }
             stream
         };
-        (0..500).for_each(|key| apply(&shared, &Op::Put(put(format!("many {key}"), ""))));
+        for key in 0..500 {
+            apply(&shared, &Op::Put(put(format!("many {key}"), "")));
+        }
         let mut concerned = open(watches, "many", Arc::default());
         let mut other = open(1, "other", Arc::clone(&woken));
         let (key, range_end) = ("many".into(), "manz".into());

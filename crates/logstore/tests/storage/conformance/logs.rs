@@ -103,7 +103,9 @@ impl LogStore for Buggy {
                 }
             }
             Some(Bug::ForgetsKinds) => {
-                entries.iter_mut().for_each(|entry| entry.set_entry_type(EntryType::EntryNormal));
+                for entry in entries.iter_mut() {
+                    entry.set_entry_type(EntryType::EntryNormal);
+                }
             }
             Some(Bug::LosesMetadata) if batch.install.is_some() => batch.metadata = None,
             _ => {}

@@ -132,7 +132,7 @@ impl<R> std::fmt::Debug for ApplyQueue<R> {
 ///
 /// It may have no steps: then check [`ApplyQueue::snapshot_due`]. Pulling the next one before this is `done` ends the
 /// node, because the state may have missed something.
-#[doc(alias = "toApply")]
+#[doc(alias("toApply", "notifyc"))]
 #[must_use = "what is handed over has to be applied"]
 pub struct Apply<'a, R> {
     pub(super) queue: &'a mut ApplyQueue<R>,

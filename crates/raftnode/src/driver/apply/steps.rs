@@ -56,7 +56,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             }
             match self.upcoming.pop_front() {
                 Some(Step::Snapshot { id, content }) => {
-                    let content = Box::new(UntilStop::new(content, &self.stop)); // O46
+                    let content = Box::new(UntilStop::new(content, &self.stop)); // a stop ends the restore (O46)
                     return Ok(Some(Step::Snapshot { id, content }));
                 }
                 Some(step) => return Ok(Some(step)),

@@ -112,7 +112,7 @@ fn apply_steps<S: StateMachine>(
             end_batch(machine, apply)?; // the fingerprint covers every entry before it
             machine.set_level(asked.machine_level);
             if let Some(fingerprint) = machine.state.fingerprint() {
-                fingerprint::answer(apply.shared(), asked.index, fingerprint); // O30
+                fingerprint::answer(apply.shared(), asked.index, fingerprint); // all members compare this entry (O30)
             }
         }
         machine.set_level(apply.machine_level());

@@ -87,7 +87,9 @@ mod tests {
     /// After some syncs of `covered` entries with `behind` after them.
     fn after(covered: usize, behind: usize, took: Duration) -> GroupCommit {
         let mut commit = GroupCommit::default();
-        (0..3).for_each(|_| commit.ended(covered, behind, took));
+        for _ in 0..3 {
+            commit.ended(covered, behind, took);
+        }
         commit
     }
 
@@ -142,7 +144,9 @@ mod tests {
             commit.ended(64, 64, SLOW);
             max_delay /= 2;
         }
-        (0..8).for_each(|_| commit.note_timeout());
+        for _ in 0..8 {
+            commit.note_timeout();
+        }
         assert_eq!(commit.wait(64, AT_ONCE), None, "nothing is left of it");
         while !commit.syncs.is_multiple_of(RESET_AFTER_SYNCS) {
             commit.ended(64, 64, SLOW);

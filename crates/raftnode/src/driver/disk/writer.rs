@@ -124,7 +124,9 @@ impl Reports {
     pub(super) fn deliver(mut self, shared: &NodeState, urgency: Urgency) {
         let ack = self.ack.take();
         shared.inbox.reports(self.in_order(), urgency);
-        ack.into_iter().for_each(|ack| ack.send(shared));
+        if let Some(ack) = ack {
+            ack.send(shared);
+        }
     }
 
     pub(crate) fn in_order(self) -> impl Iterator<Item = Control> {
@@ -219,7 +221,9 @@ impl Writer {
             self.shared.observer.log_synced(took);
         }
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
-        reports.ack.iter().for_each(|ack| ack.note_durable(&self.shared));
+        if let Some(ack) = &reports.ack {
+            ack.note_durable(&self.shared);
+        }
         for job in after_sync {
             match job {
                 WriteJob::Release(before) => {
@@ -571,7 +575,9 @@ mod tests {
 
     fn group(jobs: Vec<WriteJob>) -> WriteGroup {
         let mut group = WriteGroup::default();
-        jobs.into_iter().for_each(|job| group.add(job));
+        for job in jobs {
+            group.add(job);
+        }
         group
     }
 
@@ -580,7 +586,9 @@ mod tests {
     #[test]
     fn those_who_come_back_are_waited_for() {
         let mut group_commit = GroupCommit::default();
-        (0..3).for_each(|_| group_commit.ended(2, 0, Duration::from_millis(160)));
+        for _ in 0..3 {
+            group_commit.ended(2, 0, Duration::from_millis(160));
+        }
         let (jobs, queue) = channel();
         let mut group = WriteGroup::default();
         jobs.send(write(1, false)).expect("somebody listens");

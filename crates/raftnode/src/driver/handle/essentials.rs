@@ -26,6 +26,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// The first step of a linearizable read. Resolves when this node's state machine contains everything that was
     /// acknowledged before the call. The result is the index that had to be applied for that. Then read the state.
+    #[doc(alias = "readStateC")]
     pub fn read_index(&self) -> Pending<u64, ReadError> {
         self.read_index_by(self.deadline())
     }
@@ -50,6 +51,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// The complete status of this node. Asks the node thread and waits for its answer. If the node has ended, or does
     /// not answer within a second, returns the last status that was requested, with the present vitals.
+    #[doc(alias = "raftStatus")]
     #[must_use]
     pub fn status(&self) -> Status {
         if let Ok(Ok(status)) = self.request_status().wait_timeout(Duration::from_secs(1)) {
@@ -124,7 +126,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     ///
     /// A restore or a snapshot that is under way is cancelled, and a state machine that hangs is abandoned. Only a disk
     /// that hangs keeps the log open beyond this call, which is logged.
-    #[doc(alias = "stop")]
+    #[doc(alias("stop", "onStop"))]
     pub fn shutdown(&self) -> NodeEnd {
         self.node.shutdown(None)
     }

@@ -75,13 +75,13 @@ impl Node {
             Control::SnapshotSent { to, index, ok } => {
                 if self.out.snapshots.ended(to, index, ok, self.shared.now()) {
                     fail_point!("raftBeforeReportSnap", self.shared.id);
-                    self.core.handle_snapshot_sent(to, ok); // O10
+                    self.core.handle_snapshot_sent(to, ok); // raft-rs hears of every transfer's end (O10)
                     fail_point!("raftAfterReportSnap", self.shared.id);
                 }
             }
             Control::SnapshotArrived { from, message, reply } => {
                 fail_point!("raftBeforeStepSnap", self.shared.id);
-                let taken = self.core.handle_snapshot(from, *message); // O25
+                let taken = self.core.handle_snapshot(from, *message); // its file is complete (O25)
                 fail_point!("raftAfterStepSnap", self.shared.id);
                 // It has room for the answer; an error means that the transport no longer waits.
                 let _ = reply.try_send(taken);
@@ -94,7 +94,7 @@ impl Node {
                     self.shared.id
                 );
                 if let Unwelcome::Verdict { verdict, .. } = reason {
-                    self.submit(WriteJob::Verdict(verdict))?; // M19
+                    self.submit(WriteJob::Verdict(verdict))?; // a verdict outlasts a restart (M19)
                 }
                 if matches!(reason, Unwelcome::Removed { .. }) {
                     self.removal_reported();
@@ -108,7 +108,7 @@ impl Node {
             }
             Control::LowIncarnation { needed } => {
                 if self.core.is_driven() {
-                    self.submit(WriteJob::Incarnation(needed))?; // O22
+                    self.submit(WriteJob::Incarnation(needed))?; // so that no proposal id is used twice (O22)
                 }
             }
             Control::Stop { transfer_until } => self.on_stop(transfer_until),

@@ -25,7 +25,7 @@ impl Node {
                 Event::ForwardReply { to, reply } => self.out.forward_reply(to, &reply, &[]),
                 Event::Members { id, result } => {
                     fail_point!("raftBeforeAnswerChange", self.shared.id);
-                    self.waiters.members(id, result); // O8
+                    self.waiters.members(id, result); // the change is in force, or refused (O8)
                     fail_point!("raftAfterAnswerChange", self.shared.id);
                 }
                 Event::MembersChanged => self.members_changed()?,
@@ -82,7 +82,7 @@ impl Node {
         if self.shared.ends_at_lost_entries && matches!(verdict, Verdict::LostEntries { .. }) {
             self.ending.end(NodeEnd::Failed(Arc::new(Unwelcome::by_verdict(id, verdict).into())));
         }
-        self.submit(WriteJob::Verdict(verdict)) // M19
+        self.submit(WriteJob::Verdict(verdict)) // a verdict outlasts a restart (M19)
     }
 
     /// Warns of the peers whose logs have diverged from this one, and has them compared again (M20).
@@ -219,7 +219,8 @@ impl Node {
         }
         self.shared.observer.role_changed(&vitals);
         self.callers.transfers.leader(leader);
-        self.callers.reads.note_leadership(self.core.leads_in(), leader); // O31
+        // A majority confirms a leader's term (O31).
+        self.callers.reads.note_leadership(self.core.leads_in(), leader);
         if self.shared.questions.any() {
             self.send_due_questions(self.shared.now());
         }

@@ -108,7 +108,8 @@ impl Driver for Node {
             });
         }
         if self.last_published.update_leadership(leadership) {
-            self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership); // O41
+            // Gains and losses of the leadership alternate (O41).
+            self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
         }
     }
 

@@ -52,10 +52,10 @@ impl Node {
             self.send_due_questions(now);
         }
         for to in self.out.snapshots.due(now) {
-            self.core.handle_snapshot_sent(to, false); // O10
+            self.core.handle_snapshot_sent(to, false); // raft-rs hears of every transfer's end (O10)
         }
         self.shorten_first_election(now);
-        self.publish_attributes(now); // M1
+        self.publish_attributes(now); // with the id of the data directory (M1)
         self.compare_own_urls(now);
         self.discover_peers(now);
         if !self.sleep.is_asleep {
@@ -110,7 +110,7 @@ impl Node {
                 }
                 self.tick();
             }
-            self.out.send(self.core.last_words(), self.core.gone()); // O19
+            self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
             self.after_ticks();
             self.shared.counters.ticks_skipped.add(skipped);
         }

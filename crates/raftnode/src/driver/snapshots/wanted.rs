@@ -53,7 +53,9 @@ mod tests {
         assert!(wanted.request(2, at(1)));
         wanted.failed(at(1));
         assert!(!wanted.request(2, at(2)) && wanted.request(2, at(3)), "the pause doubles");
-        (0..100).for_each(|_| wanted.failed(at(3)));
+        for _ in 0..100 {
+            wanted.failed(at(3));
+        }
         assert!(!wanted.request(2, at(62)) && wanted.request(2, at(63)), "and has a bound");
         wanted.offered();
         assert!(wanted.request(2, at(63)));

@@ -89,9 +89,12 @@ impl IncomingQuestions {
     /// Starts the thread that calls the owner.
     pub(crate) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
         let (sender, questions) = channel();
-        let thread = std::thread::Builder::new()
-            .name("oarlock-answers".into())
-            .spawn(move || questions.iter().for_each(|question| ask_owner(&answerer, question)))?;
+        let thread =
+            std::thread::Builder::new().name("oarlock-answers".into()).spawn(move || {
+                for question in questions.iter() {
+                    ask_owner(&answerer, question);
+                }
+            })?;
         self.0.lock().owner = Some(Arc::new(move |question| drop(sender.send(question))));
         Ok(thread)
     }
@@ -112,7 +115,9 @@ impl IncomingQuestions {
                     waiting.take_if(|waiting| waiting.is_empty());
                     waiting.as_mut()?.pop_front()
                 };
-                std::iter::from_fn(next).for_each(|question| ask_owner(&own.0, question));
+                for question in std::iter::from_fn(next) {
+                    ask_owner(&own.0, question);
+                }
             };
             if !has_job && runtime.spawn(JobKind::Question, Box::new(job)).is_err() {
                 let refused = service.1.lock().take();

@@ -56,9 +56,9 @@ struct Requests {
 
 impl NodeState {
     pub(crate) fn note_unlisted_fellow(&self) {
-        self.membership_check
-            .iter()
-            .for_each(|it| it.has_unlisted_fellow.store(true, Ordering::Relaxed));
+        if let Some(check) = &self.membership_check {
+            check.has_unlisted_fellow.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Asks the other members on a new thread, unless a check is already running. `unlisted` is a peer that has dialled
@@ -76,7 +76,11 @@ impl NodeState {
         }
         if !requests.is_running && self.transport.get().is_some() {
             let shared = Arc::clone(self);
-            let run = move || shared.membership_check.iter().for_each(|check| check.run(&shared));
+            let run = move || {
+                if let Some(check) = &shared.membership_check {
+                    check.run(&shared);
+                }
+            };
             thread::Builder::new().name("oarlock-welcome".into()).spawn(run)?;
             requests.is_running = true;
         }

@@ -93,7 +93,9 @@ impl Import {
              gets no later write, and can be deleted",
             config.member_dir().display()
         );
-        users.lines().for_each(|line| log::info!(target: "oarlock_server::start", "{line}"));
+        for line in users.lines() {
+            log::info!(target: "oarlock_server::start", "{line}");
+        }
         Ok(())
     }
 }

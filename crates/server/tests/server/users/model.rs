@@ -237,7 +237,9 @@ impl Model {
     }
 
     fn end_tokens_of(&mut self, user: &str) {
-        self.tokens.iter_mut().for_each(|token| drop(token.take_if(|its| its == user)));
+        for token in &mut self.tokens {
+            drop(token.take_if(|its| its == user));
+        }
     }
 
     fn manage(&mut self, method: &str, request: &Value) -> Answer {
@@ -305,7 +307,9 @@ impl Model {
                 self.end_tokens_of(name);
             }
             "UserChangePassword" => {
-                self.user(name)?.password.iter_mut().for_each(|old| password.clone_into(old));
+                if let Some(old) = &mut self.user(name)?.password {
+                    password.clone_into(old);
+                }
                 self.end_tokens_of(name);
             }
             "UserGrantRole" => {
@@ -331,7 +335,9 @@ impl Model {
                 keeps_root(role == "root")?;
                 self.role(role)?;
                 self.roles.remove(role);
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(role));
+                for user in self.users.values_mut() {
+                    user.roles.remove(role);
+                }
             }
             "RoleGrantPermission" => {
                 let permission = &request["perm"];

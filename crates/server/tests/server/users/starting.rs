@@ -124,7 +124,9 @@ fn a_member_without_users_that_returns_alone_stays_closed_only_if_it_is_strict()
     scenario("returning alone", |scratch| {
         let mut cluster = open_cluster(scratch, &[])?;
         cluster.members[2].stop(BOUND)?;
-        cluster.members[..2].iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members[..2] {
+            member.kill();
+        }
         let last = &mut cluster.members[2];
         last.spawn()?;
         let read = json!({"key": "k/a", "serializable": true});

@@ -279,9 +279,9 @@ fn check(member: &Member, via: Via, is_etcd: bool) -> Outcome {
             continue; // it is from 3.7
         }
         let prepare = |root: &Client| {
-            row.before
-                .iter()
-                .for_each(|(method, request)| drop(root.call(method, request.clone())));
+            for (method, request) in &row.before {
+                drop(root.call(method, request.clone()));
+            }
         };
         let mut attempt = |(name, caller): &(&str, Client), expected: Option<String>| {
             let error = caller.via(via).call(method, request.clone()).err();

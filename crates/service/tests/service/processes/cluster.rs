@@ -91,13 +91,17 @@ impl Cluster {
         let used: Vec<_> =
             ALL.into_iter().filter(|&it| self.members[it].process.is_some()).collect();
         self.kill(&used);
-        used.iter().for_each(|&site| self.sites.wipe(site));
+        for &site in &used {
+            self.sites.wipe(site);
+        }
         self.ledger.clear();
     }
 
     /// Starts three founders, and waits until all serve.
     pub(super) fn start_all(&mut self, version: u32) {
-        ALL.into_iter().for_each(|site| self.start(site, version, Begin::Found));
+        for site in ALL {
+            self.start(site, version, Begin::Found);
+        }
         self.progress(&ALL);
     }
 

@@ -145,7 +145,9 @@ fn run<S: Service<Output = usize>>(settings: &[&str], program: &Program<S>) -> R
                 id
             }
             (request @ ("pause" | "stop"), _) => {
-                load.take().into_iter().for_each(Load::finish);
+                if let Some(load) = load.take() {
+                    load.finish();
+                }
                 if request == "stop" {
                     node.stop().wait()?;
                 }
@@ -186,7 +188,9 @@ impl Load {
 
     fn finish(self) {
         self.is_over.store(true, Ordering::Relaxed);
-        self.callers.into_iter().for_each(|caller| caller.join().expect("it does not panic"));
+        for caller in self.callers {
+            caller.join().expect("it does not panic");
+        }
     }
 }
 

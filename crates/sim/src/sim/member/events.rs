@@ -66,6 +66,8 @@ impl Events {
     /// The node ends. No subscriber may be left to believe that the member leads.
     pub(crate) fn close(&mut self) {
         self.subscribers.close();
-        self.readers.iter_mut().for_each(|reader| reader.catch_up(None));
+        for reader in &mut self.readers {
+            reader.catch_up(None);
+        }
     }
 }

@@ -43,7 +43,9 @@ impl Trace {
 
     /// Adds an event to the hash of the run.
     pub(crate) fn mix<const N: usize>(&mut self, what: [u64; N]) {
-        what.iter().for_each(|word| self.hash.bytes(&word.to_le_bytes()));
+        for word in &what {
+            self.hash.bytes(&word.to_le_bytes());
+        }
     }
 
     pub(crate) const fn number(&self) -> u64 {

@@ -192,7 +192,9 @@ impl<M: StateMachine> World<'_, M> {
     /// All pauses end.
     pub(super) fn resume_all(&mut self) {
         let paused: Vec<u64> = self.clocks.pauses.keys().copied().collect();
-        paused.into_iter().for_each(|id| self.resume(id));
+        for id in paused {
+            self.resume(id);
+        }
     }
 
     /// A member's clock jumps forwards, by up to a day: as when its virtual machine is restored. With lease reads that

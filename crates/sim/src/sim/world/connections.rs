@@ -134,7 +134,9 @@ impl<M: StateMachine> World<'_, M> {
             .chain(node.process.admission.discovered.iter().copied())
             .filter(|peer| *peer != pid.0 && !connections.is_known(pid, *peer, now))
             .collect::<Vec<_>>();
-        apart.into_iter().for_each(|peer| self.dial(pid, peer, None));
+        for peer in apart {
+            self.dial(pid, peer, None);
+        }
     }
 
     /// The process of the receiver that a packet goes to, if its sender is connected. If not, it dials, unless it did

@@ -154,7 +154,9 @@ impl<M: StateMachine> World<'_, M> {
         self.env.trace.log(0, || format!("cuts {links:?}"));
         self.network.cut.extend(links.iter().copied());
         if random.coin() {
-            links.iter().for_each(|link| self.connections.close(*link)); // else they outlast the fault
+            for link in &links {
+                self.connections.close(*link); // else they outlast the fault
+            }
         }
         self.after(random.within(100..8_000), SimEvent::HealLinks(links));
     }

@@ -97,7 +97,7 @@ impl<M: StateMachine> World<'_, M> {
         let log = store.reader();
         let is_committed =
             |index: &u64| log.term(*index).ok() == self.cluster.witness.committed_term(*index);
-        let known = held.hard_state.commit.max(applied.unwrap_or(0)); // O38
+        let known = held.hard_state.commit.max(applied.unwrap_or(0)); // what was applied is committed (O38)
         let kept = match rescue.tail {
             UncommittedTail::Keep => {
                 let last = held.last_index.min(self.cluster.witness.committed());

@@ -75,7 +75,9 @@ impl<M: StateMachine> World<'_, M> {
         let (id, mut sent) = (pid.0, take(&mut self.env.sent));
         // raft-rs sends to its peers in the order of a hash map, which a new compiler may change.
         sent.sort_by_key(|packet| packet.to);
-        sent.into_iter().for_each(|packet| self.send(packet));
+        for packet in sent {
+            self.send(packet);
+        }
         self.schedule_threads(pid);
         let Some(node) = self.cluster.node_mut(id).or(self.ended.as_mut()) else { return };
         let (vitals, process) = (node.core.vitals(), &mut node.process);
@@ -91,7 +93,9 @@ impl<M: StateMachine> World<'_, M> {
         ]);
         let (reads, answers) = (take(&mut process.reads_served), take(&mut process.answers));
         let confirmed = take(&mut process.confirmed);
-        reads.into_iter().for_each(|call| self.answer_read(id, call));
+        for call in reads {
+            self.answer_read(id, call);
+        }
         for (service, term) in confirmed {
             match (service, term) {
                 (Some(number), term) => self.answer_leadership_check(pid, number, term),
@@ -99,7 +103,9 @@ impl<M: StateMachine> World<'_, M> {
                 (None, None) => {}
             }
         }
-        answers.into_iter().for_each(|(caller, reply)| self.answered(pid, caller, reply));
+        for (caller, reply) in answers {
+            self.answered(pid, caller, reply);
+        }
         self.check_log(id);
         if self.ended.take().is_some() {
             self.outcome.ended += 1;

@@ -28,7 +28,9 @@ impl World {
             self.machines[at].side = side.contains(&at);
         }
         for other in (0..MACHINES).filter(|other| !side.contains(other)) {
-            side.iter().for_each(|at| self.disconnect(*at, other));
+            for at in side {
+                self.disconnect(*at, other);
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use oarlock_admission::Fitness;
 use oarlock_admission::network::{
     BoxFuture, Diallers, Listener, Network, PeerPort, Query, Responder,
 };
-use oarlock_admission::setup::{JoinHandler, Sponsor};
+use oarlock_admission::setup::{AdmittingNode, JoinHandler};
 use oarlock_core::Status;
 use oarlock_membership::{Change, ChangeRequest, Cluster};
 use oarlock_sim::harness::Proposal;
@@ -179,7 +179,7 @@ impl NodeHandle {
     }
 }
 
-impl Sponsor for NodeHandle {
+impl AdmittingNode for NodeHandle {
     fn status(&self) -> Result<Status, String> {
         self.read(|published| published.status.clone())
     }
@@ -255,9 +255,9 @@ impl World {
         let (published, request) = Default::default();
         let sockets = Rc::clone(&self.machines[at].sockets);
         let node = Rc::new(NodeHandle { sockets, published, request });
-        let sponsor = Rc::clone(&node);
+        let admitting = Rc::clone(&node);
         let future = Box::pin(async move {
-            handler.answer(&*sponsor, &*sponsor.sockets, query.kind, &query.payload).await
+            handler.answer(&*admitting, &*admitting.sockets, query.kind, &query.payload).await
         });
         self.poll_answer(at, Answering { asker, reply, node, future });
     }

@@ -208,7 +208,9 @@ impl World {
         self.wait(REFUSAL_ROUNDS, |_| false);
         self.follow_remedies();
         self.is_repairing = false;
-        (0..self.histories.len()).for_each(|history| self.check_recovery(history));
+        for history in 0..self.histories.len() {
+            self.check_recovery(history);
+        }
     }
 
     pub(super) fn wait(&mut self, rounds: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
@@ -283,7 +285,9 @@ impl World {
             return None;
         }
         let done = done.unwrap_or_else(|error| panic!("machine {at}: {error}"));
-        take(&mut outputs.sent).into_iter().for_each(|packet| self.send(at, packet));
+        for packet in take(&mut outputs.sent) {
+            self.send(at, packet);
+        }
         Some(done)
     }
 

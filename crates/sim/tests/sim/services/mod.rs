@@ -52,7 +52,9 @@ fn services_lose_nothing_whatever_fails() {
     let (case, answers) = (std::env::var("OARLOCK_CASE").unwrap_or_default(), Arc::default());
     if number("OARLOCK_TRACE").is_some_and(|level| level > 0) {
         let (trace, result) = simulation(&case, first, &answers).run_in_words();
-        trace.iter().for_each(|line| println!("{line}"));
+        for line in trace.iter() {
+            println!("{line}");
+        }
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }

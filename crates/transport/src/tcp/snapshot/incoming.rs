@@ -25,7 +25,9 @@ impl IncomingSnapshots {
         let mut transfers = self.0.lock();
         let is_rival = |old: &Transfer| !options.concurrent_snapshots || old.from == new.from;
         transfers.retain(|transfer| !(is_rival(transfer) && transfer.is_finished()));
-        transfers.iter().filter(|old| is_rival(old)).for_each(|transfer| transfer.supersede());
+        for transfer in transfers.iter().filter(|old| is_rival(old)) {
+            transfer.supersede();
+        }
         if transfers.len() >= options.max_admitted {
             return None;
         }

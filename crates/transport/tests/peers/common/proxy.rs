@@ -83,7 +83,11 @@ impl Proxy {
 
     /// Discards everything in these directions from now on. Existing connections stay dead after that ends.
     pub(crate) fn swallow(&self, ways: &[Way]) {
-        self.set(|state| ways.iter().for_each(|way| state.swallow[*way as usize] = true));
+        self.set(|state| {
+            for way in ways {
+                state.swallow[*way as usize] = true;
+            }
+        });
     }
 
     /// Reads nothing in this direction from now on.

@@ -122,9 +122,13 @@ pub(crate) fn frame(key: &mut Key, kind: u8, head: &[u8], payloads: &[&[u8]]) ->
         + payloads.iter().map(|payload| payload.len()).sum::<usize>();
     let mut rest =
         [&number(len)[..], &[kind, 0, 0, 0], &number(head.len()), &number(payloads.len())].concat();
-    payloads.iter().for_each(|payload| rest.extend(number(payload.len())));
+    for payload in payloads {
+        rest.extend(number(payload.len()));
+    }
     rest.extend(head);
-    payloads.iter().for_each(|payload| rest.extend(*payload));
+    for payload in payloads {
+        rest.extend(*payload);
+    }
     [&key.crc(&rest)[..], &rest].concat()
 }
 

@@ -79,7 +79,9 @@ impl Head {
     pub(super) fn of(message: &Message) -> Self {
         let column = |field: fn(&Entry) -> u64| {
             let mut column = Vec::new();
-            message.entries.iter().for_each(|entry| encode_varint(field(entry), &mut column));
+            for entry in message.entries.iter() {
+                encode_varint(field(entry), &mut column);
+            }
             column.into()
         };
         Self {

@@ -59,8 +59,12 @@ fn no_job_is_lost_through_kills_a_wiped_disk_and_an_upgrade_with_a_migration() {
         member.start(JOBS);
         claims.push(claim(&Client::of([&*member])));
     }
-    members.iter().for_each(|member| member.until("oarlock_machine_level", "1"));
-    members.iter_mut().for_each(|member| member.kill());
+    for member in members.iter() {
+        member.until("oarlock_machine_level", "1");
+    }
+    for member in members.iter_mut() {
+        member.kill();
+    }
     start_all(&mut members, JOBS);
     claims.push(claim(&client));
     drop(go_on);

@@ -34,7 +34,9 @@ fn tokens_rise_across_kills_expiry_and_restarts() {
     assert_eq!(client.ask(&format!("DELETE /locks/door/{old}"), Value::Null).0, 410);
     client.ok(&format!("DELETE /locks/door/{new}"), Value::Null);
 
-    members.iter_mut().for_each(|member| member.kill());
+    for member in members.iter_mut() {
+        member.kill();
+    }
     start_all(&mut members, LOCKS);
     assert!(acquire(&client, "door", HOUR_MS) > new);
 }

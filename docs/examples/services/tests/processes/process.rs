@@ -59,8 +59,12 @@ pub fn plan() -> [Process; 3] {
 
 /// Starts all members, and waits until each has a leader.
 pub fn start_all(members: &mut [Process; 3], program: &str) {
-    members.iter_mut().for_each(|member| member.start(program));
-    members.iter().for_each(|member| member.until("etcd_server_has_leader", "1"));
+    for member in members.iter_mut() {
+        member.start(program);
+    }
+    for member in members.iter() {
+        member.until("etcd_server_has_leader", "1");
+    }
 }
 
 pub fn leader_first(members: &mut [Process; 3]) -> &mut [Process; 3] {

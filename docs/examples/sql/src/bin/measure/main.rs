@@ -63,7 +63,9 @@ fn start(cluster: &mut LocalCluster) -> Result<(), Failure> {
         cluster.client([follower]).query("SELECT max(id) FROM items")??;
         let one = began.elapsed();
 
-        (0..3).for_each(|member| cluster.kill(member));
+        for member in 0..3 {
+            cluster.kill(member);
+        }
         let began = Instant::now();
         let open = SqlMachine::open(&cluster.files(follower)).map(|_machine| began.elapsed())?;
         let began = Instant::now();
@@ -156,7 +158,9 @@ fn sync_time(cluster: &LocalCluster) -> Result<Duration, Failure> {
 }
 
 fn restart(cluster: &mut LocalCluster, flags: &[&str]) -> Result<(), Failure> {
-    (0..3).for_each(|member| cluster.kill(member));
+    for member in 0..3 {
+        cluster.kill(member);
+    }
     cluster.start_three(flags)?;
     catch_up(cluster)
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use oarlock_admission::network::BoxFuture;
-use oarlock_admission::setup::{JoinHandler, Sponsor};
+use oarlock_admission::setup::{AdmittingNode, JoinHandler};
 use oarlock_admission::tcp::{TcpNetwork, block_on};
 use oarlock_core::driver::after;
 use oarlock_core::{StartError, StateMachine, Status};
@@ -18,30 +18,30 @@ use crate::{NodeBuilder, NodeHandle};
 impl NodeBuilder {
     /// As [`start`](Self::start), with the answers of `joins`. For `NodeSetup` and the server.
     #[doc(hidden)]
-    pub fn start_sponsoring<S: StateMachine, T: Transport>(
+    pub fn start_admitting<S: StateMachine, T: Transport>(
         self,
         joins: JoinHandler,
         network: TcpNetwork,
         machine: S,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<NodeHandle<S::Output>, StartError> {
-        let sponsor = Arc::new(NodeSponsor(OnceLock::new()));
-        let answering = Arc::clone(&sponsor);
+        let admitting = Arc::new(WeakNode(OnceLock::new()));
+        let answering = Arc::clone(&admitting);
         let node = self
             .ends_at_lost_entries(joins.rules.repairs)
             .answer_first(move |kind, payload| {
                 block_on(joins.answer(&*answering, &network, kind, payload))
             })
             .start(machine, connect)?;
-        sponsor.0.get_or_init(|| node.downgrade());
+        admitting.0.get_or_init(|| node.downgrade());
         Ok(node)
     }
 }
 
 /// The node, once it has started. It owns its handler, so the handler must not keep it running.
-struct NodeSponsor<R>(OnceLock<WeakHandle<R>>);
+struct WeakNode<R>(OnceLock<WeakHandle<R>>);
 
-impl<R> NodeSponsor<R> {
+impl<R> WeakNode<R> {
     /// No handle is kept during a wait, so that the owner's last one stops the node when it is dropped.
     fn node(&self) -> Result<NodeHandle<R>, String> {
         self.0.get().and_then(WeakHandle::upgrade).ok_or_else(|| "it does not run".into())
@@ -49,7 +49,7 @@ impl<R> NodeSponsor<R> {
 }
 
 /// The waits block, since each query has a thread of the transport.
-impl<R: Send + 'static> Sponsor for NodeSponsor<R> {
+impl<R: Send + 'static> AdmittingNode for WeakNode<R> {
     fn status(&self) -> Result<Status, String> {
         Ok(self.node()?.status())
     }
