@@ -108,14 +108,18 @@ struct Member {
 
 impl Member {
     /// Opens the storage, and applies what it knows to be committed. `urls` are those of the members 1, 2 and 3.
-    fn open(dir: &Path, id: u64, urls: &[String]) -> Result<Self> {
+    fn open(dir: &Path, id: u64, urls: &[String], is_new: bool) -> Result<Self> {
         let mut config = Config {
             pre_vote: true,
             check_quorum: true,
             max_size_per_msg: 1 << 20,
             ..Config::new(id)
         };
-        let (storage, snapshot) = DiskStorage::open(dir, &mut config)?;
+        let (storage, snapshot) = if is_new {
+            DiskStorage::create(dir, &mut config)?
+        } else {
+            DiskStorage::open_existing(dir, &mut config)?
+        };
         if FOUNDERS.contains(&id) {
             storage.initialize((FOUNDERS.to_vec(), vec![]))?;
         }
@@ -350,7 +354,7 @@ impl Drop for Process {
 
 fn main() -> Result {
     if let [_, mode, dir, id, urls @ ..] = &Vec::from_iter(env::args())[..] {
-        let open = || Member::open(&Path::new(dir).join(id), id.parse()?, urls);
+        let open = || Member::open(&Path::new(dir).join(id), id.parse()?, urls, mode == "new");
         if mode == "force" {
             open()?.force_standalone(&described(id.parse()?, urls))?;
         }
@@ -367,9 +371,9 @@ fn main() -> Result {
         Ok(Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
     };
 
-    let (mut one, two) = (start("serve", 1)?, start("serve", 2)?);
+    let (mut one, two) = (start("new", 1)?, start("new", 2)?);
     one.until("put bow", "[1, 2] bow")?;
-    let mut three = start("serve", 3)?;
+    let mut three = start("new", 3)?;
     one.until("add 3", "[1, 2, 3] bow")?;
     three.until("put keel", "[1, 2, 3] bow keel")?; // the snapshot has brought the first word and the members
 

@@ -11,7 +11,20 @@ const HAS_CONTEXT: u8 = 1 << 2;
 const SYNC_LOG: u8 = 1 << 3;
 
 /// The bytes that an entry takes of a batch's limit, beside its payload.
-pub(crate) const OVERHEAD: u64 = 32;
+const OVERHEAD: u64 = 32;
+
+/// How many of `records` go into the next batch. The first always does, and the log refuses it if it is too large.
+pub(crate) fn batch_len(log: &wal::Wal, records: &[wal::Entry]) -> usize {
+    if records.len() <= 1 {
+        return records.len();
+    }
+    let (limit, mut bytes) = (log.batch_limit(), 0);
+    let fits = |record: &&wal::Entry| {
+        bytes += record.data.len() as u64 + OVERHEAD;
+        bytes <= limit
+    };
+    records.iter().take_while(fits).count().max(1)
+}
 
 /// Converts bytes from or to those of either codec.
 pub(crate) fn convert<A, B: From<A>>(bytes: A) -> B {

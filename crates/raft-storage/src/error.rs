@@ -27,7 +27,7 @@ pub enum Error {
         /// `Config::id`.
         given: u64,
     },
-    /// The directory has no log, although there are snapshots, or the state machine has applied entries.
+    /// The directory has no log, although this is a restart, there are snapshots, or entries are applied.
     LogMissing {
         /// The directory that was opened.
         dir: PathBuf,
@@ -75,6 +75,33 @@ pub enum Error {
     },
     /// The entries were taken out of a `Ready` before it was persisted.
     EntriesTaken,
+    /// The directory has a log that is not empty, so none is created or imported there.
+    LogExists {
+        /// The directory that was given.
+        dir: PathBuf,
+    },
+    /// An import was interrupted, so the directory holds only a part of the log.
+    ImportUnfinished {
+        /// The directory that was opened.
+        dir: PathBuf,
+    },
+    /// The source of an import lacks an entry that is applied, committed, or in the snapshot.
+    SourceBehind {
+        /// The index of that entry.
+        index: u64,
+    },
+    /// The call would remove or replace a committed entry. The caller's fault; nothing was written.
+    Committed {
+        /// The index of that entry.
+        index: u64,
+    },
+    /// The members at this index are not known, because the log was imported with a later applied index.
+    MembersUnknown {
+        /// The index that was given.
+        index: u64,
+    },
+    /// The source of an import failed, or does not fit the other arguments. The import can be repeated.
+    Source(String),
 }
 
 impl fmt::Display for Error {
@@ -95,7 +122,8 @@ impl fmt::Display for Error {
             Self::LogMissing { dir } => write!(
                 f,
                 "{} has no log, but this member has run before: correct the path, or else remove the member, \
-                 move its snapshots and its state aside, and add it under a new id",
+                 move its snapshots and its state aside, and add it under a new id. If it has only ever run on another \
+                 store, call import; that store is stale once the member has run on this one",
                 dir.display()
             ),
             Self::BeyondLog { index, last } => write!(
@@ -139,6 +167,32 @@ impl fmt::Display for Error {
                 "no snapshot covers the entries before {index}: call create_snapshot first, or compact_applied if \
                  your state machine has them on disk"
             ),
+            Self::LogExists { dir } => write!(
+                f,
+                "{} has a log already: start with open_existing. An import there has finished, and its source is \
+                 stale once the member has run. Move the directory aside only if the member has never run on it",
+                dir.display()
+            ),
+            Self::ImportUnfinished { dir } => {
+                write!(f, "the import into {} has not finished: repeat it", dir.display())
+            }
+            Self::SourceBehind { index } => write!(
+                f,
+                "the source lacks entry {index}, which this member has applied or committed. If the member has run on \
+                 the imported log, the source is stale: start with open_existing, or if that log is lost, remove the \
+                 member and add it under a new id. Otherwise let it catch up on the old store, and import again"
+            ),
+            Self::Committed { index } => write!(
+                f,
+                "entry {index} is committed, and cannot be removed or replaced: store only what Raft hands out"
+            ),
+            Self::MembersUnknown { index } => write!(
+                f,
+                "the members at index {index} are not known, because the log was imported with a later applied index: \
+                 use that one. If your state is in memory, import with Config::applied = 0 and the first members, or \
+                 with a snapshot"
+            ),
+            Self::Source(reason) => write!(f, "cannot import the old store: {reason}"),
             Self::EntriesTaken => {
                 f.write_str("the Ready's entries were taken out: call persist before take_entries")
             }

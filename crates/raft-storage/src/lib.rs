@@ -10,7 +10,7 @@
 //! use raft::{Config, RawNode};
 //!
 //! let mut config = Config::new(1);
-//! let (storage, snapshot) = DiskStorage::open(&dir, &mut config)?; // restore your state from `snapshot`, if any
+//! let (storage, snapshot) = DiskStorage::create(&dir, &mut config)?; // `open_existing` at every later start
 //! storage.initialize((vec![1], vec![]))?; // the first voters and learners; does nothing at a restart
 //! let mut node = RawNode::new(&config, storage.clone(), &logger)?;
 //!
@@ -35,6 +35,8 @@ mod entry;
 
 mod error;
 pub use error::Error;
+
+mod import;
 
 mod metadata;
 

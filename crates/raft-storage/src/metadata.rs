@@ -8,6 +8,9 @@ use raft::eraftpb::ConfState;
 /// The first word: the name of the format, and its version.
 const MAGIC: u64 = u64::from_le_bytes(*b"OARRAFT\x01");
 
+/// The whole metadata while an import is under way. No version of this crate decodes it (R7).
+pub(crate) const IMPORTING: &[u8] = b"OARRAFT import";
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Metadata {
     /// The id of the member that owns the log.
@@ -21,6 +24,12 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
+    /// With `id` as the stored snapshot. One at `empty_at` holds the state that the cluster began with (R5).
+    pub(crate) fn with_snapshot(&self, id: EntryId) -> Self {
+        let empty_at = if id.index == self.empty_at { 0 } else { self.empty_at };
+        Self { snapshot: Some(id), empty_at, ..self.clone() }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let EntryId { index, term } = self.snapshot.unwrap_or_default();
         let mut words = vec![MAGIC, self.member, self.empty_at, index, term];

@@ -9,7 +9,7 @@ use oarlock_wal::{self as wal, Maintainer, Vfs, snapshot};
 use raft::Config;
 use raft::eraftpb::Snapshot;
 
-use crate::metadata::Metadata;
+use crate::metadata::{IMPORTING, Metadata};
 use crate::storage::State;
 use crate::{DiskStorage, Error, entry};
 
@@ -26,8 +26,8 @@ use crate::{DiskStorage, Error, entry};
 #[derive(Clone, Debug)]
 pub struct Options {
     log: wal::Options,
-    snapshots: snapshot::Options,
-    has_maintainer: bool,
+    pub(crate) snapshots: snapshot::Options,
+    pub(crate) has_maintainer: bool,
 }
 
 impl Default for Options {
@@ -71,29 +71,102 @@ impl Options {
         config: &mut Config,
     ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
         let dir = dir.as_ref();
-        let (log_dir, snapshot_dir) = (dir.join("wal"), dir.join("snap"));
-        let log = if self.log.exists(&log_dir)? {
-            self.log.open(log_dir)?
+        if self.log.exists(dir.join("wal"))? {
+            self.open_existing(dir, config)
         } else {
-            let snapshots = self.snapshots.clone().read_only(true).open(&snapshot_dir)?;
-            if config.applied > 0 || !snapshots.list().is_empty() {
+            self.create(dir, config)
+        }
+    }
+
+    /// As [`DiskStorage::create`], with these options.
+    ///
+    /// # Errors
+    /// As [`DiskStorage::create`].
+    pub fn create(
+        &self,
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
+        let dir = dir.as_ref();
+        if config.applied > 0 && !self.log.exists(dir.join("wal"))? {
+            return Err(Error::LogMissing { dir: dir.into() });
+        }
+        let metadata = Metadata { member: config.id, ..Metadata::default() };
+        self.start(self.unused_log(dir, config.id, &metadata.encode())?, dir, config)
+    }
+
+    /// As [`DiskStorage::open_existing`], with these options.
+    ///
+    /// # Errors
+    /// As [`DiskStorage::open_existing`].
+    pub fn open_existing(
+        &self,
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
+        let dir = dir.as_ref();
+        match self.log.open(dir.join("wal")) {
+            Err(wal::Error::NotFound { .. }) => Err(Error::LogMissing { dir: dir.into() }),
+            opened => self.start(opened?, dir, config),
+        }
+    }
+
+    /// A log on which no member has run: a new one with `metadata`, an empty one, or that of an unfinished import.
+    pub(crate) fn unused_log(
+        &self,
+        dir: &Path,
+        member: u64,
+        metadata: &[u8],
+    ) -> Result<wal::Wal, Error> {
+        let log_dir = dir.join("wal");
+        if !self.log.exists(&log_dir)? {
+            let snapshots = self.snapshots.clone().read_only(true).open(dir.join("snap"))?;
+            if !snapshots.list().is_empty() {
                 return Err(Error::LogMissing { dir: dir.into() });
             }
-            self.log
-                .create(log_dir, &Metadata { member: config.id, ..Metadata::default() }.encode())?
-        };
-        let metadata =
-            Metadata::decode(&log.metadata()).ok_or_else(|| Error::Foreign { dir: dir.into() })?;
-        if metadata.member != config.id {
-            return Err(Error::OtherMember { owner: metadata.member, given: config.id });
+            return Ok(self.log.create(log_dir, metadata)?);
+        }
+        let log = self.log.open(log_dir)?;
+        if log.metadata() != IMPORTING {
+            let has_members = !own_metadata(&log, dir, member)?.confs.is_empty();
+            if has_members || log.last_index() > 0 || log.hard_state() != wal::HardState::default()
+            {
+                return Err(Error::LogExists { dir: dir.into() });
+            }
+        }
+        Ok(log)
+    }
+
+    fn start(
+        &self,
+        log: wal::Wal,
+        dir: &Path,
+        config: &mut Config,
+    ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
+        let mut metadata = own_metadata(&log, dir, config.id)?;
+        if let Some(id) = metadata.snapshot {
+            metadata = metadata.with_snapshot(id); // the first release kept `empty_at` beside a snapshot there
         }
         let state = State::new(metadata, conf_changes(&log)?, log.hard_state());
-        let snapshots = self.snapshots.clone().open(snapshot_dir)?;
+        let snapshots = self.snapshots.clone().open(dir.join("snap"))?;
         let maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         let storage = DiskStorage::assemble(log, snapshots, maintainer, state);
         let snapshot = storage.resume_at(&mut config.applied)?;
         Ok((storage, snapshot))
     }
+}
+
+/// The metadata of a whole log that belongs to `member`.
+fn own_metadata(log: &wal::Wal, dir: &Path, member: u64) -> Result<Metadata, Error> {
+    if log.metadata() == IMPORTING {
+        return Err(Error::ImportUnfinished { dir: dir.into() });
+    }
+    let metadata =
+        Metadata::decode(&log.metadata()).ok_or_else(|| Error::Foreign { dir: dir.into() })?;
+    if metadata.member != member {
+        return Err(Error::OtherMember { owner: metadata.member, given: member });
+    }
+    Ok(metadata)
 }
 
 /// The indexes of the conf changes in the log. It reads and checks every entry that is not compacted.
@@ -108,7 +181,33 @@ fn conf_changes(log: &wal::Wal) -> Result<BTreeSet<u64>, Error> {
 }
 
 impl DiskStorage {
-    /// Opens the storage of the member `config.id` in `dir`, or creates an empty one. It reads the whole log once.
+    /// Creates the storage of the new member `config.id` in `dir`, at its first start. The result has the type that
+    /// [`open_existing`](Self::open_existing) returns, but never a snapshot. While the storage is empty, the call can
+    /// be repeated.
+    ///
+    /// # Errors
+    /// [`Error::LogExists`] if the storage is not empty. [`Error::LogMissing`], before anything is created, if there
+    /// are snapshots or `config.applied` is not 0. Otherwise as [`open_existing`](Self::open_existing).
+    pub fn create(
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(Self, Option<Snapshot>), Error> {
+        Options::new().create(dir, config)
+    }
+
+    /// [`open_existing`](Self::open_existing) if `dir` has a log, and otherwise [`create`](Self::create). Prefer those:
+    /// with an applied index of 0, this call takes a lost directory for that of a new member.
+    ///
+    /// # Errors
+    /// As those two.
+    pub fn open(
+        dir: impl AsRef<Path>,
+        config: &mut Config,
+    ) -> Result<(Self, Option<Snapshot>), Error> {
+        Options::new().open(dir, config)
+    }
+
+    /// Opens the storage of the member `config.id` in `dir`, and never creates one. It reads the whole log once.
     ///
     /// Set `config.applied` to the last index that your state machine has on disk, or to 0 if it lives in memory. If
     /// the log does not reach back that far, the result has the snapshot from which you must restore the state machine,
@@ -117,14 +216,15 @@ impl DiskStorage {
     ///
     /// # Errors
     /// [`Error::ConfStateMissing`] if a conf change up to the applied index has no stored result.
-    /// [`Error::LogMissing`], [`Error::BeyondLog`] and [`Error::Compacted`] if the log does not fit that index.
+    /// [`Error::LogMissing`] and [`Error::ImportUnfinished`] if there is no whole log.
+    /// [`Error::MembersUnknown`], [`Error::BeyondLog`] and [`Error::Compacted`] if the log does not fit that index.
     /// [`Error::OtherMember`] and [`Error::Foreign`] for a wrong directory. [`Error::Log`], [`Error::Snapshot`] and
     /// [`Error::Io`] for a directory that is in use or damaged.
-    pub fn open(
+    pub fn open_existing(
         dir: impl AsRef<Path>,
         config: &mut Config,
     ) -> Result<(Self, Option<Snapshot>), Error> {
-        Options::new().open(dir, config)
+        Options::new().open_existing(dir, config)
     }
 
     /// Sets the state that raft-rs starts with. Raises `applied` to the log's beginning, with a snapshot if need be.
@@ -133,7 +233,9 @@ impl DiskStorage {
         let (base, last) = (self.base(), self.log().last_index());
         let mut index = state.metadata.empty_at.max(*applied);
         let mut snapshot = None;
-        if index < base {
+        // An imported log may begin before the first index whose members are known.
+        let has_later_snapshot = state.metadata.snapshot.is_some_and(|id| id.index > index);
+        if index < base || has_later_snapshot && state.precedes_known_members(index) {
             let id = state
                 .metadata
                 .snapshot

@@ -21,6 +21,7 @@ impl Storage for DiskStorage {
     }
 
     /// Reads on the calling thread, mostly from the page cache. raft-rs panics if the disk fails here.
+    /// A range that ends beyond the log is `Unavailable`, where `MemStorage` panics.
     fn entries(
         &self,
         low: u64,

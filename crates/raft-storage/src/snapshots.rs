@@ -1,7 +1,9 @@
 //! Snapshots and compaction. A snapshot's file is durable before the log names it, and is removed only afterwards.
 
 use std::io::{Read, Write};
+use std::sync::{PoisonError, TryLockError};
 
+use oarlock_wal::snapshot::SnapshotWriter;
 use oarlock_wal::{self as wal, Batch, EntryId, SnapshotMark};
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 
@@ -23,14 +25,31 @@ pub(crate) struct Request {
     unnoticed: u64,
 }
 
+/// Where a snapshot that replaces the log comes from.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Origin {
+    /// raft-rs has already replaced its own log with it.
+    Ready,
+    /// It may be any snapshot that the program has.
+    Caller,
+}
+
+pub(crate) fn write_file(mut file: SnapshotWriter, data: &[u8]) -> Result<(), Error> {
+    file.write_all(data).map_err(Error::Io)?;
+    file.commit()?;
+    Ok(())
+}
+
 impl DiskStorage {
     /// Whether a follower waits for a snapshot, and one at the index `applied` would help. Ask after each `Ready` or
-    /// tick, and then call [`create_snapshot`](Self::create_snapshot). If nobody asks, a warning is logged.
+    /// tick, and then call [`create_snapshot`](Self::create_snapshot). If nobody asks, a warning is logged. It is
+    /// false while another thread is in that call.
     #[must_use]
     pub fn needs_snapshot(&self, applied: u64) -> bool {
+        let is_creating = matches!(self.creating().try_lock(), Err(TryLockError::WouldBlock));
         self.state().request.as_mut().is_some_and(|request| {
             request.unnoticed = 0;
-            request.index <= applied
+            request.index <= applied && !is_creating
         })
     }
 
@@ -52,11 +71,12 @@ impl DiskStorage {
             state.conf_at(index)?;
             Ok(EntryId::new(index, self.log().term(index)?))
         };
+        let _creating = self.creating().lock().unwrap_or_else(PoisonError::into_inner);
         let id = check(&self.state())?;
-        self.write_file(id, data)?;
+        write_file(self.create_file(id)?, data)?;
         let mut state = self.state();
         check(&state)?; // a snapshot of the leader may have come meanwhile
-        let metadata = Metadata { snapshot: Some(id), ..state.metadata.clone() };
+        let metadata = state.metadata.with_snapshot(id);
         self.write_metadata(&mut state, metadata, Batch::default())?;
         state.request = None;
         self.sync(state)?;
@@ -70,14 +90,36 @@ impl DiskStorage {
     /// [`Error::SnapshotOutOfDate`] if it would remove committed entries, or if the log already continues from it.
     /// [`Error::Snapshot`], [`Error::Io`] and [`Error::Log`] if the disk is full or fails.
     pub fn apply_snapshot(&self, snapshot: &Snapshot) -> Result<(), Error> {
-        // A loop that was written for `MemStorage` may apply the snapshot with its first members at every start.
-        let after_base = self.log().last_index().min(self.base() + 1);
-        let (index, lowest) =
-            (snapshot.get_metadata().index, self.state().hard_state.commit.max(after_base));
-        if index < lowest {
-            return Err(Error::SnapshotOutOfDate { index, lowest });
-        }
-        self.install(snapshot, None)
+        self.install(snapshot, None, Origin::Caller)
+    }
+
+    /// Refuses a snapshot that would take the place of newer or other committed state (R5).
+    fn check_install(
+        &self,
+        state: &State,
+        snapshot: &Snapshot,
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
+        let (base, last) = (self.base(), self.log().last_index());
+        let committed = state.committed().max(base);
+        let is_in_log = self.log().term(index).is_ok_and(|held| held == term);
+        let is_stored = state.metadata.snapshot == Some(EntryId::new(index, term));
+        // A loop that was written for `MemStorage` may apply a snapshot at every start: its newest, or one without
+        // data that names the first members. The entries after it may be committed without the storage knowing.
+        let lowest = if !is_in_log {
+            committed + 1
+        } else if origin == Origin::Ready && index > base {
+            committed
+        } else if is_stored
+            && snapshot.data.is_empty()
+            && !self.files().open_file(index, term)?.is_empty()
+        {
+            last + 1
+        } else {
+            last.max(1)
+        };
+        if index < lowest { Err(Error::SnapshotOutOfDate { index, lowest }) } else { Ok(()) }
     }
 
     /// Installs `snapshot` together with the term and the vote of `hard_state`.
@@ -85,19 +127,20 @@ impl DiskStorage {
         &self,
         snapshot: &Snapshot,
         hard_state: Option<&HardState>,
+        origin: Origin,
     ) -> Result<(), Error> {
         let head = snapshot.get_metadata();
         let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
-        let lowest = self.state().metadata.snapshot.map_or(self.base(), |id| id.index).max(1);
-        if id.index < lowest {
-            return Err(Error::SnapshotOutOfDate { index: id.index, lowest });
-        }
-        self.write_file(id, &snapshot.data)?;
+        self.check_install(&self.state(), snapshot, origin)?;
+        let mut file = self.create_file(id)?;
+        file.hurry(); // the ready loop waits
+        write_file(file, &snapshot.data)?;
         let mut state = self.state();
         let stored = (state.hard_state.term, state.hard_state.vote);
-        let (term, vote) = hard_state.map_or(stored, |it| (it.term, it.vote));
+        let (term, vote) =
+            hard_state.filter(|it| it.term >= stored.0).map_or(stored, |it| (it.term, it.vote));
         let confs = [(id.index, conf.clone())].into();
-        let metadata = Metadata { snapshot: Some(id), confs, ..state.metadata.clone() };
+        let metadata = Metadata { confs, ..state.metadata.with_snapshot(id) };
         let batch = Batch::install(SnapshotMark::new(id.index, id.term, ""));
         let batch = batch.with_hard_state(wal::HardState::new(term.max(id.term), vote, id.index));
         self.write_metadata(&mut state, metadata, batch)?;
@@ -123,6 +166,8 @@ impl DiskStorage {
     /// database. It needs no snapshot. From then on, [`open`](Self::open) refuses a lower applied index, unless a
     /// snapshot covers these entries.
     ///
+    /// The entries stay for now if the members are known only at a later index, as they may be after an import.
+    ///
     /// # Errors
     /// [`Error::BeyondLog`], [`Error::ConfStateMissing`], [`Error::Log`].
     pub fn compact_applied(&self, applied: u64) -> Result<(), Error> {
@@ -134,7 +179,10 @@ impl DiskStorage {
         let mut metadata = state.metadata.clone();
         metadata.snapshot = metadata.snapshot.filter(|id| id.index >= applied);
         metadata.confs = metadata.confs.split_off(&applied);
-        let conf = state.conf_at(applied)?;
+        let conf = match state.conf_at(applied) {
+            Err(_) if !metadata.confs.is_empty() => return Ok(()),
+            conf => conf?,
+        };
         // A member that does not know the first members yet must still be seen as such (R3).
         if state.metadata.confs.range(..=applied).next().is_some() {
             metadata.confs.insert(applied, conf);
@@ -186,11 +234,10 @@ impl DiskStorage {
         None
     }
 
-    fn write_file(&self, id: EntryId, data: &[u8]) -> Result<(), Error> {
-        let mut file = self.files().create(id.index, id.term)?;
-        file.write_all(data).map_err(Error::Io)?;
-        file.commit()?;
-        Ok(())
+    fn create_file(&self, id: EntryId) -> Result<SnapshotWriter, Error> {
+        // An empty batch writes nothing, but fails if the log is closed. The directory may then have another owner.
+        let _ = self.log().append(&Batch::default())?;
+        Ok(self.files().create(id.index, id.term)?)
     }
 
     pub(crate) fn read_snapshot(&self, id: EntryId, conf: ConfState) -> Result<Snapshot, Error> {

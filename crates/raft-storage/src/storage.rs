@@ -9,14 +9,15 @@ use raft::Ready;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 
 use crate::metadata::Metadata;
-use crate::snapshots::Request;
+use crate::snapshots::{Origin, Request};
 use crate::{Error, entry};
 
 /// raft-rs's [`Storage`](raft::Storage) in a directory. Clones are handles to the same storage, as with `MemStorage`.
 ///
 /// # Order of calls
 ///
-/// 1. [`open`](Self::open) it. On the first members of a cluster, [`initialize`](Self::initialize) it.
+/// 1. [`create`](Self::create) or [`import`](Self::import) it once, and [`open_existing`](Self::open_existing) at every
+///    later start. On the first members of a new cluster, [`initialize`](Self::initialize) it.
 /// 2. For each `Ready`, call [`persist`](Self::persist) before you send its persisted messages or apply its snapshot.
 /// 3. After each conf change, call [`set_conf_state`](Self::set_conf_state) before you record the entry as applied.
 /// 4. Now and then, and when it [`needs_snapshot`](Self::needs_snapshot), call
@@ -33,6 +34,8 @@ struct Shared {
     _maintainer: Option<Maintainer>,
     /// Held while the log is appended to, but not during a sync.
     state: Mutex<State>,
+    /// Held throughout [`DiskStorage::create_snapshot`], and taken before `state`.
+    creating: Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -60,12 +63,28 @@ impl State {
         Self { metadata, changes, hard_state, deferred_commit: 0, conf, request: None }
     }
 
+    /// The highest index that is known to be committed.
+    pub(crate) fn committed(&self) -> u64 {
+        let covered = self.metadata.snapshot.map_or(0, |id| id.index);
+        let applied_change = self.metadata.confs.keys().next_back().copied().unwrap_or(0);
+        self.hard_state.commit.max(covered).max(applied_change)
+    }
+
+    /// Whether an import has named the members only from a later index on. A cluster that is bootstrapped by conf
+    /// changes has no members before them.
+    pub(crate) fn precedes_known_members(&self, index: u64) -> bool {
+        let is_before_bootstrap = index == 0 && self.changes.contains(&1);
+        !is_before_bootstrap
+            && self.metadata.confs.keys().next().is_some_and(|first| index < *first)
+    }
+
     /// The configuration that was in force after the entry `index`, which must not be compacted (R3).
     pub(crate) fn conf_at(&self, index: u64) -> Result<ConfState, Error> {
         let stored = self.metadata.confs.range(..=index).next_back();
         let since = stored.map_or(0, |(at, _)| at + 1);
         match self.changes.range(since..).next().filter(|change| **change <= index) {
             Some(&index) => Err(Error::ConfStateMissing { index }),
+            None if self.precedes_known_members(index) => Err(Error::MembersUnknown { index }),
             None => Ok(stored.map(|(_, conf)| conf.clone()).unwrap_or_default()),
         }
     }
@@ -98,7 +117,13 @@ impl DiskStorage {
         maintainer: Option<Maintainer>,
         state: State,
     ) -> Self {
-        Self(Arc::new(Shared { log, snapshots, _maintainer: maintainer, state: Mutex::new(state) }))
+        Self(Arc::new(Shared {
+            log,
+            snapshots,
+            _maintainer: maintainer,
+            state: Mutex::new(state),
+            creating: Mutex::new(()),
+        }))
     }
 
     /// Names the first voters and learners of a new cluster, durably. Every one of them makes the same call. A member
@@ -150,7 +175,7 @@ impl DiskStorage {
             }
         }
         if has_snapshot {
-            self.install(ready.snapshot(), ready.hs())?;
+            self.install(ready.snapshot(), ready.hs(), Origin::Ready)?;
         }
         self.save(ready.entries(), ready.hs())
     }
@@ -161,32 +186,46 @@ impl DiskStorage {
     /// Entries that fit a segment together are written atomically with the hard state. Of larger ones, a crash may keep
     /// only the first. Give it all entries of a `Ready`, after its snapshot.
     ///
+    /// Repeating an earlier call loses nothing: entries that the log already has remove no later ones, and neither the
+    /// term nor the commit index goes back.
+    ///
     /// # Errors
+    /// [`Error::Committed`] if an entry differs from one that is known to be committed.
     /// [`Error::BeyondLog`] if the commit index lies beyond the entries. [`Error::Log`] for entries that leave a gap,
     /// replace compacted ones or exceed a segment, and if the disk is full or fails.
     pub fn save(&self, entries: &[Entry], hard_state: Option<&HardState>) -> Result<(), Error> {
         let records: Vec<_> = entries.iter().map(entry::encode).collect();
         let mut state = self.state();
         let before = state.hard_state;
-        let last = records.last().map_or_else(|| self.log().last_index(), |last| last.index);
-        let commit = std::mem::take(&mut state.deferred_commit);
+        let has_new_term = hard_state.is_some_and(|it| it.term > before.term);
+        let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
+        let last = rest.last().map_or_else(|| self.log().last_index(), |last| last.index);
+        let commit = state.deferred_commit;
         let wanted = match hard_state {
             Some(it) if it.commit > last => {
                 return Err(Error::BeyondLog { index: it.commit, last });
             }
-            Some(it) => Some(wal::HardState::new(it.term, it.vote, it.commit)),
+            Some(it) if it.term < before.term => {
+                log::warn!(
+                    "ignored a hard state of term {}: the stored term is {}",
+                    it.term,
+                    before.term
+                );
+                None
+            }
+            Some(it) => Some(wal::HardState::new(it.term, it.vote, it.commit.max(before.commit))),
             None => (before.commit < commit && commit <= last)
                 .then_some(wal::HardState { commit, ..before }),
         };
-        let mut rest = &records[..];
         loop {
             let batch;
-            (batch, rest) = rest.split_at(self.batch_len(rest));
+            (batch, rest) = rest.split_at(entry::batch_len(self.log(), rest));
             // Each batch has the hard state, as far as its entries justify the commit index (R1).
             let last = batch.last().map_or(u64::MAX, |last| last.index);
             let hard_state = wanted.map(|it| wal::HardState { commit: it.commit.min(last), ..it });
             let _ = self.log().append(&Batch { hard_state, ..Batch::of(batch) })?;
             state.hard_state = hard_state.unwrap_or(state.hard_state);
+            state.deferred_commit = 0;
             if let Some(first) = batch.first() {
                 while state.changes.last().is_some_and(|change| *change >= first.index) {
                     state.changes.pop_last();
@@ -204,17 +243,38 @@ impl DiskStorage {
         if has_voted || !records.is_empty() { self.sync(state) } else { Ok(()) }
     }
 
-    /// How many of `records` go into the next batch. The first always does, and the log refuses it if it is too large.
-    fn batch_len(&self, records: &[wal::Entry]) -> usize {
-        if records.len() <= 1 {
-            return records.len();
-        }
-        let (limit, mut bytes) = (self.log().batch_limit(), 0);
-        let fits = |record: &&wal::Entry| {
-            bytes += record.data.len() as u64 + entry::OVERHEAD;
-            bytes <= limit
+    /// The part of `records` that must be written. Writing the others again would remove the entries after them (R5).
+    fn without_repeated<'a>(
+        &self,
+        records: &'a [wal::Entry],
+        committed: u64,
+        has_new_term: bool,
+    ) -> Result<&'a [wal::Entry], Error> {
+        let last = self.log().last_index();
+        let Some(first) =
+            records.first().filter(|first| first.index <= last && first.index > self.base())
+        else {
+            return Ok(records);
         };
-        records.iter().take_while(fits).count().max(1)
+        for (at, record) in records.iter().enumerate() {
+            let (index, next) = (record.index, first.index + at as u64);
+            if index != next {
+                return Err(wal::Error::Gap { index, lowest: next, next }.into());
+            }
+            if index > last
+                || self.log().term(index)? != record.term
+                || self.log().entry(index)? != *record
+            {
+                return if index <= committed {
+                    Err(Error::Committed { index })
+                } else {
+                    Ok(&records[at..])
+                };
+            }
+        }
+        // Within one `Ready`, a leader may replace entries and the next one restore a part. The log then ends there.
+        let end = &records[records.len() - 1..];
+        Ok(if has_new_term && end[0].index > committed { end } else { &[] })
     }
 
     /// `MemStorageCore::append`, durably: [`save`](Self::save) without a hard state.
@@ -250,7 +310,8 @@ impl DiskStorage {
     pub fn set_commit(&self, index: u64) -> Result<(), Error> {
         let mut state = self.state();
         self.check_within(index)?;
-        let hard_state = wal::HardState { commit: index, ..state.hard_state };
+        let hard_state =
+            wal::HardState { commit: index.max(state.hard_state.commit), ..state.hard_state };
         let _ = self.log().append(&Batch::hard_state(hard_state))?;
         state.hard_state = hard_state;
         Ok(())
@@ -315,6 +376,10 @@ impl DiskStorage {
     pub fn close(self) -> Result<(), Error> {
         self.0.write_deferred_commit();
         Ok(self.log().clone().close()?)
+    }
+
+    pub(crate) fn creating(&self) -> &Mutex<()> {
+        &self.0.creating
     }
 
     pub(crate) fn files(&self) -> &SnapshotStore {

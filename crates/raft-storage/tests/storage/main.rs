@@ -1,6 +1,8 @@
 //! The storage beside `MemStorage`, under a user's loop, and after a user's mistakes.
 
+mod any_order;
 mod golden;
+mod import;
 mod member;
 mod mistakes;
 mod model;

@@ -1,10 +1,11 @@
 //! A user's mistakes are refused, and the advice of each refusal works.
 
 use std::path::Path;
+use std::time::Duration;
 
 use oarlock_raft_storage::{DiskStorage, Error, wal};
 use oarlock_wal::Vfs;
-use oarlock_wal::testing::SimDisk;
+use oarlock_wal::testing::{Op, SimDisk};
 use raft::eraftpb::EntryType::{EntryConfChange, EntryNormal};
 use raft::{Config, RawNode, Storage};
 
@@ -197,4 +198,47 @@ fn a_hard_state_that_comes_before_its_entries_commits_none_that_they_replace() {
     storage.set_hardstate(&hard_state(2, 0, 5)).expect("writes");
     drop(storage);
     assert_eq!(commit(&disk), (2, 5), "no entries followed");
+}
+
+#[test]
+fn a_restart_creates_no_log_and_a_first_start_takes_no_used_one() {
+    let (disk, mut config) = (SimDisk::new(), Config::new(1));
+    let options = options(&disk);
+    assert!(
+        matches!(options.open_existing("/data", &mut config), Err(Error::LogMissing { .. })),
+        "R6"
+    );
+    assert!(disk.list("/data".as_ref()).is_err(), "R6");
+    options.create("/data", &mut config).expect("creates");
+    options
+        .create("/data", &mut config)
+        .expect("still empty")
+        .0
+        .initialize(voters(&[1]))
+        .expect("writes");
+    assert!(matches!(options.create("/data", &mut config), Err(Error::LogExists { .. })));
+    options.open_existing("/data", &mut config).expect("the advice works");
+}
+
+#[test]
+fn no_second_snapshot_is_asked_for_while_one_is_written() {
+    let (disk, storage) = founder();
+    assert!(storage.snapshot(0, 1).is_err() && storage.needs_snapshot(2));
+    std::thread::scope(|scope| {
+        let held = disk.hold_syncs();
+        for _ in 0..2 {
+            scope.spawn(|| storage.create_snapshot(2, b"two").expect("writes"));
+        }
+        assert!(held.wait_for(1, Duration::from_secs(60)));
+        assert!(!storage.needs_snapshot(2));
+    });
+}
+
+#[test]
+fn a_large_snapshot_is_installed_with_few_syncs() {
+    let ((disk, storage), mut large) = (founder(), snapshot(9, 2, voters(&[1])));
+    large.set_data(std::iter::repeat_n(1, 3 << 20).collect());
+    let before = disk.count(Op::Sync);
+    storage.apply_snapshot(&large).expect("writes");
+    assert!(disk.count(Op::Sync) - before <= 4);
 }

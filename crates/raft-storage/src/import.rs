@@ -1,0 +1,287 @@
+//! Copies another `Storage` into a new log. The log's last record replaces the metadata that keeps it from opening.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use oarlock_wal::{self as wal, Batch, EntryId, Maintainer, SnapshotMark, Wal};
+use raft::eraftpb::{ConfState, HardState, Snapshot};
+use raft::{Config, GetEntriesContext, Storage, StorageError};
+
+use crate::metadata::{IMPORTING, Metadata};
+use crate::snapshots::write_file;
+use crate::{DiskStorage, Error, Options, entry};
+
+/// The bytes that one read of the source aims at.
+const READ_BYTES: u64 = 4 << 20;
+/// The most entries of one read, since a source may return all that it is asked for, however large.
+const READ_ENTRIES: u64 = 16;
+/// The bytes between two syncs. The log keeps the index of a segment in memory until that is durable.
+const SYNC_BYTES: u64 = 32 << 20;
+
+impl DiskStorage {
+    /// Copies `source`, the store of the stopped member `config.id`, into `dir`: its hard state and its entries, a few
+    /// at a time. Then start with [`open_existing`](Self::open_existing). The source is only read. An interrupted
+    /// import never opens as a log, and can be repeated.
+    ///
+    /// **Never import as part of an ordinary start.** The source is stale once the member has run on this log. If the
+    /// log is lost after that, the member needs a new id.
+    ///
+    /// - `config.applied` is the last index that your state machine has on disk, or 0 if it lives in memory.
+    /// - `members` is the configuration at that index, which at index 0 is the first one. It is ignored if the log
+    ///   begins later, since the snapshot then names the members.
+    /// - `snapshot` is your newest, with its data, if you have one. `Storage::snapshot` is never called, because many
+    ///   stores invent its result. A snapshot that ends before the log begins is of no use, and is left out.
+    ///
+    /// If the source has forgotten the term before its first entry, as `MemStorage` does, the log begins one entry
+    /// later. That entry must then be applied, or in the snapshot.
+    ///
+    /// # Errors
+    /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import, and
+    /// [`Error::LogMissing`] if it has the snapshots of a lost one. [`Error::SourceBehind`] and [`Error::Compacted`] if
+    /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, or still changes.
+    /// [`Error::Log`] for an entry that exceeds a segment. Otherwise as [`create`](Self::create).
+    pub fn import(
+        dir: impl AsRef<Path>,
+        config: &Config,
+        source: &impl Storage,
+        members: &ConfState,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<(), Error> {
+        Options::new().import(dir, config, source, members, snapshot)
+    }
+}
+
+impl Options {
+    /// As [`DiskStorage::import`], with these options.
+    ///
+    /// # Errors
+    /// As [`DiskStorage::import`].
+    pub fn import(
+        &self,
+        dir: impl AsRef<Path>,
+        config: &Config,
+        source: &impl Storage,
+        members: &ConfState,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<(), Error> {
+        let dir = dir.as_ref();
+        let plan = Plan::new(source, config.applied, members, snapshot)?;
+        let log = self.unused_log(dir, config.id, IMPORTING)?;
+        let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
+        begin(&log, dir, plan.base)?;
+        let changes = copy_entries(source, &log, plan.outline.last)?;
+        let confs = plan.confs(&changes)?;
+        let files = self.snapshots.clone().open(dir.join("snap"))?;
+        if let Some(snapshot) = plan.snapshot {
+            let id = id_of(snapshot);
+            let mut file = files.create(id.index, id.term)?;
+            file.hurry();
+            write_file(file, &snapshot.data)?;
+        }
+        if Outline::of(source)? != plan.outline {
+            return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
+        }
+        let metadata =
+            Metadata { member: config.id, empty_at: 0, snapshot: plan.snapshot.map(id_of), confs };
+        let HardState { term, vote, .. } = plan.outline.hard_state;
+        let hard_state = wal::HardState::new(term, vote, plan.commit);
+        let _synced_by_close =
+            log.append(&Batch::metadata(metadata.encode()).with_hard_state(hard_state))?;
+        Ok(log.close()?)
+    }
+}
+
+/// What a source says about itself.
+#[derive(PartialEq)]
+struct Outline {
+    hard_state: HardState,
+    first: u64,
+    last: u64,
+}
+
+impl Outline {
+    fn of(source: &impl Storage) -> Result<Self, Error> {
+        Ok(Self {
+            hard_state: source.initial_state().map_err(unreadable)?.hard_state,
+            first: source.first_index().map_err(unreadable)?.max(1),
+            last: source.last_index().map_err(unreadable)?,
+        })
+    }
+}
+
+/// What an import will store. It is checked before anything is created.
+struct Plan<'a> {
+    outline: Outline,
+    /// The entry before the first that is copied.
+    base: EntryId,
+    commit: u64,
+    snapshot: Option<&'a Snapshot>,
+    /// The applied index and its members, if the log continues from there.
+    members: Option<(u64, &'a ConfState)>,
+}
+
+impl<'a> Plan<'a> {
+    fn new(
+        source: &impl Storage,
+        applied: u64,
+        members: &'a ConfState,
+        snapshot: Option<&'a Snapshot>,
+    ) -> Result<Self, Error> {
+        let outline = Outline::of(source)?;
+        let covered = snapshot.map(id_of).unwrap_or_default();
+        let reached = applied.max(covered.index);
+        let commit = outline.hard_state.commit.max(reached);
+        if commit > outline.last {
+            return Err(Error::SourceBehind { index: commit });
+        }
+        if reached < outline.first - 1 {
+            return Err(Error::Compacted { applied, first: outline.first });
+        }
+        let base = base_of(source, outline.first, covered, reached)?;
+        let snapshot = snapshot.filter(|_| covered.index >= base.index.max(1));
+        let continues_applied = applied >= base.index.max(1);
+        if let Some(snapshot) = snapshot {
+            let term = if covered.index == base.index {
+                base.term
+            } else {
+                source.term(covered.index).map_err(unreadable)?
+            };
+            if term != covered.term {
+                return Err(Error::SourceBehind { index: covered.index });
+            }
+            if snapshot.get_metadata().get_conf_state().voters.is_empty() {
+                return Err(Error::Source(
+                    "the snapshot names no voters; set its ConfState".into(),
+                ));
+            }
+            if snapshot.data.is_empty() && continues_applied && covered.index > 1 {
+                let reason =
+                    "the snapshot has no data, and would empty a follower's state; pass None";
+                return Err(Error::Source(reason.into()));
+            }
+        }
+        if members.voters.is_empty() && continues_applied {
+            return Err(Error::Source(format!(
+                "no voters are given; name those at index {applied}"
+            )));
+        }
+        let members =
+            (applied >= base.index && !members.voters.is_empty()).then_some((applied, members));
+        Ok(Self { outline, base, commit, snapshot, members })
+    }
+
+    /// The known configurations, each at the index from which it is in force.
+    fn confs(&self, changes: &BTreeSet<u64>) -> Result<BTreeMap<u64, ConfState>, Error> {
+        let of_snapshot = self
+            .snapshot
+            .map(Snapshot::get_metadata)
+            .map(|head| (head.index, head.get_conf_state()));
+        let mut confs = BTreeMap::new();
+        for (index, conf) in self.members.into_iter().chain(of_snapshot) {
+            let since = changes.range(..=index).next_back().copied().unwrap_or(self.base.index);
+            if let Some(other) = confs.insert(since, conf.clone())
+                && roles(&other) != roles(conf)
+            {
+                return Err(Error::Source(format!(
+                    "the snapshot at index {index} names other members than those given, with no conf change between \
+                     them; give the members at the applied index"
+                )));
+            }
+        }
+        Ok(confs)
+    }
+}
+
+fn roles(conf: &ConfState) -> [BTreeSet<&u64>; 4] {
+    [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next]
+        .map(BTreeSet::from_iter)
+}
+
+fn id_of(snapshot: &Snapshot) -> EntryId {
+    EntryId::new(snapshot.get_metadata().index, snapshot.get_metadata().term)
+}
+
+fn unreadable(error: raft::Error) -> Error {
+    Error::Source(format!("reading it fails with \"{error}\"; mend that, and import again"))
+}
+
+/// The entry after which the copy begins. The state machine or its snapshot has the entries up to `reached`.
+fn base_of(
+    source: &impl Storage,
+    first: u64,
+    covered: EntryId,
+    reached: u64,
+) -> Result<EntryId, Error> {
+    let index = first - 1;
+    if index == 0 {
+        return Ok(EntryId::default());
+    }
+    match source.term(index) {
+        Ok(0) | Err(raft::Error::Store(StorageError::Compacted | StorageError::Unavailable)) => {}
+        term => return Ok(EntryId::new(index, term.map_err(unreadable)?)),
+    }
+    if covered.index == index {
+        return Ok(covered);
+    }
+    if reached < first {
+        return Err(Error::Source(format!(
+            "it has forgotten the term of entry {index}; pass a snapshot at that index, or let the member apply one \
+             more entry"
+        )));
+    }
+    Ok(EntryId::new(first, source.term(first).map_err(unreadable)?))
+}
+
+/// Marks the log as unfinished, drops what an earlier attempt has copied, and lets it begin after `base`.
+fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
+    if log.snapshot().is_some_and(|mark| mark.index > base.index) {
+        return Err(Error::Source(format!(
+            "it begins before the source of the unfinished import in {}; if it is the right one, delete that import",
+            dir.display()
+        )));
+    }
+    let mark = SnapshotMark::new(base.index, base.term, "");
+    let _synced_by_release = log.append(&Batch::metadata(IMPORTING).with_install(mark))?;
+    log.release(base.index + 1)?;
+    Ok(())
+}
+
+/// Appends the source's entries up to `last`. Returns the indexes of the conf changes among them.
+fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<BTreeSet<u64>, Error> {
+    let (mut changes, mut count, mut largest, mut unsynced) = (BTreeSet::new(), 1, 1, 0);
+    while log.last_index() < last {
+        let low = log.last_index() + 1;
+        let high = low.saturating_add(count).min(last.saturating_add(1));
+        let read = source.entries(low, high, READ_BYTES, GetEntriesContext::empty(false));
+        let mut records = Vec::new();
+        for (index, entry) in (low..high).zip(read.map_err(unreadable)?) {
+            if entry.index != index {
+                break;
+            }
+            let record = entry::encode(&entry);
+            if entry::is_conf_change(record.kind) {
+                changes.insert(index);
+            }
+            largest = largest.max(record.data.len() as u64);
+            unsynced += record.data.len() as u64;
+            records.push(record);
+        }
+        if records.is_empty() {
+            return Err(Error::Source(format!(
+                "it has a hole at entry {low}; replace this member"
+            )));
+        }
+        let mut rest = &records[..];
+        while !rest.is_empty() {
+            let batch;
+            (batch, rest) = rest.split_at(entry::batch_len(log, rest));
+            let _ = log.append(&Batch::of(batch))?;
+        }
+        if unsynced >= SYNC_BYTES {
+            log.sync()?;
+            unsynced = 0;
+        }
+        count = (READ_BYTES / largest).clamp(1, READ_ENTRIES.min(count * 2));
+    }
+    Ok(changes)
+}

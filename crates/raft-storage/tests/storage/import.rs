@@ -1,0 +1,205 @@
+//! Imports from a `MemStorage`, in every order of its indexes, with odd reads, and through power cuts.
+
+use oarlock_raft_storage::{Error, wal};
+use oarlock_wal::Vfs;
+use oarlock_wal::testing::{SimDisk, Unsynced};
+use raft::eraftpb::EntryType::{EntryConfChange, EntryNormal};
+use raft::eraftpb::{ConfState, Entry, Snapshot};
+use raft::storage::MemStorage;
+use raft::{Config, GetEntriesContext, RaftState, RawNode, Storage};
+
+use crate::{all_entries, entry, hard_state, logger, open, options, snapshot, voters};
+
+const LAST: u64 = 6;
+
+/// The entries 3 and 5 each add a voter.
+fn members_at(index: u64) -> ConfState {
+    voters(&Vec::from_iter([1, 3, 5].into_iter().filter(|id| *id <= index.max(1))))
+}
+
+fn source(base: u64, commit: u64, len: usize) -> MemStorage {
+    let source = MemStorage::new();
+    if base > 0 {
+        source.wl().apply_snapshot(snapshot(base, 1, members_at(base))).expect("new");
+    }
+    for index in base + 1..=LAST {
+        let kind = if matches!(index, 3 | 5) { EntryConfChange } else { EntryNormal };
+        source.wl().append(&[entry(index, 1, kind, len)]).expect("in order");
+    }
+    source.wl().set_hardstate(hard_state(2, 3, commit));
+    source
+}
+
+fn snapshot_at(index: u64) -> Option<Snapshot> {
+    (index > 0).then(|| snapshot(index, 1, members_at(index)))
+}
+
+fn import(disk: &SimDisk, source: &impl Storage, applied: u64, covered: u64) -> Result<(), Error> {
+    let config = Config { applied, ..Config::new(1) };
+    options(disk).import(
+        "/data",
+        &config,
+        source,
+        &members_at(applied),
+        snapshot_at(covered).as_ref(),
+    )
+}
+
+#[test]
+fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
+    for seed in 0..400 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let [base, commit, applied, covered] =
+            [LAST, LAST + 1, LAST + 1, LAST + 1].map(|most| rng.u64(..=most));
+        let (disk, source, reached) =
+            (SimDisk::new(), source(base, commit, 1), applied.max(covered));
+        let imported = import(&disk, &source, applied, covered);
+        assert_eq!(imported.is_ok(), disk.list("/data".as_ref()).is_ok(), "seed {seed}");
+        if reached.max(commit) > LAST {
+            assert!(matches!(imported, Err(Error::SourceBehind { .. })), "R7: seed {seed}");
+            continue;
+        }
+        if reached < base {
+            assert!(matches!(imported, Err(Error::Compacted { .. })), "seed {seed}");
+            continue;
+        }
+        // Another applied index than that of the import may be refused, but never gets other members.
+        if let Ok((storage, _, start)) = open(&disk, rng.u64(..=LAST)) {
+            assert_eq!(
+                storage.initial_state().expect("known").conf_state,
+                members_at(start),
+                "seed {seed}"
+            );
+        }
+        let (storage, restored, start) = open(&disk, applied).expect("opens");
+        let RaftState { hard_state, conf_state } = storage.initial_state().expect("known");
+        assert_eq!(
+            (hard_state.term, hard_state.vote, conf_state),
+            (2, 3, members_at(start)),
+            "seed {seed}"
+        );
+        assert!(hard_state.commit >= commit.max(reached), "seed {seed}");
+        assert_eq!(all_entries(&storage), all_entries(&source), "seed {seed}");
+        assert_eq!(restored, snapshot_at(covered).filter(|_| applied < base), "seed {seed}");
+        assert_eq!(
+            storage.snapshot(0, 0).ok(),
+            snapshot_at(covered).filter(|_| covered >= base),
+            "seed {seed}"
+        );
+        RawNode::new(&Config { applied: start, ..Config::new(1) }, storage.clone(), &logger())
+            .expect("valid");
+        for index in 0..=start {
+            storage.compact_applied(index).expect("any margin will do");
+        }
+        assert_eq!(storage.first_index(), Ok(start + 1), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_interrupted_import_never_opens_and_can_be_repeated() {
+    for (base, has_empty_log) in [(0, false), (2, true)] {
+        let (disk, source, mut unfinished) = (SimDisk::new(), source(base, 5, 9000), 0);
+        if has_empty_log {
+            open(&disk, 0).expect("creates");
+        }
+        disk.record();
+        import(&disk, &source, 5, 4).expect("imports");
+        for point in disk.crash_points() {
+            for outcome in point.disk.outcomes(1) {
+                let disk = point.disk.after(outcome);
+                let is_whole = match open(&disk, 0) {
+                    Err(Error::ImportUnfinished { .. }) => {
+                        assert!(options(&disk).create("/data", &mut Config::new(1)).is_err(), "R7");
+                        unfinished += 1;
+                        false
+                    }
+                    opened => opened.expect("R7").0.last_index() != Ok(0),
+                };
+                match import(&disk, &source, 5, 4) {
+                    Err(Error::LogExists { .. }) if is_whole => {}
+                    again => assert!(again.is_ok() && !is_whole, "R7: {again:?}"),
+                }
+                let (storage, ..) = open(&disk.after(Unsynced::Lost), 5).expect("R7");
+                assert!(all_entries(&storage) == all_entries(&source), "R7");
+                assert_eq!(storage.initial_state().expect("known").hard_state, hard_state(2, 3, 5));
+                assert_eq!(storage.snapshot(0, 0).ok(), snapshot_at(4));
+            }
+        }
+        assert!(unfinished > 10, "R7");
+    }
+}
+
+/// A source whose reads a function changes.
+struct Odd(MemStorage, fn(&MemStorage, &mut Vec<Entry>));
+
+impl Storage for Odd {
+    fn initial_state(&self) -> raft::Result<RaftState> {
+        self.0.initial_state()
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        _: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
+        let mut entries = self.0.entries(low, high, None, context)?;
+        self.1(&self.0, &mut entries);
+        Ok(entries)
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        self.0.term(index)
+    }
+
+    fn first_index(&self) -> raft::Result<u64> {
+        self.0.first_index()
+    }
+
+    fn last_index(&self) -> raft::Result<u64> {
+        self.0.last_index()
+    }
+
+    fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {
+        unreachable!("an import asks for no snapshot")
+    }
+}
+
+#[test]
+fn short_reads_are_continued_and_holes_huge_entries_and_a_running_source_are_refused() {
+    let disk = SimDisk::new();
+    let with_hole = Odd(source(0, 5, 1), |_, read| read.retain(|entry| entry.index != 5));
+    let running = Odd(source(0, 5, 1), |source, _| source.wl().mut_hard_state().term += 1);
+    for source in [with_hole, running] {
+        assert!(matches!(import(&disk, &source, 2, 0), Err(Error::Source(_))));
+    }
+    let huge = import(&disk, &source(0, 5, 40_000), 2, 0);
+    assert!(matches!(huge, Err(Error::Log(wal::Error::TooLarge { .. }))));
+    let short = Odd(source(1, 5, 2), |_, read| read.truncate(1));
+    import(&disk, &short, 2, 0).expect("imports");
+    assert_eq!(all_entries(&open(&disk, 2).expect("opens").0), all_entries(&short.0));
+}
+
+#[test]
+fn a_forgotten_term_is_not_guessed_and_an_invented_snapshot_is_refused() {
+    let source = source(0, 5, 1);
+    source.wl().compact(3).expect("there");
+    assert!(matches!(import(&SimDisk::new(), &source, 2, 0), Err(Error::Source(_))));
+    for (applied, covered, first) in [(2, 2, 3), (3, 0, 4)] {
+        let disk = SimDisk::new();
+        import(&disk, &source, applied, covered).expect("the advice works");
+        let (storage, ..) = open(&disk, applied).expect("opens");
+        assert_eq!((storage.first_index(), storage.term(first - 1)), (Ok(first), Ok(1)));
+    }
+    source.wl().set_conf_state(members_at(5));
+    let (config, invented) = (Config { applied: 5, ..Config::new(1) }, source.snapshot(0, 0).ok());
+    let refused = options(&SimDisk::new()).import(
+        "/data",
+        &config,
+        &source,
+        &members_at(5),
+        invented.as_ref(),
+    );
+    assert!(matches!(refused, Err(Error::Source(_))));
+}
