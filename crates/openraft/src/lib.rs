@@ -8,10 +8,25 @@
 
 pub use oarlock_wal as wal;
 
+mod codec;
+
+mod encoding;
+pub use encoding::{Encoding, Json, MessagePack};
+
 mod error;
 pub use error::Error;
 
+mod fingerprint;
+
+mod import;
+
 mod log;
+
+mod open;
+pub use open::Options;
+
+mod snapshots;
+pub use snapshots::SnapshotBytes;
 
 #[cfg(feature = "v0_10")]
 pub mod v0_10;

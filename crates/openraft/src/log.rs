@@ -4,54 +4,41 @@
 //! state, so a reopened log needs no recovery beyond that of the WAL.
 
 use std::io;
-use std::marker::PhantomData;
 use std::ops::{Bound, Range, RangeBounds};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use oarlock_wal::{Batch, Entry, Maintainer, Options, SnapshotMark, Ticket, Wal};
+use oarlock_wal::{Batch, Entry, Maintainer, SnapshotMark, Ticket, Wal};
 use parking_lot::RwLock;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{from_slice as decode, to_vec as encode};
 use tokio::task::spawn_blocking;
 
 use crate::Error;
+use crate::codec::{Codec, HasCodec, Metadata, Types};
 
 /// The kind of a WAL entry whose payload is an entry of openraft.
 const KIND_ENTRY: u8 = 0;
 /// The kind of an empty entry with which the example project `openraft-log` ended a truncated log. Opening removes it.
 const KIND_END_MARKER: u8 = 1;
 /// The term of every WAL entry. openraft's terms are in the payloads, and need not be numbers.
-const TERM: u64 = 1;
+pub(crate) const TERM: u64 = 1;
 /// The bytes that an entry takes of [`Wal::batch_limit`], beside its payload.
 const ENTRY_OVERHEAD: u64 = 32;
 /// The bytes of entries that are read for one message to a follower, unless a single entry is larger.
 pub(crate) const MAX_REPLICATION_BYTES: u64 = 1 << 20;
 /// The appends that may wait for a sync. A further one waits for room.
 const MAX_UNFLUSHED: usize = 1024;
+/// The bytes that a checked request leaves free, since log ids and votes differ in length.
+const REQUEST_MARGIN: u64 = 1024;
 
-fn position(index: u64) -> u64 {
+/// Runs `work`, which may wait for the disk, on tokio's blocking pool.
+pub(crate) async fn blocking<R: Send + 'static>(
+    work: impl FnOnce() -> Result<R, Error> + Send + 'static,
+) -> Result<R, Error> {
+    spawn_blocking(work).await.map_err(io::Error::from)?
+}
+
+pub(crate) fn position(index: u64) -> u64 {
     index.saturating_add(1)
-}
-
-/// What the log needs to know of one version of openraft and one `RaftTypeConfig`.
-pub(crate) trait Types: Send + Sync + 'static {
-    type Entry: Serialize + DeserializeOwned + Send;
-    type LogId: Serialize + DeserializeOwned + Clone + Send;
-    type Vote: Serialize + DeserializeOwned + Send;
-
-    fn log_id(entry: &Self::Entry) -> Self::LogId;
-    fn index(id: &Self::LogId) -> u64;
-}
-
-/// The WAL's metadata. Its `HardState` is three numbers, which cannot hold openraft's vote for every type of node id.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(crate) struct Metadata<T: Types> {
-    pub(crate) vote: Option<T::Vote>,
-    pub(crate) committed: Option<T::LogId>,
 }
 
 /// The last entry that was purged, and the last of the log.
@@ -67,28 +54,21 @@ pub(crate) struct Log<T> {
     flushes: SyncSender<(Ticket, Flushed)>,
     /// Keeps the ends of the log from moving between two calls of the WAL. Not held while waiting for a ticket.
     ends: RwLock<()>,
-    types: PhantomData<T>,
+    codec: Box<dyn HasCodec<T>>,
 }
 
 impl<T: Types> Log<T> {
-    pub(crate) async fn open(options: Options, dir: PathBuf) -> Result<Arc<Self>, Error> {
-        let opening = spawn_blocking(move || Self::open_here(&options, &dir).map(Arc::new));
-        opening.await.map_err(io::Error::from)?
-    }
-
     /// Runs `work`, which may wait for the disk, on tokio's blocking pool.
     pub(crate) async fn run<R: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, Error> {
         let log = self.clone();
-        spawn_blocking(move || work(&log)).await.map_err(io::Error::from)?
+        blocking(move || work(&log)).await
     }
 
-    fn open_here(options: &Options, dir: &Path) -> Result<Self, Error> {
-        let wal = options
-            .open_or_create(dir, &encode(&Metadata::<T> { vote: None, committed: None })?)?;
-        decode::<Metadata<T>>(&wal.metadata())?; // the log of another program stays as it is
+    /// Takes over a WAL that this crate has written.
+    pub(crate) fn new(wal: Wal, codec: Codec<T>) -> Result<Self, Error> {
         let (flushes, waiting) = sync_channel(MAX_UNFLUSHED);
         let synced = wal.clone();
         let flush = move |(ticket, done): (Ticket, Flushed)| {
@@ -97,7 +77,7 @@ impl<T: Types> Log<T> {
         let thread = std::thread::Builder::new().name("oarlock-flush".into());
         thread.spawn(move || waiting.iter().for_each(flush))?;
         let (_maintainer, ends) = (Maintainer::spawn(&wal)?, RwLock::new(()));
-        let log = Self { wal, _maintainer, flushes, ends, types: PhantomData };
+        let log = Self { wal, _maintainer, flushes, ends, codec: Box::new(codec) };
         if let Some(last) = log.positions().next_back()
             && log.wal.entry(last)?.kind == KIND_END_MARKER
         {
@@ -106,8 +86,32 @@ impl<T: Types> Log<T> {
         Ok(log)
     }
 
+    pub(crate) fn codec(&self) -> &Codec<T> {
+        self.codec.get()
+    }
+
     pub(crate) fn metadata(&self) -> Result<Metadata<T>, Error> {
-        Ok(decode(&self.wal.metadata())?)
+        (self.codec().decode_metadata)(&self.wal.metadata())
+    }
+
+    /// Whether nothing was ever stored.
+    pub(crate) fn is_unused(&self) -> Result<bool, Error> {
+        let Metadata { vote, committed } = self.metadata()?;
+        Ok(vote.is_none() && committed.is_none() && self.wal.last_index() == 0)
+    }
+
+    /// Fails unless an entry with `request` can be stored, and comes back unchanged.
+    pub(crate) fn check_request(&self, request: &T::Request) -> Result<(), Error> {
+        let (mut encoded, copy) = (self.codec().copy_request)(request)?;
+        if let Some(entry) = T::entry(copy, self.metadata()?.vote) {
+            encoded = (self.codec().encode_entry)(&entry)?;
+        }
+        let (bytes, limit) =
+            (encoded.len() as u64, self.wal.batch_limit().saturating_sub(REQUEST_MARGIN));
+        if bytes > limit {
+            return Err(oarlock_wal::Error::TooLarge { bytes, limit }.into());
+        }
+        Ok(())
     }
 
     /// Changes the metadata, durably.
@@ -115,7 +119,8 @@ impl<T: Types> Log<T> {
         let ends = self.ends.write();
         let mut metadata = self.metadata()?;
         change(&mut metadata);
-        let ticket = self.wal.append(&Batch::metadata(encode(&metadata)?))?;
+        let ticket =
+            self.wal.append(&Batch::metadata((self.codec().encode_metadata)(&metadata)?))?;
         drop(ends);
         Ok(self.wal.wait(ticket)?)
     }
@@ -124,7 +129,7 @@ impl<T: Types> Log<T> {
         let _ends = self.ends.read();
         let purged = self.last_purged()?;
         let last = match self.positions().next_back() {
-            Some(last) => Some(T::log_id(&decode(&self.wal.entry(last)?.data)?)),
+            Some(last) => Some(self.id_at(last)?),
             None => purged.clone(),
         };
         Ok((purged, last))
@@ -140,37 +145,67 @@ impl<T: Types> Log<T> {
         }
         let records = self.wal.entries(wanted, max_bytes)?;
         drop(ends);
-        records.iter().map(|record| Ok(decode(&record.data)?)).collect()
+        records.iter().map(|record| (self.codec().decode_entry)(&record.data)).collect()
     }
 
     /// Writes the entries, and has `done` called when they are durable. Entries that are purged already are skipped.
     pub(crate) fn append(&self, entries: &[T::Entry], done: Flushed) -> Result<(), Error> {
-        let record = |entry| {
-            // An entry that cannot be read back, such as one with NaN, would stop every later start.
-            let json = encode(entry)?;
-            decode::<T::Entry>(&json)?;
-            Ok(Entry::new(position(T::index(&T::log_id(entry))), TERM, KIND_ENTRY, json))
-        };
-        let mut records = entries.iter().map(record).collect::<Result<Vec<_>, Error>>()?;
-        let ends = self.ends.write();
+        let records = entries.iter().map(|entry| self.record(entry)).collect::<Result<_, _>>()?;
+        let sent = self.flushes.send((self.write(records)?, done));
+        sent.map_err(|_| io::Error::other("a callback of openraft has panicked").into())
+    }
+
+    pub(crate) fn record(&self, entry: &T::Entry) -> Result<Entry, Error> {
+        let payload = (self.codec().encode_entry)(entry)?;
+        Ok(Entry::new(position(T::index(&T::log_id(entry))), TERM, KIND_ENTRY, payload))
+    }
+
+    /// Writes the records, without a sync.
+    pub(crate) fn write(&self, mut records: Vec<Entry>) -> Result<Ticket, Error> {
+        let _ends = self.ends.write();
         let last_purged = self.last_purged()?.map_or(0, |id| position(T::index(&id)));
         records.retain(|record| record.index > last_purged);
+        if let Some(first) = records.first()
+            && let Some(committed) = self.committed_from(first.index)?
+        {
+            // Writing a committed entry again would remove those after it.
+            for record in records.iter().filter(|record| record.index <= committed) {
+                if T::log_id(&(self.codec().decode_entry)(&record.data)?)
+                    != self.id_at(record.index)?
+                {
+                    return Err(Error::Committed { index: record.index - 1 });
+                }
+            }
+            records.retain(|record| record.index > committed);
+        }
         if let Some(first) = records.first() {
             self.continue_at(first.index)?;
         }
         // A batch must fit into a segment. A crash between two batches leaves a prefix of the entries, as Raft allows.
         let mut rest = &records[..];
-        let ticket = loop {
+        loop {
             let batch;
             (batch, rest) = rest.split_at(batch_len(rest, self.wal.batch_limit()));
             let ticket = self.wal.append(&Batch::of(batch))?;
             if rest.is_empty() {
-                break ticket;
+                return Ok(ticket);
             }
-        };
-        drop(ends);
-        let sent = self.flushes.send((ticket, done));
-        sent.map_err(|_| io::Error::other("a callback of openraft has panicked").into())
+        }
+    }
+
+    /// The position of the last committed entry, if the log holds it at `first` or later (R5).
+    fn committed_from(&self, first: u64) -> Result<Option<u64>, Error> {
+        let held = self.positions();
+        if first >= held.end {
+            return Ok(None);
+        }
+        let Some(committed) = self.metadata()?.committed else { return Ok(None) };
+        let at = position(T::index(&committed));
+        Ok((first <= at && held.contains(&at) && self.id_at(at)? == committed).then_some(at))
+    }
+
+    fn id_at(&self, position: u64) -> Result<T::LogId, Error> {
+        Ok(T::log_id(&(self.codec().decode_entry)(&self.wal.entry(position)?.data)?))
     }
 
     /// Refuses a hole before the position `first`. A new log may begin at any index, as openraft's suite requires.
@@ -182,7 +217,7 @@ impl<T: Types> Log<T> {
         if self.wal.last_index() > 0 {
             return Err(Error::Hole { index: first - 1, next: next - 1 });
         }
-        let start = SnapshotMark::new(first - 1, TERM, encode(&None::<T::LogId>)?);
+        let start = SnapshotMark::new(first - 1, TERM, (self.codec().encode_id)(&None)?);
         let _synced_with_the_entries = self.wal.append(&Batch::install(start))?;
         Ok(())
     }
@@ -190,6 +225,9 @@ impl<T: Types> Log<T> {
     /// Removes the entries from `index` on, durably: openraft may next install a snapshot that contradicts them.
     pub(crate) fn truncate(&self, index: u64) -> Result<(), Error> {
         let ends = self.ends.write();
+        if let Some(committed) = self.committed_from(position(index))? {
+            return Err(Error::Committed { index: committed - 1 });
+        }
         let ticket = self.wal.truncate(position(index).max(self.positions().start))?;
         drop(ends);
         Ok(self.wal.wait(ticket)?)
@@ -201,9 +239,19 @@ impl<T: Types> Log<T> {
         if self.last_purged()?.is_some_and(|purged| T::index(last) <= T::index(&purged)) {
             return Ok(());
         }
+        if self.is_unused()? {
+            log::warn!(
+                "the log is empty, but the state machine has applied entry {}: if the log was lost, this member can \
+                 cost the cluster acknowledged writes. Remove it, and add it under a new id. LogStore::open_existing \
+                 refuses such a start",
+                T::index(last)
+            );
+        }
         let held = self.positions();
-        let (upto, last_purged) =
-            (position(T::index(last)).max(held.start - 1), encode(&Some(last))?);
+        let (upto, last_purged) = (
+            position(T::index(last)).max(held.start - 1),
+            (self.codec().encode_id)(&Some(last.clone()))?,
+        );
         let mark = if upto < held.end {
             Batch::compact(SnapshotMark::new(upto, self.wal.term(upto)?, last_purged))
         } else {
@@ -215,8 +263,8 @@ impl<T: Types> Log<T> {
         Ok(())
     }
 
-    fn last_purged(&self) -> Result<Option<T::LogId>, Error> {
-        self.wal.snapshot().map_or(Ok(None), |mark| Ok(decode(&mark.conf)?))
+    pub(crate) fn last_purged(&self) -> Result<Option<T::LogId>, Error> {
+        self.wal.snapshot().map_or(Ok(None), |mark| (self.codec().decode_id)(&mark.conf))
     }
 
     /// The positions of openraft's entries. The WAL may hold purged entries before them, since it frees whole segments.

@@ -1,7 +1,11 @@
 //! The log under openraft's own suites, across restarts and power cuts, and inside a running member.
 
+mod encodings;
+mod moving;
 mod v0_10;
 mod v0_9;
+#[path = "../../examples/three_members/machine.rs"]
+mod words;
 
 use std::sync::Arc;
 
@@ -34,6 +38,10 @@ fn put(key: u64) -> Put {
 
 fn options(disk: &SimDisk) -> Options {
     Options::new().segment_size(SEGMENT_SIZE).log_id(1).vfs(Arc::new(disk.clone()))
+}
+
+fn simulated(disk: &SimDisk) -> oarlock_openraft::Options {
+    oarlock_openraft::Options::new().log(options(disk)).simulated(Arc::new(disk.clone()))
 }
 
 /// A log that the example project `openraft-log` of release 4c74778 wrote with openraft 0.9.26. Member 2 has the

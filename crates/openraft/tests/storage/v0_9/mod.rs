@@ -1,8 +1,10 @@
 //! The log with openraft 0.9. Both versions share the code below their traits, so most tests are only here.
 
+mod any_order;
 mod flush;
 mod machine;
 mod member;
+mod moving;
 mod node;
 mod restart;
 mod suite;

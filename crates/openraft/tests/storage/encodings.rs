@@ -1,0 +1,136 @@
+//! Which requests each encoding stores, and that `check_request` tells so beforehand.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::{fmt, io};
+
+use futures_util::Stream;
+use oarlock_openraft::v0_10::LogStore;
+use oarlock_openraft::{Json, Options};
+use oarlock_wal::testing::SimDisk;
+use openraft::storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{DIR, TestResult, simulated};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Request {
+    Bytes(Vec<u8>),
+    Map(HashMap<Vec<u8>, u128>),
+    Document(Option<Value>),
+    Float(f64),
+    Untagged(Untagged),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Text(String),
+    Bytes(Vec<u8>),
+    Host { address: IpAddr },
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a request")
+    }
+}
+
+openraft::declare_raft_types!(Types: D = Request, R = ());
+
+/// A state machine that is only asked whether it is empty.
+struct Empty;
+
+impl RaftSnapshotBuilder<Types> for Empty {
+    type SnapshotData = ();
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
+        unreachable!()
+    }
+}
+
+impl RaftStateMachine<Types> for Empty {
+    type SnapshotData = ();
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        Ok(Default::default())
+    }
+
+    async fn apply<S>(&mut self, _: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        unreachable!()
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        Self
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, (): ()) -> io::Result<()> {
+        unreachable!()
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
+        Ok(None)
+    }
+}
+
+fn document(depth: usize) -> Request {
+    Request::Document(Some(
+        (0..depth).fold(Value::Null, |inner, _| Value::from_iter([("a", inner)])),
+    ))
+}
+
+/// The bytes that `request` takes in a new log; `None` if it is refused.
+async fn store(
+    options: Options<impl oarlock_openraft::Encoding>,
+    request: &Request,
+) -> TestResult<Option<u64>> {
+    let (mut log, _) = LogStore::create(&options, DIR, Empty).await?;
+    let is_accepted = log.check_request(request).is_ok();
+    log.save_vote(&Vote::new(1, 2)).await?;
+    assert_eq!(log.check_request(request).is_ok(), is_accepted);
+    let log_id = openraft::testing::log_id::<Types>(1, 2, 0);
+    let entry = EntryOf::<Types> { log_id, payload: EntryPayload::Normal(request.clone()) };
+    assert_eq!(log.blocking_append([entry.clone()]).await.is_ok(), is_accepted, "R8");
+    assert_eq!(log.try_get_log_entries(..).await?.pop(), is_accepted.then_some(entry), "R8");
+    Ok(is_accepted.then(|| log.stats().bytes))
+}
+
+#[tokio::test]
+async fn a_request_comes_back_unchanged_or_its_check_fails() -> TestResult {
+    let cases = [
+        (Request::Map((0..20).map(|key| (vec![key], u128::MAX)).collect()), true, false),
+        (Request::Float(f64::INFINITY), true, false),
+        (Request::Untagged(Untagged::Bytes(b"text".into())), true, true),
+        (Request::Untagged(Untagged::Host { address: [127, 0, 0, 1].into() }), true, true),
+        (Request::Bytes(vec![0; 30_000]), false, false),
+        (document(0), false, false),
+        (document(124), true, true),
+        (document(125), true, false),
+        (document(188), true, false),
+        (document(189), false, false),
+    ];
+    for (number, (request, fits_binary, fits_json)) in cases.into_iter().enumerate() {
+        let binary = store(simulated(&SimDisk::new()), &request).await?;
+        let json = store(simulated(&SimDisk::new()).encoding::<Json>(), &request).await?;
+        assert_eq!((binary.is_some(), json.is_some()), (fits_binary, fits_json), "case {number}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_vector_of_bytes_takes_little_more_than_its_length() -> TestResult {
+    let stored = store(simulated(&SimDisk::new()), &Request::Bytes(vec![0xff; 16_000])).await?;
+    assert!(stored.is_some_and(|bytes| bytes < 16_500), "{stored:?}");
+    Ok(())
+}
