@@ -54,7 +54,9 @@ impl RaftStateMachine<Types> for Machine {
                 self.state.last_membership =
                     StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
             }
-            responder.into_iter().for_each(|responder| responder.send(()));
+            if let Some(responder) = responder {
+                responder.send(());
+            }
         }
         Ok(())
     }

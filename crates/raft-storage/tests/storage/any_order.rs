@@ -56,7 +56,7 @@ impl Program {
             9 if rng.bool() => storage.set_hardstate(&hard_state(rng.u64(..3), 0, 0))?,
             9 => storage.set_hardstate(&hard_state(1, 0, index.min(self.last)))?,
             10 => {
-                storage.save(&entries(index.min(commit), index, 2), Some(&hard_state(2, 0, 0)))?
+                storage.save(&entries(index.min(commit), index, 2), Some(&hard_state(2, 0, 0)))?;
             }
             11 => storage.apply_snapshot(&snapshot(index.min(commit), 2, voters(&[1])))?,
             12 => storage.set_conf_state(index, &voters(&[1]))?,
