@@ -32,7 +32,7 @@ const WAL: Bench = Bench {
     }),
     real_time: true,
     peer_version: |_| None,
-    child: work::heap::child,
+    child: work::child,
 };
 
 fn main() -> ExitCode {

@@ -4,6 +4,7 @@ mod fjall;
 mod floor;
 mod oarlock;
 mod okaywal;
+pub(crate) mod openraft;
 mod raft_engine;
 mod redb;
 #[cfg(feature = "rocksdb")]

@@ -2,8 +2,10 @@
 
 mod append;
 mod disk;
-pub(crate) mod heap;
+mod heap;
+mod import;
 mod open;
+mod openraft;
 mod read;
 mod roll;
 mod threads;
@@ -27,7 +29,17 @@ pub(crate) const ALL: &[Work] = &[
     read::RANGE,
     heap::HEAP,
     disk::SPACE,
+    openraft::WRITES,
+    import::IMPORT,
 ];
+
+/// The part of a workload that runs in a process of its own.
+pub(crate) fn child(args: &crate::args::Args) -> Result<()> {
+    match args.child.as_deref() {
+        Some(adapter) if import::ADAPTERS.contains(&adapter) => import::child(adapter, args),
+        _ => heap::child(args),
+    }
+}
 
 /// Fills `log` with `n` entries, `batch` at a time, and makes them durable at the end.
 fn fill(log: &mut dyn Log, noise: &Noise, len: usize, n: usize, batch: usize) -> Result<()> {
