@@ -9,6 +9,7 @@ pub mod limit;
 pub mod turns;
 
 pub mod args;
+pub mod callgrind;
 pub mod chart;
 pub mod costs;
 pub mod data;

@@ -104,9 +104,9 @@ pub(crate) struct DirectNodes {
 }
 
 impl DirectNodes {
-    /// Starts the members, with their files below `dir` or in memory, and waits for a leader. The state machines,
-    /// and logs in memory, declare whether they `never_block`.
-    pub(crate) fn start(config: &Config, dir: Option<&Path>, never_block: bool) -> Result<Self> {
+    /// Starts the members, with their files below `dir` or in memory, and waits for a leader. Logs in memory run
+    /// inline, as openraft's do.
+    pub(crate) fn start(config: &Config, dir: Option<&Path>, machine: &Counter) -> Result<Self> {
         let cluster = unlistening(3)?;
         let (connected, mut handlers) = (Arc::new(OnceLock::new()), Handlers::new());
         let mut all = Vec::new();
@@ -117,13 +117,13 @@ impl DirectNodes {
                     let snapshots = log.snapshots();
                     (Box::new(log), snapshots)
                 }
-                None => (Box::new(MemoryLog::new(never_block)), Arc::new(MemSnapshots::new())),
+                None => (Box::new(MemoryLog::inline()), Arc::new(MemSnapshots::new())),
             };
             let recovered =
                 boot(&mut *log, &*snapshots, &Boot::New { id, cluster: cluster.clone() })?;
             let builder = NodeBuilder::new(config.clone(), recovered, log, snapshots);
             let sent = Arc::<AtomicU64>::default();
-            let node = builder.start(Counter::new(never_block), |handler| {
+            let node = builder.start(machine.clone(), |handler| {
                 handlers.insert(id, handler);
                 let (handlers, sent) = (connected.clone(), sent.clone());
                 Ok(Arc::new(Direct { id, handlers, since: Instant::now(), sent }))

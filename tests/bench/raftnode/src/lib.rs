@@ -7,6 +7,7 @@ mod direct;
 mod disk;
 mod looped;
 mod machine;
+mod medium;
 mod memory;
 mod nodes;
 mod open;

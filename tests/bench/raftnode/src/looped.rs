@@ -141,7 +141,7 @@ fn start(
         transport.add_peer(member.id, &member.peer_urls)?;
     }
     transport.start(Arc::new(Mailroom(arrivals.clone())))?;
-    let transport = Watched { transport, heartbeats: heartbeats.clone() };
+    let transport = Watched { transport, heartbeats: heartbeats.clone(), sent: Arc::default() };
     let leader = Arc::new(AtomicU64::new(0));
     let member = Member::new(&recovered, log, transport, Arc::clone(&leader))?;
     let thread =

@@ -35,9 +35,9 @@ impl Held {
 }
 
 impl MemoryLog {
-    /// A log that declares whether it `never_blocks`.
-    pub(crate) fn new(never_blocks: bool) -> Self {
-        Self { never_blocks, ..Self::default() }
+    /// A log that declares that it `never_blocks`.
+    pub(crate) fn inline() -> Self {
+        Self { never_blocks: true, ..Self::default() }
     }
 
     fn read<T>(&self, read: impl FnOnce(&Held) -> T) -> T {

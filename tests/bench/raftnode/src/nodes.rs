@@ -3,10 +3,12 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
+use oarlock_bench_harness::costs::Traffic;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport};
@@ -104,13 +106,30 @@ pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
     pub(crate) disks: Vec<Disk>,
     pub(crate) heartbeats: Vec<Heartbeats>,
+    /// The messages that all members have sent.
+    sent: Arc<AtomicU64>,
 }
 
 impl Nodes {
     /// Starts `n` members with their files below `dir`, and waits for a leader.
     pub(crate) fn start(config: &Config, dir: &Path, n: usize) -> Result<Self> {
+        Self::with_machine(config, dir, n, &Counter::default())
+    }
+
+    /// The same, with a copy of `machine` in each member.
+    pub(crate) fn with_machine(
+        config: &Config,
+        dir: &Path,
+        n: usize,
+        machine: &Counter,
+    ) -> Result<Self> {
         let (cluster, listeners) = founders(n)?;
-        let mut all = Self { nodes: Vec::new(), disks: Vec::new(), heartbeats: Vec::new() };
+        let mut all = Self {
+            nodes: Vec::new(),
+            disks: Vec::new(),
+            heartbeats: Vec::new(),
+            sent: Arc::default(),
+        };
         for listener in listeners {
             let url = format!("http://{}", listener.local_addr()?);
             let id = cluster.member_by_peer_url(&url).ok_or("not listed")?.id;
@@ -124,10 +143,10 @@ impl Nodes {
             let identity = Identity::new(id, cluster.id()).incarnation(recovered.incarnation);
             let beats = heartbeats.clone();
             let builder = NodeBuilder::new(config.clone(), recovered, Box::new(log), snapshots);
-            let node = builder.start(Counter::default(), |handler| {
+            let node = builder.start(machine.clone(), |handler| {
                 let transport = TcpTransport::new(identity, vec![listener], TcpOptions::new())?;
                 transport.start(handler)?;
-                Ok(Arc::new(Watched { transport, heartbeats: beats }))
+                Ok(Arc::new(Watched { transport, heartbeats: beats, sent: all.sent.clone() }))
             })?;
             all.nodes.push(node);
             all.disks.push(disk);
@@ -137,6 +156,13 @@ impl Nodes {
             node.until_leader(PATIENCE).wait().ok().map(drop).ok_or("no leader")
         })?;
         Ok(all)
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic {
+            messages: self.sent.load(Relaxed),
+            log_reads: self.nodes.iter().map(|node| node.stats().log_reads).sum(),
+        }
     }
 
     /// The position of the leader.

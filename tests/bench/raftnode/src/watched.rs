@@ -1,8 +1,9 @@
-//! A transport that notes when heartbeats leave.
+//! A transport that counts its messages, and notes when heartbeats leave.
 
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::transport::{
@@ -44,12 +45,15 @@ impl Heartbeats {
 pub(crate) struct Watched {
     pub(crate) transport: TcpTransport,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) sent: Arc<AtomicU64>,
 }
 
 impl Transport for Watched {
     fn send(&self, envelopes: Vec<Envelope>) {
-        let beats = envelopes.iter().filter(|envelope| envelope.label == "heartbeat");
-        beats.for_each(|envelope| self.heartbeats.note(envelope.to));
+        self.sent.fetch_add(envelopes.len() as u64, Relaxed);
+        for heartbeat in envelopes.iter().filter(|envelope| envelope.label == "heartbeat") {
+            self.heartbeats.note(heartbeat.to);
+        }
         self.transport.send(envelopes);
     }
 

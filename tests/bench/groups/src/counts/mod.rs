@@ -6,10 +6,8 @@ mod mailbag;
 mod nodes;
 
 use std::{
-    fs,
     path::Path,
     pin::pin,
-    process::Command,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -22,6 +20,7 @@ use bytes::Bytes;
 use oarlock_bench_harness::{
     Result,
     args::Args,
+    callgrind::{self, Profile, Scope},
     report::{Row, Unit},
     work::Work,
 };
@@ -43,19 +42,6 @@ const CASES: [(&str, &str, u64, u64); 3] = [
 /// The counted writes, and those before them: too few for a snapshot.
 const WRITES: u64 = 2048;
 
-/// The sizes of the simulated caches are fixed, because callgrind would take the machine's.
-const OPTIONS: [&str; 9] = [
-    "--tool=callgrind",
-    "--cache-sim=yes",
-    "--I1=32768,8,64",
-    "--D1=32768,8,64",
-    "--LL=1048576,16,64",
-    "--collect-bus=yes",
-    "--compress-strings=no",
-    "--separate-threads=yes",
-    "--dump-before=*counts::counted",
-];
-
 pub(crate) const COUNTS: Work = Work {
     name: "counts",
     title: "the work of one write, counted by callgrind",
@@ -63,21 +49,21 @@ pub(crate) const COUNTS: Work = Work {
             counted. Each caller writes once in a round. The simulated caches have 32 KiB for instructions, and 1 MiB \
             at the last level for data. The workload needs valgrind.",
     run: |setting, report| {
-        if let Err(error) = Command::new("valgrind").arg("--version").output() {
-            println!("skipped: cannot run valgrind ({error}); install it, and use `--only counts`");
+        if !callgrind::is_installed() {
             return Ok(());
         }
         for (case, ours, groups, callers) in CASES {
             for name in [ours, LOOP] {
                 let mut row = Row::new(COUNTS.name, format!("{case}, {name}"), Unit::Count);
                 let dir = setting.dir.join(format!("{case} {name}"));
-                let profile = profile(&dir, &format!("{CHILD} {groups} {callers} {name}"))?;
+                let task = format!("{CHILD} {groups} {callers} {name}");
+                let profile = Profile::of_child(&dir, &task, Scope::MainThread)?;
                 let each = |count: u64| count as f64 / counted_writes(groups * callers) as f64;
-                row.figure("instructions", each(events(&profile, &["Ir"])?));
-                row.figure("atomic operations", each(events(&profile, &["Ge"])?));
-                row.figure("instruction misses", each(events(&profile, &["I1mr"])?));
-                row.figure("data misses", each(events(&profile, &["DLmr", "DLmw"])?));
-                row.figure("allocations", each(allocations(&profile)));
+                row.figure("instructions", each(profile.events(&["Ir"])?));
+                row.figure("atomic operations", each(profile.events(&["Ge"])?));
+                row.figure("instruction misses", each(profile.events(&["I1mr"])?));
+                row.figure("data misses", each(profile.events(&["DLmr", "DLmw"])?));
+                row.figure("allocations", each(profile.allocations()));
                 report.rows.push(row);
             }
         }
@@ -125,43 +111,6 @@ impl Clock {
     }
 }
 
-/// Runs a task of [`child`] under callgrind, and returns the profile.
-fn profile(dir: &Path, task: &str) -> Result<String> {
-    fs::create_dir_all(dir)?;
-    let mut command = Command::new("valgrind");
-    command.current_dir(dir).args(OPTIONS);
-    command.args(["--dump-after=*counts::counted", "--callgrind-out-file=profile"]);
-    command.arg(std::env::current_exe()?).args(["--child", task, "--dir", "."]);
-    let output = command.output()?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into());
-    }
-    Ok(fs::read_to_string(dir.join("profile.2-01"))?) // the second part, of the main thread
-}
-
-/// The sum of these events in a profile. Its line of totals leaves out zeros at the end.
-fn events(profile: &str, names: &[&str]) -> Result<u64> {
-    let words =
-        |key| profile.lines().find_map(|it| it.strip_prefix(key)).map(str::split_whitespace);
-    let (known, totals) =
-        words("events:").zip(words("totals:")).ok_or("no totals in the profile")?;
-    let wanted = known.zip(totals).filter(|(name, _)| names.contains(name));
-    wanted.map(|(_, total)| Ok(total.parse::<u64>()?)).sum()
-}
-
-/// The calls of the C library's allocator. In a profile, `cfn=` names a called function, and the next line its calls.
-fn allocations(profile: &str) -> u64 {
-    let allocates = |line: &str| {
-        matches!(
-            line.strip_prefix("cfn="),
-            Some("malloc" | "calloc" | "realloc" | "posix_memalign")
-        )
-    };
-    let calls = |line: &str| line.strip_prefix("calls=")?.split(' ').next()?.parse::<u64>().ok();
-    let pairs = profile.lines().zip(profile.lines().skip(1));
-    pairs.filter(|(line, _)| allocates(line)).filter_map(|(_, next)| calls(next)).sum()
-}
-
 /// [`WRITES`], in whole rounds of so many.
 const fn counted_writes(round: u64) -> u64 {
     WRITES / round * round
@@ -197,11 +146,5 @@ fn run<S: Stepped>(dir: &Path, groups: u64, callers: u64) -> Result<()> {
         Ok(())
     };
     write()?;
-    counted(&mut write)
-}
-
-/// Callgrind begins a new part of the profile where this function begins, and where it ends.
-#[inline(never)]
-fn counted(write: &mut dyn FnMut() -> Result<()>) -> Result<()> {
-    std::hint::black_box(write())
+    callgrind::counted(&mut write)
 }

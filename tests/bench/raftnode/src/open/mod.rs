@@ -1,9 +1,10 @@
 //! openraft, set up as in its own benchmark (`benchmarks/minimal` in its repository): three members on one tokio
-//! runtime, function calls for a network, and a state machine without data.
+//! runtime, function calls or TCP for a network, and a state machine without data.
 
 mod log;
 mod machine;
 mod network;
+mod tcp;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,8 +17,10 @@ use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::Traffic;
 use openraft::type_config::alias::DefaultEntryOf;
 use openraft::{Config, RaftTypeConfig, ServerState, SnapshotPolicy, impls};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
+use crate::medium::Medium;
 use crate::nodes::PATIENCE;
 use crate::tasks::{Writer, runtime};
 use log::Log;
@@ -36,7 +39,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = impls::leader_id_adv::LeaderId<u64, u64>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = impls::EntryPayload<Request, u64, ()>;
+    type Membership = impls::Membership<u64, ()>;
+    type MembershipEdit = impls::ChangeMembers<u64, ()>;
+    type Payload = impls::EntryPayload<Request, Self::Membership>;
     type Entry = DefaultEntryOf<Self>;
     type Responder<T: Send + 'static> = impls::OneshotResponder<Self, T>;
     type Batch<T: Send + 'static> = impls::InlineBatch<T>;
@@ -47,7 +52,7 @@ impl RaftTypeConfig for Types {
 type Raft = openraft::Raft<Types, Machine>;
 
 /// The data of a write, if it has any. Clones share it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request(Option<Bytes>);
 
 impl fmt::Display for Request {
@@ -72,8 +77,9 @@ pub(crate) struct OpenNodes {
 }
 
 impl OpenNodes {
-    /// Starts the members on `workers` threads. With a `dir` their logs are synced there, and they take no snapshots.
-    pub(crate) fn start(workers: usize, dir: Option<&Path>) -> Result<Self> {
+    /// Starts the members on `workers` threads. Synced logs are below `dir`, and take no snapshots.
+    pub(crate) fn start(workers: usize, medium: Medium, dir: &Path) -> Result<Self> {
+        let dir = (medium != Medium::Memory).then_some(dir);
         let mut config = Config {
             // Its benchmark has 200 ms; an election in a pause of the machine would end the run.
             election_timeout_min: 1000,
@@ -87,7 +93,7 @@ impl OpenNodes {
         }
         let config = Arc::new(config.validate()?);
         let runtime = runtime("openraft", workers)?;
-        let (ids, network) = (BTreeSet::from([0, 1, 2]), Network::default());
+        let (ids, network) = (BTreeSet::from([0, 1, 2]), Network::new(medium));
         let leader = runtime.block_on(async {
             for &id in &ids {
                 let log = Log::new(dir.map(|dir| dir.join(id.to_string())))?;

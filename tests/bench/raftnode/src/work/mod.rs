@@ -2,6 +2,7 @@
 
 mod alone;
 mod behind;
+mod counts;
 mod lone;
 mod memory;
 mod openraft;
@@ -24,8 +25,8 @@ pub const BENCH: Bench = Bench {
     about: "Times are per proposal, of 128 B unless stated. All members and callers share one process and one disk.",
     works: ALL,
     chart: Some(Chart {
-        work: "openraft-synced",
-        title: "Synced writes of 128 B to three members, by concurrent callers",
+        work: "openraft-tcp",
+        title: "Synced writes of 128 B to three members over TCP, by concurrent callers",
         axis: "writes per second, median (longer is better)",
         ours: &[
             ("oarlock-raftnode", "oarlock-raftnode"),
@@ -39,14 +40,16 @@ pub const BENCH: Bench = Bench {
     }),
     real_time: true,
     peer_version: |_| None,
-    child: |_| Err("the bench has no processes of its own".into()),
+    child: counts::child,
 };
 
 /// All workloads, in the order in which they run.
 const ALL: &[Work] = &[
-    openraft::IN_MEMORY,
+    openraft::OVER_TCP,
     openraft::SYNCED,
+    openraft::IN_MEMORY,
     openraft::COSTS,
+    counts::COUNTS,
     memory::MEMORY,
     lone::LONE,
     alone::ONE,
@@ -60,7 +63,7 @@ const ALL: &[Work] = &[
 ];
 
 /// Bytes of a proposal.
-const LEN: usize = 128;
+pub(crate) const LEN: usize = 128;
 
 /// Figures from the program that counts allocations.
 fn counted(what: &str, dir: &Path, quick: bool) -> Result<Vec<f64>> {

@@ -2,49 +2,47 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::{self, Counters, Traffic};
-use oarlock_bench_harness::data::Noise;
 use oarlock_bench_harness::report::{Report, Row, Unit};
 use oarlock_bench_harness::turns::{summary, take_turns};
 use oarlock_bench_harness::work::{Setting, Work};
-use oarlock_raftnode::Config;
 
-use super::LEN;
-use crate::direct::DirectNodes;
-use crate::nodes::without_snapshots;
+use crate::medium::{Medium, OurNodes};
 use crate::open::OpenNodes;
 use crate::tasks::{Tasks, Writer, runtime};
 
 /// The worker threads of openraft's runtime. Its benchmark has 16; on few cores, fewer can be faster.
 const WORKERS: [usize; 3] = [1, 2, 16];
 
-const OURS: &str = "oarlock-raftnode";
-const TUNED: &str = "with options";
+pub(super) const THEIRS: &str = "openraft";
+pub(super) const OURS: &str = "oarlock-raftnode";
+pub(super) const TUNED: &str = "with options";
 
-/// A case has the callers, and the writes of each in a turn.
-type Cases = [(usize, usize); 3];
-const IN_MEMORY_CASES: Cases = [(1, 512), (256, 128), (4096, 32)];
-/// Short turns, so that the preparation of a segment, by any of the logs, disturbs few of them.
-const SYNCED_CASES: Cases = [(1, 16), (64, 16), (1024, 8)];
-
-pub(super) const IN_MEMORY: Work = Work {
-    name: "openraft-memory",
-    title: "three members, all in memory, empty writes",
-    notes: "Set up as openraft's benchmark. A caller is a tokio task with one write in flight. Both networks are \
-            function calls, but only ours encodes and checks messages. The options are `Config::shared_passes`, and \
-            `never_blocks` on the log and on the state machine. The speed is that with the options, beside the fastest \
-            of openraft's runtimes, which are named by their threads.",
-    run: |setting, report| compare(setting, report, IN_MEMORY.name, None),
+pub(super) const OVER_TCP: Work = Work {
+    name: "openraft-tcp",
+    title: "three members over TCP, synced, both on oarlock-wal",
+    notes: "A caller is a tokio task with one write in flight. Both logs have a writer thread that shares syncs, and \
+            neither side takes snapshots. openraft's appends have a minimal encoding without checksums, and each \
+            waits for its answer, as its network does by default. The options are `Config::shared_passes`, and \
+            `never_blocks` on the state machine. The speed is that of our defaults, beside the fastest of openraft's \
+            runtimes, which are named by their threads.",
+    run: |setting, report| compare(setting, report, OVER_TCP.name, Medium::Tcp),
 };
 
 pub(super) const SYNCED: Work = Work {
     name: "openraft-synced",
-    title: "three members, synced, both over oarlock-wal",
-    notes: "As above, with 128 B and without snapshots. Both logs have a writer thread that shares syncs, so ours does \
-            not declare `never_blocks`. The speed is that of our defaults.",
-    run: |setting, report| compare(setting, report, SYNCED.name, Some(setting.dir)),
+    title: "the same without sockets",
+    notes: "Both networks are function calls, but only ours encodes and checks messages.",
+    run: |setting, report| compare(setting, report, SYNCED.name, Medium::Synced),
+};
+
+pub(super) const IN_MEMORY: Work = Work {
+    name: "openraft-memory",
+    title: "three members, all in memory, empty writes",
+    notes: "Set up as openraft's own benchmark. Both sides take snapshots at their defaults, and both logs run inline: \
+            ours declares `never_blocks`. The speed is that with the options.",
+    run: |setting, report| compare(setting, report, IN_MEMORY.name, Medium::Memory),
 };
 
 pub(super) const COSTS: Work = Work {
@@ -54,18 +52,16 @@ pub(super) const COSTS: Work = Work {
             Allocations are counted in a run of their own.",
     run: |setting, report| {
         let (runtime, mut rows) = (runtime("callers", 1)?, Vec::new());
-        for (kind, dir) in [("memory", None), ("synced", Some(setting.dir))] {
-            let Contenders { theirs, ours, tuned, data, cases } =
-                Contenders::start(&WORKERS[..1], dir)?;
-            for (callers, writes) in cases {
+        for medium in [Medium::Tcp, Medium::Memory] {
+            let Contenders { theirs, ours, tuned } =
+                Contenders::start(&WORKERS[..1], medium, setting.dir)?;
+            for (callers, writes) in cases(medium) {
                 let tasks =
-                    Tasks { runtime: &runtime, callers, writes: 4 * writes, data: data.clone() };
-                let case = |name| format!("{kind}, {callers} at once, {name}");
-                rows.push(count(&tasks, case("openraft"), &theirs[0].leader, || {
-                    theirs[0].traffic()
-                })?);
-                rows.push(count(&tasks, case(OURS), &ours.leader, || ours.traffic())?);
-                rows.push(count(&tasks, case(TUNED), &tuned.leader, || tuned.traffic())?);
+                    Tasks { runtime: &runtime, callers, writes: 4 * writes, data: medium.data() };
+                let case = |name| format!("{}, {callers} at once, {name}", medium.name());
+                rows.push(count(&tasks, case(THEIRS), &theirs[0].leader, || theirs[0].traffic())?);
+                rows.push(count(&tasks, case(OURS), ours.leader()?, || ours.traffic())?);
+                rows.push(count(&tasks, case(TUNED), tuned.leader()?, || tuned.traffic())?);
             }
         }
         costs::add_allocations(setting, COSTS.name, &mut rows)?;
@@ -74,60 +70,51 @@ pub(super) const COSTS: Work = Work {
     },
 };
 
+/// A case has the callers, and the writes of each in a turn.
+const fn cases(medium: Medium) -> [(usize, usize); 3] {
+    match medium {
+        Medium::Memory => [(1, 512), (256, 128), (4096, 32)],
+        // Short turns, so that the preparation of a segment, by any of the logs, disturbs few of them.
+        Medium::Tcp | Medium::Synced => [(1, 16), (64, 16), (1024, 8)],
+    }
+}
+
 struct Contenders {
     theirs: Vec<OpenNodes>,
-    ours: DirectNodes,
-    tuned: DirectNodes,
-    data: Bytes,
-    cases: Cases,
+    ours: OurNodes,
+    tuned: OurNodes,
 }
 
 impl Contenders {
-    /// Without a `dir`, the logs are in memory and writes are empty.
-    fn start(workers: &[usize], dir: Option<&Path>) -> Result<Self> {
-        let below = |name: &str| dir.map(|dir| dir.join(name));
-        let (config, len, cases) = match dir {
-            Some(_) => (without_snapshots(), LEN, SYNCED_CASES),
-            None => (Config::new(), 0, IN_MEMORY_CASES),
-        };
+    fn start(workers: &[usize], medium: Medium, dir: &Path) -> Result<Self> {
         let open =
-            |workers: &usize| OpenNodes::start(*workers, below(&workers.to_string()).as_deref());
+            |workers: &usize| OpenNodes::start(*workers, medium, &dir.join(workers.to_string()));
         Ok(Self {
             theirs: workers.iter().map(open).collect::<Result<_>>()?,
-            ours: DirectNodes::start(&config, below("ours").as_deref(), false)?,
-            tuned: DirectNodes::start(
-                &config.shared_passes(true),
-                below("tuned").as_deref(),
-                true,
-            )?,
-            data: Noise::new().payload(0, len),
-            cases,
+            ours: OurNodes::start(medium, &dir.join("ours"), false)?,
+            tuned: OurNodes::start(medium, &dir.join("tuned"), true)?,
         })
     }
 }
 
-fn compare(
-    setting: &Setting<'_>,
-    report: &mut Report,
-    name: &str,
-    dir: Option<&Path>,
-) -> Result<()> {
-    let Contenders { theirs, ours, tuned, data, cases } = Contenders::start(&WORKERS, dir)?;
+fn compare(setting: &Setting<'_>, report: &mut Report, name: &str, medium: Medium) -> Result<()> {
+    let Contenders { theirs, ours, tuned } = Contenders::start(&WORKERS, medium, setting.dir)?;
     let runtime = runtime("callers", 1)?;
-    for (callers, writes) in cases {
-        let tasks = Tasks { runtime: &runtime, callers, writes, data: data.clone() };
-        let mut contenders: Vec<_> = theirs.iter().map(|it| tasks.turn(&it.leader)).collect();
-        contenders.extend([tasks.turn(&ours.leader), tasks.turn(&tuned.leader)]);
+    for (callers, writes) in cases(medium) {
+        let tasks = Tasks { runtime: &runtime, callers, writes, data: medium.data() };
+        let mut contenders: Vec<_> = theirs.iter().map(|nodes| tasks.turn(&nodes.leader)).collect();
+        contenders.extend([tasks.turn(ours.leader()?), tasks.turn(tuned.leader()?)]);
         let samples = take_turns(&mut contenders, setting.args.longer(60))?;
         let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
-        let names = WORKERS.map(|workers| format!("openraft, {workers}"));
-        let names = names.into_iter().chain([OURS.into(), TUNED.into()]);
-        names.zip(&samples).for_each(|(name, samples)| row.cell(name, summary(samples)));
+        let names = WORKERS.map(|workers| format!("{THEIRS}, {workers}"));
+        for (name, samples) in names.into_iter().chain([OURS.into(), TUNED.into()]).zip(&samples) {
+            row.cell(name, summary(samples));
+        }
         let (theirs, ours) = samples.split_at(WORKERS.len());
         let fastest =
             theirs.iter().min_by(|one, other| summary(one).p50.total_cmp(&summary(other).p50));
-        let (ours, fastest) = (&ours[usize::from(dir.is_none())], fastest.ok_or("no peer")?);
-        row.ratio("speed vs openraft", fastest, ours);
+        let ours = &ours[usize::from(medium == Medium::Memory)];
+        row.ratio("speed vs openraft", fastest.ok_or("no peer")?, ours);
         report.rows.push(row);
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::nodes::{Nodes, PATIENCE, founders};
 use crate::tasks::{Tasks, Writer, runtime};
 
 const RAFTNODE: &str = "oarlock-raftnode";
-const SERVICE: &str = "oarlock-service";
+pub(super) const SERVICE: &str = "oarlock-service";
 
 pub(super) const TYPED: Work = Work {
     name: "service",
@@ -25,9 +25,7 @@ pub(super) const TYPED: Work = Work {
     run: |setting, report| {
         let nodes = Nodes::start(&Config::new(), &setting.dir.join(RAFTNODE), 3)?;
         let services = start(&setting.dir.join(SERVICE))?;
-        let leader = services[0].handle().until_leader(PATIENCE).wait().ok();
-        let service = services.iter().find(|node| Some(node.handle().id()) == leader);
-        let (node, service) = (&nodes.nodes[nodes.leader()?], service.ok_or("no leader")?);
+        let (node, service) = (&nodes.nodes[nodes.leader()?], leader(&services)?);
         let (runtime, data) = (runtime("callers", 1)?, Bytes::from(vec![b'x'; LEN]));
         let tasks = Tasks { runtime: &runtime, callers: 64, writes: 32, data };
         let mut contenders = [tasks.turn(node), tasks.turn(service)];
@@ -43,7 +41,7 @@ pub(super) const TYPED: Work = Work {
 
 /// Counts the applied commands.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Counter(u64);
+pub(super) struct Counter(u64);
 
 impl Service for Counter {
     type Command = String;
@@ -63,10 +61,15 @@ impl Writer for Node<Counter> {
 }
 
 /// Three founders, with their files below `dir`.
-fn start(dir: &Path) -> Result<Vec<Node<Counter>>> {
+pub(super) fn start(dir: &Path) -> Result<Vec<Node<Counter>>> {
     let (cluster, _) = founders(3)?; // frees the ports again
     let urls: Vec<_> = cluster.members().flat_map(|member| member.peer_urls.clone()).collect();
     let found = |(n, url): (usize, _)| Node::at(dir.join(n.to_string()), url).found(&urls);
     let calls: Vec<_> = urls.iter().enumerate().map(found).collect();
     calls.into_iter().map(|call| call.wait().map_err(Error::from)).collect()
+}
+
+pub(super) fn leader(services: &[Node<Counter>]) -> Result<&Node<Counter>> {
+    let leader = services[0].handle().until_leader(PATIENCE).wait()?;
+    Ok(services.iter().find(|node| node.handle().id() == leader).ok_or("an unknown leader")?)
 }
