@@ -1,10 +1,11 @@
-//! Read-only maps of files.
+//! Read-only maps of files: the only `unsafe` code of this crate.
 
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::io::Errno;
 
 mod budget;
 use budget::Reservation;
@@ -43,8 +44,8 @@ pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
 
 /// Tells a shortage, which may pass, from a file system without maps. Those choose ENODEV, EINVAL, EACCES or others.
 fn refusal(error: io::Error) -> io::Error {
-    let kind = match error.raw_os_error() {
-        Some(libc::ENOMEM | libc::EAGAIN | libc::ENFILE) => io::ErrorKind::OutOfMemory,
+    let kind = match Errno::from_io_error(&error) {
+        Some(Errno::NOMEM | Errno::AGAIN | Errno::NFILE) => io::ErrorKind::OutOfMemory,
         _ => io::ErrorKind::Unsupported,
     };
     io::Error::new(kind, error)
@@ -56,8 +57,8 @@ mod tests {
 
     #[test]
     fn a_shortage_is_not_taken_for_a_file_system_without_maps() {
-        let kind = |code| refusal(io::Error::from_raw_os_error(code)).kind();
-        assert_eq!([libc::ENOMEM, libc::EAGAIN].map(kind), [io::ErrorKind::OutOfMemory; 2]);
-        assert_eq!(kind(libc::ENODEV), io::ErrorKind::Unsupported);
+        let kind = |errno: Errno| refusal(errno.into()).kind();
+        assert_eq!([Errno::NOMEM, Errno::AGAIN].map(kind), [io::ErrorKind::OutOfMemory; 2]);
+        assert_eq!(kind(Errno::NODEV), io::ErrorKind::Unsupported);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 
 /// The maps may take one part in this many of the address space that the rest of the process leaves.
 const SPACE_DIVISOR: u64 = 4;
@@ -63,12 +64,8 @@ impl Drop for Reservation {
 }
 
 /// The limit of `ulimit -v` in bytes, if there is one. It can change while the process runs.
-#[allow(clippy::unnecessary_cast, reason = "`rlim_t` differs between systems")]
 fn address_space_limit() -> Option<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call only writes to `limit`, which has the type that it expects.
-    let status = unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
-    (status == 0 && limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur as u64)
+    getrlimit(Resource::As).current
 }
 
 /// The bytes of address space in use. Only Linux tells.

@@ -73,6 +73,8 @@ fn holder(vfs: &dyn Vfs, path: &Path) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[derive(Debug)]
@@ -91,7 +93,7 @@ mod tests {
             let (lock, checked) = (Mutex::new(Some(lock)), Mutex::new(Instant::now()));
             DirLock { path: LOCK.into(), lock, checked }.check()
         };
-        assert!(matches!(check(libc::ESTALE), Err(Error::Displaced { .. })), "W10");
-        check(libc::EACCES).expect("nothing is known");
+        assert!(matches!(check(Errno::STALE.raw_os_error()), Err(Error::Displaced { .. })), "W10");
+        check(Errno::ACCESS.raw_os_error()).expect("nothing is known");
     }
 }

@@ -6,20 +6,20 @@
 //! on both routes.
 
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, iter};
 
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 
 /// They stay open until the process ends, because the working directory may be the only way to open them.
 static ANCHORS: Mutex<Vec<Anchor>> = Mutex::new(Vec::new());
 
 /// `O_PATH` needs no permission to list the directory.
 #[cfg(target_os = "linux")]
-const OPEN_FLAGS: i32 = libc::O_DIRECTORY | libc::O_PATH;
+const OPEN_FLAGS: OFlags = OFlags::PATH;
 #[cfg(not(target_os = "linux"))]
-const OPEN_FLAGS: i32 = libc::O_DIRECTORY;
+const OPEN_FLAGS: OFlags = OFlags::RDONLY;
 
 /// An open directory, and the absolute path that it had when it was opened.
 struct Anchor {
@@ -29,7 +29,8 @@ struct Anchor {
 
 impl Anchor {
     fn open(path: &Path) -> io::Result<Self> {
-        let dir = fs::OpenOptions::new().read(true).custom_flags(OPEN_FLAGS).open(path)?;
+        let flags = OPEN_FLAGS | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let dir = fs::File::from(rustix::fs::open(path, flags, Mode::empty())?);
         Ok(Self { name: fs::read_link(link_to(&dir))?, dir })
     }
 

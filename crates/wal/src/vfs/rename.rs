@@ -6,35 +6,15 @@ use std::{fs, io};
 /// Renames `from`, or fails with `AlreadyExists` if the name `to` is taken.
 #[cfg(target_os = "linux")]
 pub(super) fn no_replace(from: &Path, to: &Path) -> io::Result<()> {
-    use std::ffi::CString;
-    use std::os::unix::ffi::OsStrExt;
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    use rustix::io::Errno;
 
-    use libc::{AT_FDCWD, RENAME_NOREPLACE, SYS_renameat2};
-
-    let old = CString::new(from.as_os_str().as_bytes())?;
-    let new = CString::new(to.as_os_str().as_bytes())?;
-    // SAFETY: the arguments are those of renameat2(2), for which older C libraries have no function. It only reads the
-    // two strings, which end with a zero and outlive the call.
-    let status = unsafe {
-        libc::syscall(
-            SYS_renameat2,
-            AT_FDCWD,
-            old.as_ptr(),
-            AT_FDCWD,
-            new.as_ptr(),
-            RENAME_NOREPLACE,
-        )
-    };
-    if status == 0 {
-        return Ok(());
-    }
-    let error = io::Error::last_os_error();
-    match error.raw_os_error() {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         // The file system lacks the flag, as NFS does, or the kernel or a seccomp filter does not know the call.
-        Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM) => {
+        Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => {
             check_and_rename(from, to)
         }
-        _ => Err(error),
+        renamed => Ok(renamed?),
     }
 }
 
