@@ -8,9 +8,11 @@
 //! | `owner` | the member has run with self-repair | its ids, which a damaged log cannot tell |
 //! | `repairing` | a repair may have removed the member | the cluster that has confirmed the owner |
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+
+#[cfg(feature = "wal")]
+use oarlock_wal::{RealVfs, Vfs};
 
 #[cfg(feature = "wal")]
 mod files;
@@ -25,11 +27,29 @@ pub fn duplicate(dir: &Path) -> PathBuf {
     dir.join("duplicate")
 }
 
+/// Whether that file exists. The log's file system also reaches it below a directory that may not be searched.
+#[must_use]
+pub fn is_duplicate(dir: &Path) -> bool {
+    #[cfg(feature = "wal")]
+    if exists(&RealVfs, &duplicate(dir)) {
+        return true;
+    }
+    duplicate(dir).exists()
+}
+
 /// Creates that file durably. A running node does so, whichever log it has.
 ///
 /// # Errors
 /// The directory cannot be written.
 pub fn mark_duplicate(dir: &Path) -> io::Result<()> {
-    File::create(duplicate(dir))?;
-    File::open(dir)?.sync_all()
+    #[cfg(feature = "wal")]
+    match RealVfs.create_new(&duplicate(dir)) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => RealVfs.sync_dir(dir),
+    }
+    #[cfg(not(feature = "wal"))]
+    {
+        std::fs::File::create(duplicate(dir))?;
+        std::fs::File::open(dir)?.sync_all()
+    }
 }

@@ -90,10 +90,8 @@ impl NodeState {
 
 impl MembershipCheck {
     pub(crate) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
-        if let Some(marker) =
-            dir.as_deref().map(markers::duplicate).filter(|marker| marker.exists())
-        {
-            return Err(StartError::Duplicate { marker });
+        if let Some(dir) = dir.as_deref().filter(|dir| markers::is_duplicate(dir)) {
+            return Err(StartError::Duplicate { marker: markers::duplicate(dir) });
         }
         Ok(Self {
             booted: RunningMember::booted(recovered),
