@@ -154,10 +154,20 @@ impl<'a> Plan<'a> {
                     "the snapshot names no voters; set its ConfState".into(),
                 ));
             }
-            if snapshot.data.is_empty() && continues_applied && covered.index > 1 {
-                let reason =
-                    "the snapshot has no data, and would empty a follower's state; pass None";
-                return Err(Error::Source(reason.into()));
+            // Only the state with which the log begins may be empty.
+            let may_be_empty = covered.index == 1 || covered == base && !continues_applied;
+            if snapshot.data.is_empty() && !may_be_empty {
+                let advice = if applied >= base.index {
+                    "None".into()
+                } else {
+                    format!(
+                        "one with your state, or one at index {} if that was empty there",
+                        base.index
+                    )
+                };
+                return Err(Error::Source(format!(
+                    "the snapshot has no data, and would empty a member's state; pass {advice}"
+                )));
             }
         }
         if members.voters.is_empty() && continues_applied {

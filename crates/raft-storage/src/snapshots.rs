@@ -131,6 +131,8 @@ impl DiskStorage {
     ) -> Result<(), Error> {
         let head = snapshot.get_metadata();
         let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
+        // If this call fails, closing must not commit the entries that it was to replace (R1).
+        let deferred_commit = std::mem::take(&mut self.state().deferred_commit);
         self.check_install(&self.state(), snapshot, origin)?;
         let mut file = self.create_file(id)?;
         file.hurry(); // the ready loop waits
@@ -139,12 +141,14 @@ impl DiskStorage {
         let stored = (state.hard_state.term, state.hard_state.vote);
         let (term, vote) =
             hard_state.filter(|it| it.term >= stored.0).map_or(stored, |it| (it.term, it.vote));
+        let (term, vote) = if id.term > term { (id.term, 0) } else { (term, vote) };
         let confs = [(id.index, conf.clone())].into();
         let metadata = Metadata { confs, ..state.metadata.with_snapshot(id) };
         let batch = Batch::install(SnapshotMark::new(id.index, id.term, ""));
-        let batch = batch.with_hard_state(wal::HardState::new(term.max(id.term), vote, id.index));
+        let batch = batch.with_hard_state(wal::HardState::new(term, vote, id.index));
         self.write_metadata(&mut state, metadata, batch)?;
         (state.changes, state.conf, state.request) = (Default::default(), conf.clone(), None);
+        state.deferred_commit = deferred_commit;
         self.sync(state)?;
         self.free(id.index)
     }

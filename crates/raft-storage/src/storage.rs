@@ -186,8 +186,8 @@ impl DiskStorage {
     /// Entries that fit a segment together are written atomically with the hard state. Of larger ones, a crash may keep
     /// only the first. Give it all entries of a `Ready`, after its snapshot.
     ///
-    /// Repeating an earlier call loses nothing: entries that the log already has remove no later ones, and neither the
-    /// term nor the commit index goes back.
+    /// Repeating an earlier call loses nothing: entries that the log already has remove no later ones, and the term,
+    /// the vote and the commit index do not go back.
     ///
     /// # Errors
     /// [`Error::Committed`] if an entry differs from one that is known to be committed.
@@ -197,10 +197,11 @@ impl DiskStorage {
         let records: Vec<_> = entries.iter().map(entry::encode).collect();
         let mut state = self.state();
         let before = state.hard_state;
+        // If this call fails, closing must not commit the entries that it was to replace (R1).
+        let commit = std::mem::take(&mut state.deferred_commit);
         let has_new_term = hard_state.is_some_and(|it| it.term > before.term);
         let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
         let last = rest.last().map_or_else(|| self.log().last_index(), |last| last.index);
-        let commit = state.deferred_commit;
         let wanted = match hard_state {
             Some(it) if it.commit > last => {
                 return Err(Error::BeyondLog { index: it.commit, last });
@@ -213,7 +214,11 @@ impl DiskStorage {
                 );
                 None
             }
-            Some(it) => Some(wal::HardState::new(it.term, it.vote, it.commit.max(before.commit))),
+            Some(it) => {
+                let precedes_vote = it.term == before.term && it.vote == 0;
+                let vote = if precedes_vote { before.vote } else { it.vote };
+                Some(wal::HardState::new(it.term, vote, it.commit.max(before.commit)))
+            }
             None => (before.commit < commit && commit <= last)
                 .then_some(wal::HardState { commit, ..before }),
         };
@@ -225,7 +230,6 @@ impl DiskStorage {
             let hard_state = wanted.map(|it| wal::HardState { commit: it.commit.min(last), ..it });
             let _ = self.log().append(&Batch { hard_state, ..Batch::of(batch) })?;
             state.hard_state = hard_state.unwrap_or(state.hard_state);
-            state.deferred_commit = 0;
             if let Some(first) = batch.first() {
                 while state.changes.last().is_some_and(|change| *change >= first.index) {
                     state.changes.pop_last();

@@ -203,3 +203,19 @@ fn a_forgotten_term_is_not_guessed_and_an_invented_snapshot_is_refused() {
     );
     assert!(matches!(refused, Err(Error::Source(_))));
 }
+
+#[test]
+fn an_invented_snapshot_does_not_replace_a_state_in_memory() {
+    for base in [0, 1, 2] {
+        let (disk, source) = (SimDisk::new(), source(base, 5, 1));
+        let import = |snapshot: Option<Snapshot>| {
+            let (config, members) = (Config::new(1), members_at(0));
+            options(&disk).import("/data", &config, &source, &members, snapshot.as_ref())
+        };
+        source.wl().set_conf_state(members_at(5));
+        assert!(matches!(import(source.snapshot(0, 0).ok()), Err(Error::Source(_))), "R7: {base}");
+        let first = snapshot_at(base).map(|it| Snapshot { data: Default::default(), ..it });
+        import(first).expect("the advice works");
+        assert_eq!(open(&disk, 0).expect("opens").2, base);
+    }
+}

@@ -242,3 +242,37 @@ fn a_large_snapshot_is_installed_with_few_syncs() {
     storage.apply_snapshot(&large).expect("writes");
     assert!(disk.count(Op::Sync) - before <= 4);
 }
+
+/// The commit index after a program has stored that of a new leader, failed in `write`, and closed the storage.
+fn commit_after_failure(write: fn(&DiskStorage) -> Result<(), Error>) -> u64 {
+    let (disk, storage) = founder();
+    storage.set_hardstate(&hard_state(3, 0, 5)).expect("writes");
+    assert!(write(&storage).is_err());
+    drop(storage);
+    open(&disk, 0).expect("opens").0.initial_state().expect("known").hard_state.commit
+}
+
+#[test]
+fn a_failed_write_commits_none_of_the_entries_that_it_would_replace() {
+    let commits = [
+        commit_after_failure(|storage| storage.append(&[entry(5, 3, EntryNormal, 40_000)])),
+        commit_after_failure(|storage| {
+            let too_many = voters(&Vec::from_iter(1..10_000));
+            storage.apply_snapshot(&snapshot(5, 3, too_many))
+        }),
+    ];
+    assert_eq!(commits, [1, 1], "R1");
+}
+
+#[test]
+fn an_earlier_hard_state_of_the_same_term_takes_no_vote_back() {
+    let (_disk, storage) = founder();
+    let stored = || storage.initial_state().expect("known").hard_state;
+    for vote in [0, 2, 0] {
+        storage.set_hardstate(&hard_state(3, vote, 1)).expect("writes");
+    }
+    assert_eq!(stored(), hard_state(3, 2, 1), "R5");
+    storage.apply_snapshot(&snapshot(9, 4, voters(&[1]))).expect("writes");
+    storage.set_hardstate(&hard_state(4, 0, 9)).expect("writes");
+    assert_eq!(stored(), hard_state(4, 0, 9), "the vote belongs to the term before");
+}

@@ -84,6 +84,9 @@ impl Model {
                 let head = snapshot.get_metadata();
                 self.base = (head.index, head.term);
                 self.confs = [(head.index, head.get_conf_state().clone())].into();
+                if head.term > self.hard_state().term {
+                    self.memory.wl().mut_hard_state().vote = 0; // `MemStorage` carries it into the new term
+                }
                 self.memory.wl().apply_snapshot(snapshot.clone()).expect("newer");
                 self.snapshot = Some(snapshot);
             }
