@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 
 /// A serde format for entries, votes and log ids. Choose one with [`Options::encoding`](crate::Options::encoding).
 ///
-/// The log decodes each value before it writes it, and refuses one that comes back changed.
+/// The log decodes each value before it writes it, and refuses one that comes back changed. It compares only what
+/// serde sees, so it misses a field with `#[serde(skip)]`, and untagged variants that are serialized alike.
 pub trait Encoding: 'static {
     /// Stored in the log, which then opens only with an encoding of this name. It must not contain a zero byte.
     const NAME: &'static str;

@@ -136,7 +136,7 @@ impl Serializer for &mut Sum {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
         self.add(Part::Some, 0)?;
-        self.descend(value)
+        value.serialize(self) // no level of its own, or the limit would refuse entries that JSON holds
     }
 
     fn serialize_unit(self) -> Done {

@@ -25,6 +25,7 @@ enum Request {
     Document(Option<Value>),
     Float(f64),
     Untagged(Untagged),
+    Chain(Option<Box<Self>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,6 +91,10 @@ fn document(depth: usize) -> Request {
     ))
 }
 
+fn chain(links: usize) -> Request {
+    (1..links).fold(Request::Chain(None), |inner, _| Request::Chain(Some(inner.into())))
+}
+
 /// The bytes that `request` takes in a new log; `None` if it is refused.
 async fn store(
     options: Options<impl oarlock_openraft::Encoding>,
@@ -117,8 +122,11 @@ async fn a_request_comes_back_unchanged_or_its_check_fails() -> TestResult {
         (document(0), false, false),
         (document(124), true, true),
         (document(125), true, false),
-        (document(188), true, false),
-        (document(189), false, false),
+        (chain(125), true, true), // the longest that a leader on `LogStore::open` accepts
+        (chain(190), true, false),
+        (chain(191), false, false),
+        (document(189), true, false),
+        (document(190), false, false),
     ];
     for (number, (request, fits_binary, fits_json)) in cases.into_iter().enumerate() {
         let binary = store(simulated(&SimDisk::new()), &request).await?;
