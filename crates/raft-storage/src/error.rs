@@ -121,9 +121,9 @@ impl fmt::Display for Error {
             ),
             Self::LogMissing { dir } => write!(
                 f,
-                "{} has no log, but this member has run before: correct the path, or else remove the member, \
-                 move its snapshots and its state aside, and add it under a new id. If it has only ever run on another \
-                 store, call import; that store is stale once the member has run on this one",
+                "{} has no log, but this member has run before: correct the path. If it has only ever run on another \
+                 store, call import; that store is stale once the member has run on this one. If the log is lost, \
+                 remove the member, move its snapshots and its state aside, and add it under a new id",
                 dir.display()
             ),
             Self::BeyondLog { index, last } => write!(
@@ -134,9 +134,10 @@ impl fmt::Display for Error {
             ),
             Self::Compacted { applied, first } => write!(
                 f,
-                "the state machine has applied index {applied}, but the log begins at {first}, and has no snapshot: \
-                 set Config::applied to the index in your database. If that is lost, remove the member, and add it \
-                 under a new id"
+                "the state machine has applied index {applied}, but the log begins at {first}, and no snapshot \
+                 covers the entries between: set Config::applied to the index in your database. To import a member \
+                 whose state is in memory, pass your snapshot, the newest one. If the state is lost, remove the \
+                 member, and add it under a new id"
             ),
             Self::ConfStateMissing { index } => write!(
                 f,
@@ -159,8 +160,9 @@ impl fmt::Display for Error {
             ),
             Self::SnapshotOutOfDate { index, lowest } => write!(
                 f,
-                "a snapshot at index {index} is out of date: the storage needs one at {lowest} or later, and you can \
-                 go on without this one. If it only names the first members, call initialize instead"
+                "a snapshot at index {index} is out of date: the storage needs one at {lowest} or later. If \
+                 apply_snapshot got it from a Ready, call persist with that Ready instead. If it only names the \
+                 first members, call initialize instead. Otherwise you can go on without this one"
             ),
             Self::NotCovered { index } => write!(
                 f,
@@ -178,9 +180,10 @@ impl fmt::Display for Error {
             }
             Self::SourceBehind { index } => write!(
                 f,
-                "the source lacks entry {index}, which this member has applied or committed. If the member has run on \
-                 the imported log, the source is stale: start with open_existing, or if that log is lost, remove the \
-                 member and add it under a new id. Otherwise let it catch up on the old store, and import again"
+                "the source lacks entry {index}, which is given as applied or committed: check Config::applied, the \
+                 snapshot and the path of the source. If the member has run on the imported log, the source is \
+                 stale: start with open_existing, or if that log is lost, remove the member and add it under a new \
+                 id. Otherwise let it catch up on the old store, stop it, and import again"
             ),
             Self::Committed { index } => write!(
                 f,

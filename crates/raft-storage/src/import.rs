@@ -11,6 +11,8 @@ use crate::metadata::{IMPORTING, Metadata};
 use crate::snapshots::write_file;
 use crate::{DiskStorage, Error, Options, entry};
 
+mod members;
+
 /// The bytes that one read of the source aims at.
 const READ_BYTES: u64 = 4 << 20;
 /// The most entries of one read, since a source may return all that it is asked for, however large.
@@ -38,8 +40,9 @@ impl DiskStorage {
     /// # Errors
     /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import, and
     /// [`Error::LogMissing`] if it has the snapshots of a lost one. [`Error::SourceBehind`] and [`Error::Compacted`] if
-    /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, or still changes.
-    /// [`Error::Log`] for an entry that exceeds a segment. Otherwise as [`create`](Self::create).
+    /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, is empty, still
+    /// changes, or contradicts `members`. [`Error::Log`] for an entry that exceeds a segment.
+    /// Otherwise as [`create`](Self::create).
     pub fn import(
         dir: impl AsRef<Path>,
         config: &Config,
@@ -71,6 +74,12 @@ impl Options {
         begin(&log, dir, plan.base)?;
         let changes = copy_entries(source, &log, plan.outline.last)?;
         let confs = plan.confs(&changes)?;
+        if let Some((applied, given)) = plan.members
+            && let Some(changes) = members::Changes::read(&log, &changes)?
+        {
+            let stored = source.initial_state().map_err(unreadable)?.conf_state;
+            changes.check(applied, given, &stored, plan.snapshot.map(Snapshot::get_metadata))?;
+        }
         let files = self.snapshots.clone().open(dir.join("snap"))?;
         if let Some(snapshot) = plan.snapshot {
             let id = id_of(snapshot);
@@ -133,6 +142,12 @@ impl<'a> Plan<'a> {
         let commit = outline.hard_state.commit.max(reached);
         if commit > outline.last {
             return Err(Error::SourceBehind { index: commit });
+        }
+        if outline.last == 0 && outline.hard_state == HardState::default() {
+            return Err(Error::Source(
+                "it has no term, vote or entry; check its path. Only if this member has never run, call create instead"
+                    .into(),
+            ));
         }
         if reached < outline.first - 1 {
             return Err(Error::Compacted { applied, first: outline.first });

@@ -283,6 +283,9 @@ impl DiskStorage {
 
     /// `MemStorageCore::append`, durably: [`save`](Self::save) without a hard state.
     ///
+    /// If the log has all these entries already, it keeps the later ones. After two changes of the log within one
+    /// `Ready`, raft-rs may expect them to go, so prefer [`persist`](Self::persist).
+    ///
     /// # Errors
     /// As [`save`](Self::save).
     pub fn append(&self, entries: &[Entry]) -> Result<(), Error> {

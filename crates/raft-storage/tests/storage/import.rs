@@ -3,8 +3,10 @@
 use oarlock_raft_storage::{Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{SimDisk, Unsynced};
-use raft::eraftpb::EntryType::{EntryConfChange, EntryNormal};
-use raft::eraftpb::{ConfState, Entry, Snapshot};
+use protobuf::Message;
+use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use raft::eraftpb::EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
+use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, ConfState, Entry, Snapshot};
 use raft::storage::MemStorage;
 use raft::{Config, GetEntriesContext, RaftState, RawNode, Storage};
 
@@ -217,5 +219,67 @@ fn an_invented_snapshot_does_not_replace_a_state_in_memory() {
         let first = snapshot_at(base).map(|it| Snapshot { data: Default::default(), ..it });
         import(first).expect("the advice works");
         assert_eq!(open(&disk, 0).expect("opens").2, base);
+    }
+}
+
+#[test]
+fn an_empty_source_is_refused_and_one_with_only_a_vote_is_not() {
+    let (disk, source) = (SimDisk::new(), MemStorage::new_with_conf_state(voters(&[1])));
+    let refusal = import(&disk, &source, 0, 0).expect_err("R7").to_string();
+    assert!(refusal.contains("call create"), "{refusal}");
+    options(&disk).create("/data", &mut Config::new(1)).expect("the advice works");
+    source.wl().set_hardstate(hard_state(2, 3, 0));
+    import(&disk, &source, 0, 0).expect("imports");
+}
+
+#[test]
+fn a_refusal_names_the_harmless_remedy_first() {
+    let (disk, source) = (SimDisk::new(), source(2, 5, 1));
+    for (refused, remedy) in [
+        (import(&disk, &source, 0, 0), "pass your snapshot"),
+        (import(&disk, &source, 9, 0), "check Config::applied"),
+        (open(&disk, 5).map(drop), "call import"),
+    ] {
+        let refusal = refused.expect_err("a mistake").to_string();
+        let (first, _) = refusal.split_once("remove the member").expect("the last resort");
+        assert!(first.contains(remedy), "{refusal}");
+    }
+    import(&disk, &source, 0, 2).expect("the advice works");
+}
+
+#[test]
+fn members_from_the_other_side_of_a_conf_change_are_refused() {
+    let (few, all) = (voters(&[1]), voters(&[1, 400]));
+    for (change_type, old, new) in [(RemoveNode, &all, &few), (AddNode, &few, &all)] {
+        let mut change = ConfChange { node_id: 400, id: 7, ..Default::default() };
+        change.set_change_type(change_type);
+        let mut joint = ConfChangeV2::default();
+        joint.changes.push(ConfChangeSingle { node_id: 400, ..Default::default() });
+        joint.changes[0].set_change_type(change_type);
+        for (kind, data) in [
+            (EntryConfChange, change.write_to_bytes()),
+            (EntryConfChangeV2, joint.write_to_bytes()),
+        ] {
+            let source = MemStorage::new_with_conf_state(new.clone());
+            let change = Entry { data: data.expect("encodes").into(), ..entry(2, 1, kind, 0) };
+            source.wl().append(&[entry(1, 1, EntryNormal, 0), change]).expect("in order");
+            let accepts = |applied, members, snapshot| {
+                let config = Config { applied, ..Config::new(1) };
+                options(&SimDisk::new())
+                    .import("/data", &config, &source, members, snapshot)
+                    .is_ok()
+            };
+            assert_eq!([accepts(2, old, None), accepts(1, new, None)], [false; 2], "R7");
+            assert!(accepts(1, old, None) && accepts(2, new, None));
+            let [before, after] = [1, 2].map(|index| snapshot(index, 1, new.clone()));
+            let foreign = snapshot(2, 1, voters(&[1, 9]));
+            assert!(!accepts(1, old, Some(&foreign)), "R7: no change adds member 9");
+            let nobody = voters(&[]);
+            assert!(accepts(1, new, Some(&before)), "the change had no effect");
+            assert!(accepts(0, &nobody, Some(&after)), "the advice works");
+            source.wl().set_conf_state(old.clone());
+            assert!(accepts(2, old, None), "the program has skipped the change");
+            assert!(accepts(2, new, None), "the source's ConfState is stale");
+        }
     }
 }

@@ -276,3 +276,15 @@ fn an_earlier_hard_state_of_the_same_term_takes_no_vote_back() {
     storage.set_hardstate(&hard_state(4, 0, 9)).expect("writes");
     assert_eq!(stored(), hard_state(4, 0, 9), "the vote belongs to the term before");
 }
+
+#[test]
+fn a_repeated_append_beside_a_new_term_removes_no_entry() {
+    let ((_disk, storage), repeated) = (founder(), [entry(4, 1, EntryNormal, 9)]);
+    for term in [3, 5] {
+        storage.append(&repeated).expect("writes");
+        storage.set_hardstate(&hard_state(term, 0, 1)).expect("writes");
+        assert_eq!(storage.last_index(), Ok(5), "R5");
+    }
+    storage.save(&repeated, Some(&hard_state(7, 0, 1))).expect("writes");
+    assert_eq!(storage.last_index(), Ok(4), "one call shows that both belong to one Ready");
+}
