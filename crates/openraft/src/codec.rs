@@ -23,6 +23,9 @@ pub(crate) trait Types: Send + Sync + 'static {
 
     fn log_id(entry: &Self::Entry) -> Self::LogId;
     fn index(id: &Self::LogId) -> u64;
+    /// Whether `vote` is older than the leader that wrote `id`. openraft saves a vote before it takes that leader's
+    /// entries or snapshot, so no crash leaves such a vote beside an applied entry.
+    fn precedes(vote: &Self::Vote, id: &Self::LogId) -> bool;
     /// The entry that the leader of `vote` would make of `request`; `None` if that cannot be told without a vote.
     fn entry(request: Self::Request, vote: Option<Self::Vote>) -> Option<Self::Entry>;
 }

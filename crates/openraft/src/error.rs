@@ -35,14 +35,26 @@ pub enum Error {
     Thread(#[from] std::io::Error),
     /// The directory has no log or an empty one, although this is a restart or the state machine has applied entries.
     #[error(
-        "{} has no log, but this member has run before: correct the path, or else remove the member, move its \
-         snapshots and its state aside, and add it under a new id. If it has only ever run on another store, call \
-         import; that store is stale once the member has run on this one",
+        "{} has no log, but this member has run before: correct the path. If it has only ever run on another store, \
+         call import; that store is stale once the member has run on this one. If the log is lost, remove the \
+         member, move its snapshots and its state aside, and add it under a new id",
         dir.display()
     )]
     LogMissing {
         /// The directory that was given.
         dir: PathBuf,
+    },
+    /// The log's vote is older than an entry that the state machine has applied, so the log has forgotten votes.
+    #[error(
+        "the log in {} is an old copy, or another member's: its vote is older than the applied entry {index}. \
+         Correct the path. If the newer log is lost, remove the member, move its data aside, and add it under a new id",
+        dir.display()
+    )]
+    LogStale {
+        /// The directory that was opened.
+        dir: PathBuf,
+        /// The last entry that the state machine has.
+        index: u64,
     },
     /// The directory has a log that is not empty, so none is created or imported there.
     #[error(
@@ -65,9 +77,10 @@ pub enum Error {
     },
     /// The source of an import lacks an entry that is applied, committed, or in the snapshot.
     #[error(
-        "the source lacks entry {index}, which this member has applied or committed. If the member has run on \
-         the imported log, the source is stale: start with open_existing, or if that log is lost, remove the \
-         member and add it under a new id. Otherwise let it catch up on the old store, stop it, and import again"
+        "the source lacks entry {index}, which is given as applied or committed: check that the source, the state \
+         machine and its snapshots are this member's. If the member has run on the imported log, the source is \
+         stale: start with open_existing, or if that log is lost, remove the member and add it under a new id. \
+         Otherwise let it catch up on the old store, stop it, and import again"
     )]
     SourceBehind {
         /// The index of that entry.

@@ -41,25 +41,36 @@ fn next_index<T: Types>(id: Option<&T::LogId>) -> u64 {
     id.map_or(0, |id| position(T::index(id)))
 }
 
-/// Imports `source` for a state machine that has, itself or in its snapshot, the entries up to `reached`.
+/// Imports `source` for a state machine that has the entries up to `applied`, and a snapshot of those up to `covered`.
+///
+/// Awaiting `covered` makes `DiskSnapshots` save its snapshot, which a refused import should not leave behind. So that
+/// comes last, unless the log can only continue from the snapshot.
 pub(crate) async fn import<T: Types, E: Encoding>(
     options: &Options<E>,
     dir: PathBuf,
     mut source: impl Source<T>,
-    reached: Option<T::LogId>,
+    applied: Option<T::LogId>,
+    covered: impl Future<Output = Result<Option<T::LogId>, Error>>,
 ) -> Result<(), Error> {
     let outline = source.outline().await?;
     let mut first = next_index::<T>(outline.purged.as_ref());
     let end = next_index::<T>(outline.last.as_ref());
-    if next_index::<T>(reached.as_ref()) < first {
-        return Err(Error::Compacted { first });
-    }
-    for id in [&reached, &outline.committed] {
-        if let Some(id) = id
-            && !has_entry(&mut source, &outline, id).await?
-        {
-            return Err(Error::SourceBehind { index: T::index(id) });
+    check_reaches(&mut source, &outline, applied.as_ref()).await?;
+    check_reaches(&mut source, &outline, outline.committed.as_ref()).await?;
+    let postponed = if next_index::<T>(applied.as_ref()) < first.max(1) {
+        let covered = covered.await?;
+        if next_index::<T>(covered.as_ref()) < first {
+            return Err(Error::Compacted { first });
         }
+        check_reaches(&mut source, &outline, covered.as_ref()).await?;
+        None
+    } else {
+        Some(covered)
+    };
+    if outline.vote.is_none() && first.max(end) == 0 {
+        return Err(Error::Source(
+            "it has no vote or entry; check its path. Only if this member has never run, call create instead".into(),
+        ));
     }
     if first == 0 && end > 1 && source.read(0..1).await?.is_empty() {
         first = 1; // as openraft's suite allows
@@ -72,6 +83,10 @@ pub(crate) async fn import<T: Types, E: Encoding>(
     if source.outline().await? != outline {
         return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
     }
+    if let Some(covered) = postponed {
+        let covered = covered.await?;
+        check_reaches(&mut source, &outline, covered.as_ref()).await?;
+    }
     let metadata = Metadata { vote: outline.vote, committed: outline.committed };
     log.run(move |log| {
         let metadata = (log.codec().encode_metadata)(&metadata)?;
@@ -79,6 +94,26 @@ pub(crate) async fn import<T: Types, E: Encoding>(
         Ok(log.wal.clone().close()?)
     })
     .await
+}
+
+/// Refuses a source whose entries or vote are behind the committed entry `id`.
+async fn check_reaches<T: Types>(
+    source: &mut impl Source<T>,
+    outline: &OutlineOf<T>,
+    id: Option<&T::LogId>,
+) -> Result<(), Error> {
+    let Some(id) = id else { return Ok(()) };
+    let index = T::index(id);
+    if !has_entry(source, outline, id).await? {
+        return Err(Error::SourceBehind { index });
+    }
+    if outline.vote.as_ref().is_some_and(|vote| T::precedes(vote, id)) {
+        return Err(Error::Source(format!(
+            "its vote is older than its entry {index}; check where it reads the vote from. If the newer vote is lost, \
+             remove the member, and add it under a new id"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the source holds the entry `id`, or has purged it.

@@ -57,21 +57,27 @@ impl<E: Encoding> Options<E> {
         Self { log: self.log.vfs(disk.clone()), snapshot_disk: disk, encoding: PhantomData }
     }
 
-    /// Opens the log for a state machine that `has_state`, or is empty (R6).
+    /// Opens the log for a state machine that has the entries up to `reached`, or is empty (R6).
     pub(crate) async fn start<T: Types>(
         &self,
         dir: PathBuf,
         start: Start,
-        has_state: bool,
+        reached: Option<T::LogId>,
     ) -> Result<Arc<Log<T>>, Error> {
         let options = self.log.clone();
         blocking(move || {
+            let has_state = reached.is_some();
             let must_exist = start == Start::Later || has_state;
             let log = open(&options, &dir, Codec::new::<E>(), must_exist)?;
             match log.is_unused()? {
                 true if has_state => Err(Error::LogMissing { dir }),
                 false if start == Start::First => Err(Error::LogExists { dir }),
-                _ => Ok(log),
+                _ => match log.metadata()?.vote.zip(reached) {
+                    Some((vote, id)) if T::precedes(&vote, &id) => {
+                        Err(Error::LogStale { dir, index: T::index(&id) })
+                    }
+                    _ => Ok(log),
+                },
             }
         })
         .await

@@ -43,6 +43,10 @@ impl<C: RaftTypeConfig> Types for Of<C> {
         id.index
     }
 
+    fn precedes(vote: &Self::Vote, id: &Self::LogId) -> bool {
+        vote.leader_id.term < id.leader_id.term
+    }
+
     fn entry(request: C::D, _: Option<Self::Vote>) -> Option<C::Entry> {
         Some(C::Entry::from_app_data(request))
     }
@@ -118,6 +122,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// # Errors
     /// [`Error::LogMissing`] and [`Error::ImportUnfinished`] if there is no whole log. [`Error::Compacted`] if
     /// `machine` lacks purged entries, and [`Error::StateMachine`] if it fails. [`Error::WrongEncoding`].
+    /// [`Error::LogStale`] if the vote is older than the last entry of `machine`.
     /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
     pub async fn open_existing<E: Encoding, M: RaftStateMachine<C>>(
         options: &Options<E>,
@@ -134,8 +139,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         start: Start,
     ) -> Result<(Self, Watched<M>), Error> {
         let (applied, _) = machine.applied_state().await.map_err(Error::of_machine)?;
-        let has_state = applied.is_some() || covered(&mut machine).await?.is_some();
-        let log = options.start::<Of<C>>(dir, start, has_state).await?;
+        let reached =
+            if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
+        let log = options.start::<Of<C>>(dir, start, reached).await?;
         let first = log.last_purged()?.next_index();
         // openraft 0.9 does not restore the state machine from its snapshot.
         if applied.next_index() < first {
@@ -162,7 +168,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// # Errors
     /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import.
     /// [`Error::SourceBehind`] and [`Error::Compacted`] if the source does not fit `machine`. [`Error::Source`] if it
-    /// fails, still changes, or has an entry that the encoding cannot hold. [`Error::StateMachine`], [`Error::Wal`].
+    /// fails, is empty, has too old a vote, still changes, or has an entry that the encoding cannot hold.
+    /// [`Error::StateMachine`], [`Error::Wal`].
     pub async fn import<E: Encoding>(
         options: &Options<E>,
         dir: impl Into<PathBuf>,
@@ -170,9 +177,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         machine: &mut impl RaftStateMachine<C>,
     ) -> Result<(), Error> {
         let (applied, _) = machine.applied_state().await.map_err(Error::of_machine)?;
-        let reached = applied.max(covered(machine).await?);
         let reader = source.get_log_reader().await;
-        import::<Of<C>, E>(options, dir.into(), OldStore { store: source, reader }, reached).await
+        let source = OldStore { store: source, reader };
+        import::<Of<C>, E>(options, dir.into(), source, applied, covered(machine)).await
     }
 
     /// Tells whether `request` can be stored. Call it before `Raft::client_write`, because openraft stops a leader

@@ -220,3 +220,28 @@ async fn format_version_2_is_written_and_read() -> TestResult {
     assert!(content(&mut log).await? == content(&mut old).await?);
     Ok(())
 }
+
+#[tokio::test]
+async fn an_empty_source_of_openraft_is_refused() -> TestResult {
+    let mut old = Store::open(options(&SimDisk::new()), DIR).await?;
+    let new = simulated(&SimDisk::new());
+    let refusal = Store::import(&new, DIR, &mut old, &mut Words::default()).await.expect_err("R7");
+    assert!(refusal.to_string().contains("call create"), "{refusal}");
+    Store::create(&new, DIR, Words::default()).await?;
+    old.save_vote(&Vote::new(1, 2)).await?;
+    Ok(Store::import(&new, DIR, &mut old, &mut Words::default()).await?)
+}
+
+#[tokio::test]
+async fn a_vote_that_is_older_than_the_applied_entry_is_refused() -> TestResult {
+    let (new, mut old) = (simulated(&SimDisk::new()), source(1, None).await?);
+    Store::import(&new, DIR, &mut old, &mut Words::default()).await?;
+    for term in [4, 3] {
+        let machine = machine_at(openraft::testing::log_id::<Types>(term, 2, 20)).await?;
+        assert_eq!(Store::open_existing(&new, DIR, machine).await.is_ok(), term == 3, "R6");
+    }
+    old.save_vote(&Vote::new(0, 2)).await?;
+    let refused = Store::import(&new, "/other", &mut old, &mut machine_at(id(3)).await?).await;
+    assert!(matches!(refused, Err(Error::Source(_))), "R7");
+    Ok(())
+}

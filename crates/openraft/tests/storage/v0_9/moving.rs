@@ -52,3 +52,34 @@ async fn imported_built_and_installed_snapshots_are_loaded_at_a_start() -> TestR
     assert_eq!(restore(&disk).await?.applied_state().await?.0, Some(log_id(1, 19)), "R9");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_refused_import_leaves_no_snapshot_that_would_stop_the_next() -> TestResult {
+    let (mut old, disk) = (open(&SimDisk::new()).await?, SimDisk::new());
+    old.blocking_append(entries(1, 0..9)).await?;
+    let options = simulated(&disk);
+    // The first state machine is ahead of the source, and the last finds a finished import.
+    for (last, stored) in [(20, None), (4, Some(log_id(1, 4))), (7, Some(log_id(1, 4)))] {
+        let mut own = empty()?;
+        own.apply(entries(1, 0..last + 1)).await?;
+        own.build_snapshot().await?;
+        let mut machine = DiskSnapshots::open(&options, "/snap", own).await?;
+        let imported = LogStore::import(&options, DIR, &mut old, &mut machine).await;
+        assert_eq!(imported.is_ok(), last == 4, "{imported:?}");
+        assert_eq!(restore(&disk).await?.applied_state().await?.0, stored, "R7");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_old_copy_of_the_log_is_refused_by_its_vote() -> TestResult {
+    let options = simulated(&SimDisk::new());
+    LogStore::<Types>::create(&options, DIR, empty()?).await?.0.save_vote(&Vote::new(2, 1)).await?;
+    for term in [3, 2] {
+        let mut machine = empty()?;
+        machine.apply(entries(term, 0..5)).await?;
+        let opened = LogStore::<Types>::open_existing(&options, DIR, machine).await;
+        assert_eq!(opened.is_ok(), term == 2, "R6");
+    }
+    Ok(())
+}
