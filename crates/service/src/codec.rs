@@ -111,7 +111,10 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
     }
 
     fn encode(&self, value: &T) -> Result<Vec<u8>, CodecError> {
-        let bytes = Vec::with_capacity(self.body.len());
+        self.write(Vec::with_capacity(self.body.len()), value)
+    }
+
+    fn write<W: Write>(&self, bytes: W, value: &T) -> Result<W, CodecError> {
         if self.is_nested {
             encode(bytes, &Marking::new(value, &Cell::default()))
         } else {
@@ -131,6 +134,9 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
     /// Data of this program's own version that it does not read whole comes from a changed program, whose members
     /// would have another state (V2).
     fn check_whole(&self) -> Result<(), CodecError> {
+        if self.write(Expected(self.body), &self.value).is_ok_and(|rest| rest.0.is_empty()) {
+            return Ok(());
+        }
         let again = self.encode(&self.value)?;
         if dropped::has_same_content(self.body, &again) {
             return Ok(());
@@ -139,6 +145,21 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
             None if again.len() >= self.body.len() => Ok(()), // it has only gained fields
             field => Err(CodecError::Skipped(field)),
         }
+    }
+}
+
+/// A writer that accepts only these bytes.
+struct Expected<'a>(&'a [u8]);
+
+impl Write for Expected<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.strip_prefix(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -329,10 +350,21 @@ fn decode_body<T: DeserializeOwned>(bytes: &[u8], is_nested: bool) -> Result<T, 
         skipping.set_max_depth(MAX_DEPTH + 1 + usize::from(is_nested));
         IgnoredAny::deserialize(&mut skipping)?;
     }
+    if !is_nested {
+        let mut from = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+        let value = T::deserialize(&mut from)?;
+        // This reader saves a buffer, but shows its end only by lacking a marker. The one below counts what is left.
+        if let Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) = u8::deserialize(&mut from) {
+            return Ok(value);
+        }
+    }
     decode_shallow(bytes, is_nested)
 }
 
 /// Decodes bytes whose depth is known to be within the limit.
+///
+/// This reader lends no strings, like that of snapshots and of earlier releases. So every member can decode a value
+/// that has passed a check with it.
 fn decode_shallow<T: DeserializeOwned>(mut bytes: &[u8], is_nested: bool) -> Result<T, CodecError> {
     let value = read(&mut bytes, is_nested)?;
     if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }

@@ -2,6 +2,8 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
+mod answers;
+
 mod command;
 pub use command::{ClientId, Limits, ParseClientIdError, Request, SessionCommand};
 

@@ -185,7 +185,7 @@ impl<M: SessionMachine> Sessions<M> {
             Ok(None) => {
                 let output = self.apply_inner(entry, &request.data)?;
                 self.table
-                    .keep(request, self.inner.encode_output(&output).into_boxed_slice().into());
+                    .keep(request, Bytes::copy_from_slice(&self.inner.encode_output(&output)));
                 Ok(Outcome::Applied(output))
             }
         }

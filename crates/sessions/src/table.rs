@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use oarlock_core::ApplyError;
 
+use crate::answers::Answers;
 use crate::command::{ClientId, Limits, Request, numbers};
 
 /// What an answer counts towards [`Limits::bytes`] beside its length.
@@ -83,7 +84,7 @@ struct Client {
     finished: u64,
     /// Orders the sessions by their last use. No log index, because a cluster from a backup begins at index 1 again.
     last_use: u64,
-    answers: BTreeMap<u64, Bytes>,
+    answers: Answers,
 }
 
 impl Client {
@@ -111,8 +112,12 @@ impl SessionTable {
 
     pub(crate) fn open(&mut self, ClientId { index, token }: ClientId) {
         self.forget(index); // a session of the cluster from whose backup this one was founded
-        let client =
-            Client { token, finished: 0, last_use: self.note_use(index), answers: BTreeMap::new() };
+        let client = Client {
+            token,
+            finished: 0,
+            last_use: self.note_use(index),
+            answers: Answers::default(),
+        };
         self.clients.insert(index, Arc::new(client));
         self.enforce_limits();
     }
@@ -137,7 +142,7 @@ impl SessionTable {
         if request.sequence <= finished {
             return Err(Refusal::Finished { finished });
         }
-        match client.answers.get(&request.sequence) {
+        match client.answers.get(request.sequence) {
             None if request.sequence - finished > max => Err(Refusal::TooManyAnswers { max }),
             answer => Ok(answer),
         }
@@ -153,11 +158,9 @@ impl SessionTable {
         let Some(client) = self.clients.get_mut(&index).map(Arc::make_mut) else { return };
         self.by_use.remove(&std::mem::replace(&mut client.last_use, last_use));
         client.finished = client.finished.max(request.finished);
-        while let Some(first) = client.answers.first_entry()
-            && *first.key() <= client.finished
-        {
-            self.changed.push((index, *first.key()));
-            self.bytes -= cost(&first.remove());
+        while let Some((sequence, finished)) = client.answers.pop_finished(client.finished) {
+            self.changed.push((index, sequence));
+            self.bytes -= cost(&finished);
         }
         self.bytes += cost(&answer);
         self.changed.push((index, request.sequence));
@@ -188,9 +191,11 @@ impl SessionTable {
     fn forget(&mut self, index: u64) {
         let Some(client) = self.clients.remove(&index) else { return };
         self.by_use.remove(&client.last_use);
-        self.bytes -= client.answers.values().map(cost).sum::<u64>();
-        self.changed
-            .extend([0].iter().chain(client.answers.keys()).map(|sequence| (index, *sequence)));
+        self.changed.push((index, 0));
+        for (sequence, answer) in client.answers.iter() {
+            self.changed.push((index, *sequence));
+            self.bytes -= cost(answer);
+        }
     }
 
     /// Writes the changed records to `store`, if there is one. Returns whether the store was changed.
@@ -219,7 +224,7 @@ impl SessionTable {
             (_, 0) => Some(self.clients.get(&index)?.record(index)),
             _ => Some((
                 key(index, sequence),
-                self.clients.get(&index)?.answers.get(&sequence)?.clone(),
+                self.clients.get(&index)?.answers.get(sequence)?.clone(),
             )),
         }
     }
@@ -251,7 +256,7 @@ impl SessionTable {
                     table.by_use.insert(last_use, index);
                     table.clients.insert(
                         index,
-                        Arc::new(Client { token, finished, last_use, answers: BTreeMap::new() }),
+                        Arc::new(Client { token, finished, last_use, answers: Answers::default() }),
                     );
                 }
                 (index, sequence) => {
