@@ -182,9 +182,38 @@ pub(crate) fn seal<P: AsRef<[u8]>>(
     payloads: &[P],
     out: &mut Vec<u8>,
 ) -> bool {
+    let start = out.len();
+    if !begin_frame(kind, head, payloads, out) {
+        return false;
+    }
+    let unwritten = std::iter::once(head).chain(payloads.iter().map(P::as_ref));
+    set_checksum(key, &mut out[start..], unwritten);
+    true
+}
+
+/// Appends a whole frame to `out`, or nothing if [`seal`] would refuse it. The checksum of the copy takes one call,
+/// which is cheaper than one for each small payload.
+pub(crate) fn append_frame(
+    key: &mut ChecksumKey,
+    kind: Kind,
+    head: &[u8],
+    payloads: &[Bytes],
+    out: &mut Vec<u8>,
+) {
+    let start = out.len();
+    if begin_frame(kind, head, payloads, out) {
+        out.extend_from_slice(head);
+        for payload in payloads {
+            out.extend_from_slice(payload);
+        }
+        set_checksum(key, &mut out[start..], []);
+    }
+}
+
+/// Appends a header without its checksum, and the lengths of the payloads. Returns whether the numbers fit.
+fn begin_frame<P: AsRef<[u8]>>(kind: Kind, head: &[u8], payloads: &[P], out: &mut Vec<u8>) -> bool {
     // Every other number is smaller than the body's length, except the number of empty payloads.
     let Some(len) = body_len(head, payloads) else { return false };
-    let start = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&len.to_be_bytes());
     out.extend_from_slice(&[kind as u8, 0, 0, 0]);
@@ -193,14 +222,21 @@ pub(crate) fn seal<P: AsRef<[u8]>>(
     for payload in payloads {
         out.extend_from_slice(&(payload.as_ref().len() as u32).to_be_bytes());
     }
-    let mut hasher = key.next();
-    hasher.update(&out[start + 4..]);
-    hasher.update(head);
-    for payload in payloads {
-        hasher.update(payload.as_ref());
-    }
-    out[start..start + 4].copy_from_slice(&hasher.finalize().to_be_bytes());
     true
+}
+
+/// Completes the header of a frame that consists of `written` and the `unwritten` parts.
+fn set_checksum<'a>(
+    key: &mut ChecksumKey,
+    written: &mut [u8],
+    unwritten: impl IntoIterator<Item = &'a [u8]>,
+) {
+    let mut hasher = key.next();
+    hasher.update(&written[4..]);
+    for part in unwritten {
+        hasher.update(part);
+    }
+    written[..4].copy_from_slice(&hasher.finalize().to_be_bytes());
 }
 
 /// A frame's header, within the limits. Its checksum is not verified yet.

@@ -16,7 +16,8 @@
 mod frame;
 pub use frame::FrameError;
 pub(crate) use frame::{
-    ChecksumKey, FrameLimits, HEADER_LEN, Header, Kind, body_len, read_body, read_header, seal,
+    ChecksumKey, FrameLimits, HEADER_LEN, Header, Kind, append_frame, body_len, read_body,
+    read_header, seal,
 };
 
 mod greeting;

@@ -12,7 +12,7 @@ use super::dial::Link;
 use super::net::{write_all, write_all_vectored, write_frame};
 use super::wire::Wire;
 use crate::Envelope;
-use crate::codec::{ChecksumKey, FrameLimits, Kind, seal};
+use crate::codec::{ChecksumKey, FrameLimits, Kind, append_frame, seal};
 
 /// The most bytes that a caller writes itself. Copying more would keep it from its work for longer than a wake takes.
 const MAX_DIRECT_BYTES: usize = 32 << 10;
@@ -89,11 +89,7 @@ impl Output {
         let mut frames = std::mem::take(&mut self.scratch);
         frames.clear();
         for Envelope { head, payloads, .. } in envelopes {
-            seal(&mut self.key, Kind::Envelope, head, payloads, &mut frames);
-            frames.extend_from_slice(head);
-            for payload in payloads.iter() {
-                frames.extend_from_slice(payload);
-            }
+            append_frame(&mut self.key, Kind::Envelope, head, payloads, &mut frames);
         }
         let sent = self.stream.send_now(&frames).unwrap_or(0);
         self.unsent.extend_from_slice(&frames[sent..]);
