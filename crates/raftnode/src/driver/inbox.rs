@@ -314,9 +314,10 @@ impl Inbox {
 
     /// Waits while items keep arriving every few microseconds, because items that are taken together share one message,
     /// one write and one sync. Returns after the first [`BURST_GAP`] without an arrival, and at once if no burst is
-    /// expected.
+    /// expected, or if only Raft messages and reports wait: their senders have batched them already.
     pub(crate) fn linger(&self, bursts: &Bursts) {
-        if !bursts.expected() {
+        let is_message = |data: &Data| matches!(data, Data::Message { .. });
+        if !bursts.expected() || self.queues.lock().data.iter().all(is_message) {
             return;
         }
         let mut queued = self.queued.load(Ordering::Relaxed);
