@@ -69,13 +69,11 @@ pub fn conf_state_from_record(record: record::ConfState) -> ConfState {
 }
 
 /// Creates an entry of raft-rs.
+#[inline]
 #[must_use]
 pub fn entry(index: u64, term: u64, kind: EntryType, data: impl Into<Bytes>) -> Entry {
-    let mut entry = Entry::default();
+    let mut entry = Entry { index, term, data: to_raft(data.into()), ..Entry::default() };
     entry.set_entry_type(kind);
-    entry.index = index;
-    entry.term = term;
-    entry.set_data(to_raft(data.into()));
     entry
 }
 

@@ -3,19 +3,19 @@
 #![warn(missing_debug_implementations)]
 
 mod peer;
-#[doc(hidden)]
-pub use peer::HelloExtension;
 pub use peer::{
     Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
     MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,
     WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer, encode_forward,
     encode_forward_reply, encode_question, encode_snapshot, promise, route, set_promise, validate,
 };
+#[doc(hidden)]
+pub use peer::{Framer, HelloExtension, into_envelope};
 
 mod proposal;
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};
 #[doc(hidden)]
-pub use {peer::Framer, proposal::APPLICATION, proposal::LogSummary};
+pub use proposal::{LogSummary, is_command, split_command};
 
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};

@@ -119,11 +119,12 @@ impl Core {
     }
 
     pub(super) fn next_to_apply(&mut self) -> Vec<Entry> {
-        if self.removed {
+        if self.removed || self.pipeline.apply_cursor.due().is_none() {
             return Vec::new();
         }
-        let (view, max_bytes) = (self.raw.store(), self.max_apply_bytes);
-        let entries = self.pipeline.apply_cursor.take(|due| view.in_memory(due, max_bytes));
+        let (replicated, max_bytes) = (self.replicated(), self.max_apply_bytes);
+        let view = self.raw.mut_store();
+        let entries = self.pipeline.apply_cursor.take(|due| view.take(due, max_bytes, replicated));
         if entries.is_empty() {
             return entries;
         }
@@ -180,11 +181,15 @@ impl Core {
     /// stays, because raft-rs needs its term to send the next one, and must not wait for a disk (O12). Members that
     /// join later, or lag behind a new leader, get the freed entries from the log.
     fn free_delivered(&mut self) {
+        let delivered = self.replicated().min(self.applied);
+        self.raw.mut_store().free_through(delivered.saturating_sub(1));
+    }
+
+    /// The index up to which this member need not send entries any more.
+    fn replicated(&self) -> u64 {
         let raft = &self.raw.raft;
         let followers = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);
-        let delivered =
-            followers.map(|(_, progress)| progress.matched).fold(self.applied, u64::min);
-        self.raw.mut_store().free_through(delivered.saturating_sub(1));
+        followers.map(|(_, progress)| progress.matched).fold(u64::MAX, u64::min)
     }
 }
 

@@ -224,7 +224,7 @@ impl Core {
         self.events.push_back(Event::Disagreement { index, reason: reason.to_string() });
     }
 
-    pub(super) fn members_applied(&self, changed: bool) -> MembersApplied {
+    pub(crate) fn members_applied(&self, changed: bool) -> MembersApplied {
         MembersApplied {
             cluster: Arc::clone(&self.cluster),
             conf_state: self.conf_state(),

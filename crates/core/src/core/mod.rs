@@ -21,6 +21,7 @@ use crate::{Busy, Config, LogView, Quarantine, Role, StartError};
 
 // From a Ready to its effects.
 mod apply;
+mod batches;
 mod commit;
 mod fetch;
 mod pipeline;

@@ -16,28 +16,27 @@ impl Core {
     /// have failed if they are bound to their term.
     pub(in crate::core) fn resolve_positions(&mut self, committed: &[Entry]) {
         let p = &mut self.proposals;
-        let Some(last) = committed.last() else { return };
+        let Some((first, last)) = committed.first().zip(committed.last()) else { return };
         let later = last.term > std::mem::replace(&mut p.committed_term, last.term);
         if p.positions.is_empty() && p.forwarded.is_empty() {
             return;
         }
-        let mut lost: Vec<Queued> = Vec::new();
-        for entry in committed {
-            if !p.forwarded.is_empty()
-                && let Some(id) = proposal_id(entry)
-            {
+        if !p.forwarded.is_empty() {
+            for id in committed.iter().filter_map(proposal_id) {
                 p.forwarded.remove(id); // the leader's reply was lost; applying the entry gives the result
             }
-            while let Some(position) = p.positions.remove(entry.index) {
-                if entry.term != position.term {
-                    lost.push(position.into()); // another leader has overwritten the entry
-                } else if position.forward.kind != ForwardKind::Normal
-                    && entry.get_entry_type() == EntryType::EntryNormal
-                {
-                    // raft-rs replaced the conf change by an empty entry, because another was pending.
-                    let error = ProposeError::ConfChangePending;
-                    self.events.push_back(Event::Refused { id: position.forward.id, error });
-                }
+        }
+        let mut lost: Vec<Queued> = Vec::new();
+        for position in p.positions.remove(first.index..=last.index) {
+            let entry = &committed[(position.index - first.index) as usize];
+            if entry.term != position.term {
+                lost.push(position.into()); // another leader has overwritten the entry
+            } else if position.forward.kind != ForwardKind::Normal
+                && entry.get_entry_type() == EntryType::EntryNormal
+            {
+                // raft-rs replaced the conf change by an empty entry, because another was pending.
+                let error = ProposeError::ConfChangePending;
+                self.events.push_back(Event::Refused { id: position.forward.id, error });
             }
         }
         // An earlier leader's entries may be in the snapshot that is being installed. `positions_lost` handles that
@@ -74,7 +73,7 @@ impl Core {
         p.committed_term = p.committed_term.max(mark.term);
         let term = p.committed_term;
         let in_snapshot: Vec<Queued> =
-            p.positions.remove_through(mark.index).map(Queued::from).collect();
+            p.positions.remove(0..=mark.index).map(Queued::from).collect();
         // No entry of an earlier term can follow.
         let mut lost: Vec<Queued> =
             p.positions.remove_before_term(term).map(Queued::from).collect();

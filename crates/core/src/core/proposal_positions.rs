@@ -1,7 +1,7 @@
 //! The log positions, by index and term, at which this node's own proposals were appended.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 use oarlock_membership::ProposalId;
 use oarlock_wire::Forward;
@@ -52,26 +52,6 @@ impl ProposalPositions {
         self.positions.insert(at, position);
     }
 
-    /// Removes and returns a position with this index.
-    pub(super) fn remove(&mut self, index: u64) -> Option<ProposalPosition> {
-        loop {
-            let position = match self.positions.front()?.index.cmp(&index) {
-                Ordering::Greater => return None,
-                Ordering::Equal => self.positions.pop_front()?,
-                Ordering::Less => {
-                    let at = self
-                        .positions
-                        .binary_search_by_key(&index, |position| position.index)
-                        .ok()?;
-                    self.positions.remove(at)?
-                }
-            };
-            if !is_forgotten(&mut self.forgotten, &position) {
-                return Some(position);
-            }
-        }
-    }
-
     /// Removes and returns all positions of terms before `term`.
     pub(super) fn remove_before_term(
         &mut self,
@@ -97,11 +77,15 @@ impl ProposalPositions {
         }
     }
 
-    /// Removes and returns all positions up to `index`.
-    pub(super) fn remove_through(&mut self, index: u64) -> impl Iterator<Item = ProposalPosition> {
-        let end = self.positions.partition_point(|position| position.index <= index);
+    /// Removes and returns all positions with these indexes.
+    pub(super) fn remove(
+        &mut self,
+        indexes: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = ProposalPosition> {
+        let start = self.positions.partition_point(|position| position.index < *indexes.start());
+        let end = self.positions.partition_point(|position| position.index <= *indexes.end());
         let forgotten = &mut self.forgotten;
-        self.positions.drain(..end).filter(|position| !is_forgotten(forgotten, position))
+        self.positions.drain(start..end).filter(|position| !is_forgotten(forgotten, position))
     }
 }
 
@@ -135,16 +119,16 @@ mod tests {
         for (index, sequence) in [(5, 1), (9, 2), (7, 3), (6, 4), (9, 5)] {
             positions.insert(position(index, sequence));
         }
-        let mut nine = sequences([positions.remove(9), positions.remove(9)].into_iter().flatten());
+        let mut nine = sequences(positions.remove(9..=9));
         nine.sort_unstable();
         assert_eq!(nine, [2, 5], "both were thought to stand there");
-        assert!(positions.remove(8).is_none());
-        assert!(positions.remove(9).is_none());
+        assert!(positions.remove(8..=8).next().is_none());
+        assert!(positions.remove(9..=9).next().is_none());
         positions.forget(forward(4).id);
-        assert_eq!(sequences(positions.remove_through(6)), [1]);
-        assert_eq!(sequences(positions.remove(7)), [3]);
+        assert_eq!(sequences(positions.remove(0..=6)), [1]);
+        assert_eq!(sequences(positions.remove(7..=7)), [3]);
         assert!(positions.is_empty());
-        assert!(positions.remove(7).is_none());
+        assert!(positions.remove(7..=7).next().is_none());
     }
 
     /// O12: a search of all positions for each expired proposal would hold up the ticks for seconds.
@@ -176,12 +160,12 @@ mod tests {
             positions.forget(forward(n).id);
         }
         assert!(positions.positions.len() < 3000, "{} are kept", positions.positions.len());
-        assert!(positions.remove(2999).is_none());
-        assert_eq!(sequences(positions.remove_through(3002)), [3001, 3002]);
+        assert!(positions.remove(2999..=2999).next().is_none());
+        assert_eq!(sequences(positions.remove(0..=3002)), [3001, 3002]);
         for n in 3003..=4000 {
             positions.forget(forward(n).id);
         }
-        assert!(positions.remove_through(4000).next().is_none());
+        assert!(positions.remove(0..=4000).next().is_none());
         assert!(positions.is_empty());
         // Forgetting proposals without a position leaves nothing behind.
         positions.insert(position(5000, 5000));
@@ -189,6 +173,6 @@ mod tests {
             positions.forget(forward(n + 9000).id);
         }
         assert!(positions.forgotten.len() < ProposalPositions::MIN_SWEEP);
-        assert_eq!(sequences(positions.remove(5000)), [5000]);
+        assert_eq!(sequences(positions.remove(5000..=5000)), [5000]);
     }
 }

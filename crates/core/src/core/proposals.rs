@@ -12,12 +12,12 @@ use oarlock_logstore::convert;
 use oarlock_membership::ProposalId;
 use oarlock_wire::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 use raft::StateRole;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::Entry;
 
-use super::Core;
 use super::forwards_in::{SeenForwards, reason_of};
 use super::forwards_out::Forwarded;
 use super::proposal_positions::{ProposalPosition, ProposalPositions};
+use super::{Core, batches};
 use crate::effects::Event;
 use crate::{Busy, ProposeError};
 
@@ -32,7 +32,7 @@ const MAX_SEEN: usize = 16_384;
 /// is forgotten while its proposer may still repeat it.
 const MAX_SEEN_CHANGES: usize = 1024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Proposals {
     pub(super) max_waiting: usize,
     /// Not yet appended or forwarded, in order.
@@ -89,19 +89,9 @@ impl Proposals {
     pub(super) fn new(max_waiting: usize) -> Self {
         Self {
             max_waiting,
-            waiting: VecDeque::new(),
-            batch: Vec::new(),
-            changes: VecDeque::new(),
-            forwarded: Forwarded::default(),
-            has_bound: false,
-            deposed: (0, 0),
-            positions: ProposalPositions::default(),
-            committed_term: 0,
             seen: SeenForwards::new(MAX_SEEN),
             seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
-            transfer_for: None,
-            own_removal: None,
-            caught_up: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -375,12 +365,9 @@ impl Core {
             return; // raft-rs panics over a proposal without entries
         }
         let raft = &mut self.raw.raft;
-        let mut message = Message { from: raft.id, ..Message::default() };
-        message.set_msg_type(MessageType::MsgPropose);
         let entries = batch.iter().map(|queued| entry_of(&queued.forward)).collect();
-        message.set_entries(convert::list_to_raft(entries));
         let first = raft.raft_log.last_index() + 1;
-        if raft.step(message).is_err() {
+        if batches::propose(raft, entries).is_err() {
             let error = if raft.prs().get(raft.id).is_none() {
                 ProposeError::NotMember
             } else {

@@ -26,11 +26,11 @@
 use std::sync::Arc;
 
 use oarlock_logstore::{LogError, SnapshotMark, convert};
-use oarlock_wire::SnapshotHead;
+use oarlock_wire::{SnapshotHead, is_command};
 use raft::StateRole;
 use raft::eraftpb::{Entry, Snapshot};
 
-use super::Core;
+use super::{Core, batches};
 use crate::effects::{AfterPersist, ApplyStage, Effects, Now, Persist, Restore, RoleChange};
 
 impl Core {
@@ -57,7 +57,7 @@ impl Core {
         // raft-rs reads one committed entry even with a limit of zero bytes, and a read that hangs would stop the
         // heartbeats. So the view answers with a stand-in for the last committed entry.
         self.raw.mut_store().set_building_ready(true);
-        let mut ready = self.raw.ready();
+        let (mut ready, entries) = batches::take_ready(&mut self.raw);
         self.raw.mut_store().set_building_ready(false);
         self.inflight.taken();
         let number = ready.number();
@@ -66,7 +66,7 @@ impl Core {
 
         let committed = ready.take_committed_entries(); // only a stand-in for the last committed entry
         assert!(!must_persist_before_apply(&committed, self.pipeline.durable_index())); // only durable entries (O3)
-        assert!(!should_wait_wal_sync(ready.entries(), &committed), "raft 0.7 never asks for this");
+        assert!(!should_wait_wal_sync(&entries, &committed), "raft 0.7 never asks for this");
 
         let snapshot = ready.snapshot();
         assert!(snapshot.is_empty() || self.may_install(), "installed amidst other work (O17)");
@@ -74,7 +74,7 @@ impl Core {
         let restore = install
             .clone()
             .map(|mark| Restore { mark, head: convert::from_raft(snapshot.data.clone()) });
-        let entries = Arc::new(ready.take_entries());
+        let entries = Arc::new(entries);
         let hard_state = ready.hs().cloned();
         let last_committed = committed.last().map(|entry| entry.index);
         now.committed = last_committed.max(install.as_ref().map(|mark| mark.index)); // the true commit index (O28)
@@ -105,8 +105,9 @@ impl Core {
             self.rises.replace();
         }
         view.append_shared(&entries)?;
-        self.rises.append(&entries);
-        self.ids.append(&entries);
+        let notable = without_repeated_commands(&entries);
+        self.rises.append(notable);
+        self.ids.append(notable);
         self.chosen.append(&entries, self.pipeline.commit);
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
@@ -233,6 +234,12 @@ pub fn must_persist_before_apply(committed: &[Entry], durable_index: u64) -> boo
 pub fn should_wait_wal_sync(entries: &[Entry], committed: &[Entry]) -> bool {
     let ends = committed.last().zip(entries.first());
     ends.is_some_and(|(last, first)| (last.term, last.index) >= (first.term, first.index))
+}
+
+/// Cuts the run of commands at the end of `entries` down to its first. The others change no level and no id.
+fn without_repeated_commands(entries: &[Entry]) -> &[Entry] {
+    let commands = entries.iter().rev().take_while(|entry| is_command(entry)).count();
+    &entries[..entries.len() - commands.saturating_sub(1)]
 }
 
 fn mark_of(snapshot: &Snapshot) -> SnapshotMark {

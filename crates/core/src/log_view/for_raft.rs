@@ -122,7 +122,7 @@ impl LogView {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
         let below = fetched.iter().take_while(|entry| entry.index < high).cloned();
-        Ok(self.join(below, low..high, max_bytes))
+        Ok(self.join(below.collect(), low..high, max_bytes))
     }
 
     /// Sets whether raft-rs holds entries that it has not returned yet. Call it before raft-rs may campaign, or learn a

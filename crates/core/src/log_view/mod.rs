@@ -82,9 +82,6 @@ impl LogView {
     /// (see [`wire::MAX_ENTRIES`](oarlock_wire::MAX_ENTRIES)).
     const MAX_READ: usize = 1 << 15;
 
-    /// The most entries for which a read reserves memory in advance.
-    const READ_AT_ONCE: usize = 1 << 10;
-
     /// A view of a log that was just opened, and is durable. Reads everything after `start` once, a mebibyte at a time,
     /// to find conf changes. [`Recovered::view`](crate::bootstrap::Recovered::view) knows them already.
     ///
@@ -372,29 +369,12 @@ impl LogView {
     }
 
     /// Joins entries that were read from the log with the following ones in memory.
-    fn join(
-        &self,
-        below: impl IntoIterator<Item = Entry>,
-        range: Range<u64>,
-        max_bytes: u64,
-    ) -> Vec<Entry> {
-        let mut budget = max_bytes;
-        let count = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
-        let mut entries = Vec::with_capacity(count.min(Self::READ_AT_ONCE));
-        for entry in below {
-            if !take(entry, &mut entries, &mut budget) {
-                return entries;
-            }
-        }
+    fn join(&self, mut entries: Vec<Entry>, range: Range<u64>, max_bytes: u64) -> Vec<Entry> {
         let next = range.start + entries.len() as u64;
-        // The read from the log may end early, and the cached entries must not follow after a gap.
-        if self.tail.first().is_some_and(|first| first <= next) {
-            for entry in self.tail.range(next, range.end) {
-                if !take(entry.clone(), &mut entries, &mut budget) {
-                    break;
-                }
-            }
-        }
+        let count = fitting(entries.iter().chain(self.tail.range(next, range.end)), max_bytes);
+        entries.truncate(count);
+        entries.reserve_exact(count - entries.len());
+        entries.extend(self.tail.range(next, range.start + count as u64).cloned());
         entries
     }
 
@@ -432,8 +412,15 @@ impl LogView {
     }
 
     /// The entries of `range` that are in memory, limited as by [`read`](Self::read); none if the first is not.
-    pub(crate) fn in_memory(&self, range: Range<u64>, max_bytes: u64) -> Vec<Entry> {
-        self.join(None, range, max_bytes)
+    /// Durable entries up to `replicated` may leave the cache, which saves cloning them.
+    pub(crate) fn take(
+        &mut self,
+        range: Range<u64>,
+        max_bytes: u64,
+        replicated: u64,
+    ) -> Vec<Entry> {
+        let count = fitting(self.tail.range(range.start, range.end), max_bytes);
+        self.tail.take(range.start..range.start + count as u64, replicated.min(self.durable))
     }
 
     /// The last conf change in `range`.
@@ -457,15 +444,14 @@ impl LogView {
     }
 }
 
-/// Adds an entry unless the budget is used up; the first is always added.
-fn take(entry: Entry, entries: &mut Vec<Entry>, budget: &mut u64) -> bool {
-    let cost = cost(&entry);
-    if !entries.is_empty() && (cost > *budget || entries.len() >= LogView::MAX_READ) {
-        return false;
-    }
-    *budget = budget.saturating_sub(cost);
-    entries.push(entry);
-    true
+/// How many of `entries` one read returns. The first always fits.
+fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: u64) -> usize {
+    let mut bytes = 0;
+    let fits = |(place, entry): &(usize, &Entry)| {
+        bytes += cost(entry);
+        *place == 0 || (bytes <= max_bytes && *place < LogView::MAX_READ)
+    };
+    entries.enumerate().take_while(fits).count()
 }
 
 impl std::fmt::Debug for LogView {
@@ -493,6 +479,7 @@ pub use identity::HistoryState;
 pub(crate) use identity::LoggedIds;
 
 mod tail;
+pub(crate) use tail::MIN_MOVED;
 use tail::Tail;
 
 #[cfg(test)]

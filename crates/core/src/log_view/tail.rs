@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 
+/// The length from which a batch is moved, not cloned. A move leaves a clone of the last entry in a new list.
+pub(crate) const MIN_MOVED: usize = 3;
+
 /// A contiguous run of entries at the end of the log, possibly empty. When it holds more than its budget, entries are
 /// dropped from the front, but none above an index that the caller gives.
 ///
@@ -40,6 +43,19 @@ impl Batch {
         let (low, high) = (low.max(self.held.start), high.min(self.held.end));
         let place = |index: u64| usize::try_from(index - self.origin).unwrap_or(usize::MAX);
         if low < high { self.entries.get(place(low)..place(high)).unwrap_or_default() } else { &[] }
+    }
+
+    /// Moves the entries out, if there are exactly `count` and the writer has dropped them. A clone of the last one
+    /// stays, because raft-rs needs its term to send the next entry.
+    fn move_out(&mut self, count: u64) -> Option<Vec<Entry>> {
+        if self.entries.len() < MIN_MOVED || self.entries.len() as u64 != count {
+            return None;
+        }
+        let entries = Arc::get_mut(&mut self.entries)?;
+        let last = entries.last()?.clone();
+        let moved = std::mem::replace(entries, vec![last]);
+        *self = Self::new(&self.entries)?;
+        Some(moved)
     }
 }
 
@@ -132,15 +148,44 @@ impl Tail {
         self.range(index, index + 1).next()
     }
 
-    /// The cached entries in `[low, high)`.
+    /// The cached entries in `[low, high)`; none if the first of them is missing.
     pub(super) fn range(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
-        // Most reads are of the newest batch, and a follower's cache may have thousands.
-        let from = match self.batches.back() {
-            Some(last) if last.held.start <= low => self.batches.len() - 1,
-            _ => self.batches.partition_point(|batch| batch.held.end <= low),
-        };
-        let batches = self.batches.range(from..).take_while(move |batch| batch.held.start < high);
+        let high = if self.first().is_some_and(|first| first <= low) { high } else { low };
+        let batches = self.batches.range(self.position(low)..);
+        let batches = batches.take_while(move |batch| batch.held.start < high);
         batches.flat_map(move |batch| batch.within(low, high))
+    }
+
+    /// Returns the entries of `range`, which must be cached. Whole batches up to the index `unneeded` are moved out,
+    /// and the cache then begins with their last entry.
+    pub(super) fn take(&mut self, mut range: Range<u64>, unneeded: u64) -> Vec<Entry> {
+        let mut taken = Vec::new();
+        while !range.is_empty() {
+            let position = self.position(range.start);
+            let batch = &mut self.batches[position];
+            let (end, bytes_before) = (batch.held.end.min(range.end), batch.bytes);
+            if end - 1 <= unneeded
+                && let Some(mut entries) = batch.move_out(end - range.start)
+            {
+                self.bytes -= bytes_before - batch.bytes;
+                self.free_through(range.start - 1);
+                if taken.is_empty() { taken = entries } else { taken.append(&mut entries) }
+            } else {
+                taken.reserve_exact((range.end - range.start) as usize);
+                taken.extend_from_slice(batch.within(range.start, end));
+            }
+            range.start = end;
+        }
+        taken
+    }
+
+    /// The position of the first batch that ends at or after the entry `index`.
+    fn position(&self, index: u64) -> usize {
+        // Most reads are of the newest batch, and a follower's cache may have thousands.
+        match self.batches.back() {
+            Some(last) if last.held.start <= index => self.batches.len() - 1,
+            _ => self.batches.partition_point(|batch| batch.held.end <= index),
+        }
     }
 }
 

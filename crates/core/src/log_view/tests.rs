@@ -469,3 +469,42 @@ fn it_always_reads_like_a_plain_list() {
         }
     }
 }
+
+/// Whichever batches are moved out, the apply loop gets each entry once, and every entry can still be read.
+#[test]
+fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
+    let mut moves = 0;
+    for seed in 0..200 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (mut log, mut view) = view(0);
+        view.limit_cache(u64::MAX);
+        let (mut all, mut in_writer) = (Vec::new(), Vec::new());
+        let (mut handed, mut replicated) = (0, 0);
+        for term in 1..20 {
+            let first =
+                if random.bool() { view.last() } else { random.u64(handed..=view.last()) } + 1;
+            let batch = Arc::new(entries(first, first + random.u64(..6), term));
+            all.truncate(first as usize - 1);
+            all.extend_from_slice(&batch);
+            view.append_shared(&batch).expect("fits");
+            write(&mut log, &batch);
+            view.persisted(view.last(), term);
+            in_writer.extend(Some(batch).filter(|_| random.u8(..4) == 0));
+
+            let due = handed + 1..random.u64(handed..=view.last()) + 1;
+            let (max_bytes, before) = (random.u64(..600), view.cached_bytes());
+            let expected = view.read(due.start, due.end, max_bytes).expect("in the log");
+            replicated = random.u64(replicated..=view.last().max(replicated));
+            assert_eq!(view.take(due, max_bytes, replicated), expected, "seed {seed}");
+            handed += expected.len() as u64;
+            moves += u32::from(view.cached_bytes() < before);
+
+            let needed = handed.min(replicated).max(1);
+            assert!(view.tail.get(needed).is_some(), "seed {seed}: entry {needed} is gone (O12)");
+            assert_eq!(get(&view, 1, view.last() + 1).as_ref(), Ok(&all), "seed {seed}");
+        }
+        view.trim();
+        assert_eq!(view.cached_bytes(), 0, "seed {seed}");
+    }
+    assert!(moves > 50, "only {moves} batches were moved");
+}

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io::Read;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots,
-    MemStore, NodeBuilder, NodeEnd, NodeHandle, RestoreError, SnapshotId, SnapshotView,
-    StateMachine,
+    Applied, ApplyError, Committed, Config, LogBatch, LogError, LogReader, LogState, LogStore,
+    MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError, Results,
+    SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -22,6 +22,8 @@ struct Calls {
     /// Each method, with a thread on which it was called.
     threads: Mutex<BTreeSet<(&'static str, String)>>,
     indexes: Mutex<Vec<u64>>,
+    /// Locked to hold up the command `wait`.
+    gate: Mutex<()>,
 }
 
 impl Calls {
@@ -81,6 +83,10 @@ impl StateMachine for Machine {
     fn apply(&mut self, entry: &Committed<'_>) -> Result<(), ApplyError> {
         self.0.note("apply");
         self.0.indexes.lock().push(entry.index);
+        if entry.data == "wait" {
+            drop(self.0.gate.lock());
+        }
+        assert_ne!(entry.data, "panic");
         if entry.data == "fail" { Err("it was told to".into()) } else { Ok(()) }
     }
 
@@ -189,4 +195,41 @@ fn a_failure_on_the_node_thread_ends_the_node_and_drops_the_state_machine() {
     wait_for("the log and the state machine to be dropped", || {
         (Arc::strong_count(calls) == 1).then_some(())
     });
+}
+
+/// Tells for each numbered proposal whether it was applied.
+struct Outcomes(mpsc::Sender<(u64, bool)>);
+
+impl Results<()> for Outcomes {
+    fn take(&self, results: Vec<(u64, Result<Applied<()>, ProposeError>)>) {
+        for (number, result) in results {
+            let _ = self.0.send((number, result.is_ok()));
+        }
+    }
+}
+
+/// Proposes 100 writes and then `last`, together, and expects the answers to the writes.
+fn expect_answers_before(last: &'static str, never_blocks: bool) {
+    let nodes = start(&config(), never_blocks);
+    let leader = wait_for("a leader", || nodes.iter().find(|(node, _)| node.id() == node.leader()));
+    write(&leader.0);
+    let _gate = leader.1.gate.lock();
+    let (sender, outcomes) = mpsc::channel();
+    let results: Arc<dyn Results<()>> = Arc::new(Outcomes(sender));
+    let commands = std::iter::repeat_n("write", 100).chain([last]).map(bytes::Bytes::from);
+    leader.0.propose_many((0..).zip(commands), &results);
+    for number in 0..100 {
+        assert_eq!(outcomes.recv_timeout(PATIENCE), Ok((number, true)), "before `{last}` (O35)");
+    }
+}
+
+#[test]
+fn a_slow_command_delays_no_answer_before_it() {
+    expect_answers_before("wait", false);
+}
+
+#[test]
+fn answers_that_wait_for_the_end_of_a_run_are_delivered_if_it_fails() {
+    expect_answers_before("fail", true);
+    expect_answers_before("panic", true);
 }

@@ -9,6 +9,8 @@ use prost::encoding::{
     fixed64, skip_field,
 };
 
+use crate::proposal::header::put_varint;
+
 /// The unread fields of a message.
 pub(super) struct Fields<'a> {
     rest: &'a [u8],
@@ -111,14 +113,9 @@ impl Sink for usize {
 }
 
 impl Sink for Vec<u8> {
-    /// prost's function takes three times the instructions, since it copies each byte as a slice.
     #[inline(always)]
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.push(value as u8);
+    fn varint(&mut self, value: u64) {
+        put_varint(self, value);
     }
 
     fn raw(&mut self, bytes: &[u8]) {

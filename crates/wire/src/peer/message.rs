@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use oarlock_logstore::convert;
 use prost::Message as _;
-use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::fields::{Fields, Sink};
 use super::{MAX_ENTRIES, MAX_HEAD, RAFT, WireError, limit, route};
@@ -25,13 +25,13 @@ pub(super) struct Snapshot {
     term: u64,
 }
 
-/// Returns the frame of a message, and the data of its entries.
-pub(super) fn split(message: &Message) -> Result<(Vec<u8>, Vec<Bytes>), WireError> {
+/// Returns the frame of a message, without the data of its entries.
+pub(super) fn head(message: &Message) -> Result<Vec<u8>, WireError> {
     let kind = message.get_msg_type();
     if route(kind).is_none() {
         return Err(WireError::NotForTheWire(name(kind)));
     }
-    let (columns, payloads) = split_entries(message.get_entries())?;
+    let columns = columns_of(message.get_entries())?;
     let snapshot = message.has_snapshot().then(|| {
         let snapshot = message.get_snapshot();
         let metadata = snapshot.get_metadata();
@@ -52,7 +52,7 @@ pub(super) fn split(message: &Message) -> Result<(Vec<u8>, Vec<Bytes>), WireErro
     let mut frame = Vec::with_capacity(framed_len); // exactly, or `Bytes` would allocate again
     frame.begin(RAFT, len);
     head.write(&mut frame);
-    Ok((frame, payloads))
+    Ok(frame)
 }
 
 struct Head<'a> {
@@ -119,10 +119,9 @@ pub(crate) fn history_id(message: &Message) -> u64 {
     if u64::try_from(message.priority) == Ok(id) { 0 } else { id }
 }
 
-fn split_entries(entries: &[Entry]) -> Result<(Option<Columns<'_>>, Vec<Bytes>), WireError> {
-    let Some(first) = entries.first() else { return Ok((None, Vec::new())) };
+fn columns_of(entries: &[Entry]) -> Result<Option<Columns<'_>>, WireError> {
+    let Some(first) = entries.first() else { return Ok(None) };
     limit("message in entries", entries.len(), MAX_ENTRIES)?;
-    let mut payloads = Vec::with_capacity(entries.len());
     let mut columns = Columns { entries, terms: 0, lens: 0 };
     for (expected, entry) in (first.index..).zip(entries) {
         if entry.index != expected {
@@ -132,19 +131,18 @@ fn split_entries(entries: &[Entry]) -> Result<(Option<Columns<'_>>, Vec<Bytes>),
             return Err(WireError::EntryContext { index: entry.index });
         }
         limit("entry", entry.data.len(), u32::MAX as usize)?;
-        if !entry.data.is_empty() {
-            payloads.push(convert::from_raft(entry.data.clone()));
-        }
         columns.terms.varint(entry.term);
         columns.lens.varint(entry.data.len() as u64);
     }
-    Ok((Some(columns), payloads))
+    Ok(Some(columns))
 }
 
 /// Takes the next number of a column.
+#[inline(always)]
 fn next(column: &mut &[u8]) -> Result<u64, WireError> {
-    let short = WireError::Unknown { what: "number of columns", number: 0 };
-    let (value, rest) = varint(column).ok_or(short)?;
+    let Some((value, rest)) = varint(column) else {
+        return Err(WireError::Unknown { what: "number of columns", number: 0 });
+    };
     *column = rest;
     Ok(value)
 }
@@ -222,18 +220,14 @@ fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wire
     let mut entries = Vec::with_capacity(kinds.len());
     for (&kind, index) in kinds.iter().zip(first_index..) {
         let (term, len) = (next(&mut terms)?, next(&mut lens)?);
-        let mut entry = Entry::default();
-        entry.set_entry_type(entry_kind(kind)?);
-        entry.index = index;
-        entry.term = term;
-        if len > 0 {
-            let data = payloads.next().unwrap_or_default();
-            if data.len() as u64 != len {
-                return Err(WireError::Payloads { announced: len, found: data.len() as u64 });
-            }
-            entry.set_data(convert::to_raft(data));
+        let Some(kind) = convert::entry_kind_from_number(kind) else {
+            return Err(WireError::Unknown { what: "kind of entry", number: kind.into() });
+        };
+        let data = if len > 0 { payloads.next().unwrap_or_default() } else { Bytes::new() };
+        if data.len() as u64 != len {
+            return Err(WireError::Payloads { announced: len, found: data.len() as u64 });
         }
-        entries.push(entry);
+        entries.push(convert::entry(index, term, kind, data));
     }
     if !(terms.is_empty() && lens.is_empty()) {
         return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
@@ -250,11 +244,6 @@ pub(super) fn expect_payloads(payloads: &[Bytes], announced: u64) -> Result<(), 
         return Err(WireError::Payloads { announced, found });
     }
     Ok(())
-}
-
-fn entry_kind(number: u8) -> Result<EntryType, WireError> {
-    convert::entry_kind_from_number(number)
-        .ok_or(WireError::Unknown { what: "kind of entry", number: u64::from(number) })
 }
 
 /// Every type of message that is sent, with its number (that of `eraftpb`) and its name.

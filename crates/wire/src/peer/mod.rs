@@ -8,6 +8,7 @@
 //! state, because raft-rs panics on some that are not.
 
 use bytes::Bytes;
+use oarlock_logstore::convert;
 use oarlock_transport::{Envelope, Lane, Shed, SnapshotEnvelope};
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -199,11 +200,25 @@ const ANSWER: u32 = 5;
 /// # Errors
 /// [`WireError::NotForTheWire`], [`WireError::WrongLane`] for a snapshot, and the limits.
 pub fn encode(message: &Message) -> Result<Envelope, WireError> {
-    let (head, payloads) = message::split(message)?;
+    into_envelope(message.clone())
+}
+
+/// Moves the data of a message's entries into the envelope that [`encode`] describes.
+///
+/// # Errors
+/// As for [`encode`].
+pub fn into_envelope(message: Message) -> Result<Envelope, WireError> {
+    let head = message::head(&message)?;
     let Some(Route { way: Way::Lane(lane), label, shed }) = route(message.get_msg_type()) else {
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     };
     let head = limited(head)?;
+    let mut payloads = Vec::with_capacity(message.entries.len());
+    for entry in message.entries {
+        if !entry.data.is_empty() {
+            payloads.push(convert::from_raft(entry.data));
+        }
+    }
     Ok(Envelope { to: message.to, lane, label, shed, head, payloads })
 }
 
@@ -215,7 +230,7 @@ pub fn encode_snapshot(message: &Message, len: u64) -> Result<SnapshotEnvelope, 
     if message.get_msg_type() != MessageType::MsgSnapshot {
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     }
-    let (head, _) = message::split(message)?;
+    let head = message::head(message)?;
     Ok(SnapshotEnvelope { to: message.to, head: limited(head)?, len })
 }
 

@@ -286,7 +286,9 @@ fn check_entries(message: &Message) -> Result<(), Refused> {
         if !entry.context.is_empty() {
             return Err(Refused::Malformed("an entry has a context"));
         }
-        if convert::check_conf_change(entry).is_err() {
+        if entry.get_entry_type() != EntryType::EntryNormal
+            && convert::check_conf_change(entry).is_err()
+        {
             return Err(Refused::Malformed("a conf change does not decode"));
         }
     }

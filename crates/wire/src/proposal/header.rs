@@ -15,13 +15,13 @@ use bytes::{Buf, Bytes};
 use oarlock_logstore::{HeaderError, convert};
 use oarlock_membership::{ChangeError, Cluster, Levels, Profile, ProposalId};
 use prost::Message as _;
-use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::levels;
 
 /// The first byte of an entry with a command.
-pub const APPLICATION: u8 = 1;
+pub(crate) const APPLICATION: u8 = 1;
 const ATTRIBUTES: u8 = 2;
 const LEVELS: u8 = 3;
 const COMPARISON: u8 = 4;
@@ -232,15 +232,7 @@ impl Payload {
         if ![APPLICATION, ATTRIBUTES, COMPARISON].contains(&kind) {
             return Err(HeaderError::UnknownKind(kind));
         }
-        let (origin, rest) = rest.split_first_chunk().ok_or(HeaderError::Malformed)?;
-        let origin = u64::from_le_bytes(*origin);
-        if origin == 0 {
-            return Err(HeaderError::NoOrigin);
-        }
-        let (incarnation, rest) = varint(rest).ok_or(HeaderError::Malformed)?;
-        let (sequence, rest) = varint(rest).ok_or(HeaderError::Malformed)?;
-        let id = ProposalId { origin, incarnation, sequence };
-        data.advance(data.len() - rest.len());
+        let id = take_header(&mut data)?;
         if kind == APPLICATION {
             return Ok(Self::Application { id, data });
         }
@@ -294,6 +286,42 @@ impl AttributeUpdate {
     }
 }
 
+/// Whether an entry holds a command for the state machine. Reads only its kind.
+#[inline]
+#[must_use]
+pub fn is_command(entry: &Entry) -> bool {
+    entry.data.first() == Some(&APPLICATION) && entry.get_entry_type() == EntryType::EntryNormal
+}
+
+/// The id and the proposed data of an entry that [is a command](is_command).
+///
+/// # Errors
+/// As for [`Payload::of`].
+#[inline(always)]
+pub fn split_command(entry: Entry) -> Result<(ProposalId, Bytes), HeaderError> {
+    if !entry.context.is_empty() {
+        return Err(HeaderError::Context);
+    }
+    let mut data = convert::from_raft(entry.data);
+    Ok((take_header(&mut data)?, data))
+}
+
+/// Removes the kind and the id from the front of `data`.
+#[inline(always)] // or the id and the error pass through memory for each command
+fn take_header(data: &mut Bytes) -> Result<ProposalId, HeaderError> {
+    let Some(([_, origin @ ..], rest)) = data.split_first_chunk::<9>() else {
+        return Err(HeaderError::Malformed);
+    };
+    let origin = u64::from_le_bytes(*origin);
+    if origin == 0 {
+        return Err(HeaderError::NoOrigin);
+    }
+    let Some((incarnation, rest)) = varint(rest) else { return Err(HeaderError::Malformed) };
+    let Some((sequence, rest)) = varint(rest) else { return Err(HeaderError::Malformed) };
+    data.advance(data.len() - rest.len());
+    Ok(ProposalId { origin, incarnation, sequence })
+}
+
 /// Whether the data of a normal entry raises the levels. Reads only its kind.
 pub(crate) fn is_levels(data: &[u8]) -> bool {
     data.first() == Some(&LEVELS)
@@ -322,16 +350,35 @@ pub(crate) const fn framed_len(id: ProposalId, body: &[u8]) -> usize {
 pub(crate) fn put_framed(data: &mut Vec<u8>, kind: u8, id: ProposalId, body: &[u8]) {
     data.push(kind);
     data.extend_from_slice(&id.origin.to_le_bytes());
-    encode_varint(id.incarnation, data);
-    encode_varint(id.sequence, data);
+    put_varint(data, id.incarnation);
+    put_varint(data, id.sequence);
     data.extend_from_slice(body);
 }
 
-/// Accepts only the shortest form, so that each id has one encoding.
+/// prost's function takes three times the instructions, since it copies each byte as a slice.
+#[inline(always)]
+pub(crate) fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        bytes.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    bytes.push(value as u8);
+}
+
+/// Accepts only the shortest form, so that each id has one encoding. prost's function accepts any, and is not inlined.
+#[inline(always)]
 pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut rest = bytes;
-    let value = decode_varint(&mut rest).ok()?;
-    (bytes.len() - rest.len() == encoded_len_varint(value)).then_some((value, rest))
+    let mut value = 0;
+    for place in 0..10 {
+        let byte = *bytes.get(place)?;
+        value |= u64::from(byte & 0x7f) << (7 * place);
+        if byte < 0x80 {
+            let is_padded = byte == 0 && place > 0;
+            let overflows = byte > 1 && place == 9;
+            return (!is_padded && !overflows).then(|| (value, &bytes[place + 1..]));
+        }
+    }
+    None
 }
 
 impl From<&AttributeUpdate> for Attributes {

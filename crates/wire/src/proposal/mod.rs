@@ -1,7 +1,7 @@
 //! Makes sure that a proposal takes effect at most once, by an id in front of its data, and a window of applied ids.
 
 pub(crate) mod header;
-pub use header::{APPLICATION, AttributeUpdate, ComparisonStep, Payload};
+pub use header::{AttributeUpdate, ComparisonStep, Payload, is_command, split_command};
 pub(crate) use header::{is_attributes, is_levels};
 
 pub(crate) mod levels;

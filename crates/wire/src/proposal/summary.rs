@@ -58,11 +58,15 @@ struct HelloField {
 
 impl LogSummary {
     /// Adds entries that follow one of `previous_term`.
-    pub fn extend(&mut self, mut previous_term: u64, entries: &[Entry]) {
+    #[inline]
+    pub fn extend(&mut self, previous_term: u64, entries: &[Entry]) {
         let is_complete = self.starts.last().is_none_or(|start| start.proposal.is_some());
-        if is_complete && entries.last().is_none_or(|last| last.term == previous_term) {
-            return;
+        if !is_complete || entries.last().is_some_and(|last| last.term != previous_term) {
+            self.record_starts(previous_term, entries);
         }
+    }
+
+    fn record_starts(&mut self, mut previous_term: u64, entries: &[Entry]) {
         for entry in entries {
             let (index, term) = (entry.index, entry.term);
             if term > previous_term.max(FOUNDING_TERM) {

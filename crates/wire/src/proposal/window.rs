@@ -110,15 +110,19 @@ impl Window {
 
     /// Decides whether a committed proposal takes effect, and remembers it. Call it once for each, in the order of the
     /// log.
+    #[inline]
     pub fn accept(&mut self, id: ProposalId) -> Verdict {
-        let origin = self.origins.entry(id.origin).or_insert_with(|| Origin::new(id));
-        if id.incarnation < origin.incarnation {
-            return Verdict::Stale;
+        match self.origins.get_mut(&id.origin) {
+            Some(origin) if id.incarnation == origin.incarnation => origin.accept(id.sequence),
+            Some(origin) if id.incarnation < origin.incarnation => Verdict::Stale,
+            _ => self.begin_incarnation(id),
         }
-        if id.incarnation > origin.incarnation {
-            *origin = Origin::new(id);
-        }
-        origin.accept(id.sequence)
+    }
+
+    #[cold]
+    fn begin_incarnation(&mut self, id: ProposalId) -> Verdict {
+        self.origins.insert(id.origin, Origin::new(id));
+        self.accept(id)
     }
 
     /// Forgets the sequence numbers of a member that was removed from the cluster. No proposal of this incarnation
@@ -176,31 +180,38 @@ impl Origin {
         Self { incarnation: id.incarnation, highest: 0, seen: Some(Box::new([0])) }
     }
 
+    #[inline]
     fn accept(&mut self, sequence: u64) -> Verdict {
         let Some(seen) = &mut self.seen else { return Verdict::Stale };
+        let (word, bit) = place(sequence);
         if sequence > self.highest {
-            if seen.len() < WORDS && place(sequence.min(SPAN - 1)).0 >= seen.len() {
-                *seen = resized(seen, sequence);
-            }
-            // Move the window up: clear the bits that the new numbers reuse.
-            if sequence - self.highest >= SPAN {
-                seen.fill(0);
-            } else {
-                for passed in self.highest + 1..=sequence {
-                    let (word, bit) = place(passed);
-                    seen[word] &= !bit;
-                }
+            // Nearly always, this is the next number, and its bit exists.
+            if sequence - self.highest > 1 || word >= seen.len() {
+                move_up(seen, self.highest, sequence);
             }
             self.highest = sequence;
         } else if self.highest - sequence >= SPAN {
             return Verdict::Stale;
-        }
-        let (word, bit) = place(sequence);
-        if seen[word] & bit != 0 {
+        } else if seen[word] & bit != 0 {
             return Verdict::Duplicate;
         }
         seen[word] |= bit;
         Verdict::First
+    }
+}
+
+/// Makes room for `sequence`, and clears the bits that the numbers between `highest` and it reuse.
+#[cold]
+fn move_up(seen: &mut Box<[u64]>, highest: u64, sequence: u64) {
+    if place(sequence.min(SPAN - 1)).0 >= seen.len() {
+        *seen = resized(seen, sequence);
+    }
+    if sequence - highest >= SPAN {
+        return seen.fill(0);
+    }
+    for skipped in highest + 1..sequence {
+        let (word, bit) = place(skipped);
+        seen[word] &= !bit;
     }
 }
 

@@ -6,6 +6,7 @@ use oarlock_logstore::SnapshotMark;
 use oarlock_membership::{Levels, ProposalId};
 use oarlock_wire::{
     AttributeUpdate, ComparisonStep, LogSummary, Payload, SnapshotHead, Verdict, Window,
+    is_command, split_command,
 };
 use raft::eraftpb::{Entry, EntryType};
 
@@ -99,12 +100,7 @@ impl Applier {
             state_applied,
             window: recovered.window.clone(),
             summary: core.log_summary().map(|_| Box::new(summary.cloned().unwrap_or_default())),
-            members: MembersApplied {
-                cluster: Arc::clone(core.cluster()),
-                conf_state: core.conf_state(),
-                births: recovered.births.clone(),
-                changed: false,
-            },
+            members: core.members_applied(false),
             readable,
         }
     }
@@ -152,29 +148,20 @@ impl Applier {
         entry: Entry,
         ask_core: impl FnOnce(MembersEntry) -> Result<MembersApplied, E>,
     ) -> Result<Action, E> {
+        if is_command(&entry) {
+            return Ok(self.take_command(entry)?);
+        }
+        if !self.begin(&entry)? {
+            return Ok(Action::Skip);
+        }
         let (index, term) = (entry.index, entry.term);
         let bad = |reason| NodeError::BadEntry { index, reason };
-        if index <= self.applied.0 {
-            return Ok(Action::Skip); // applied before (O23)
-        }
-        if index != self.applied.0 + 1 {
-            return Err(bad(format!("it follows entry {}", self.applied.0)).into());
-        }
-        if let Some(summary) = &mut self.summary {
-            summary.extend(self.applied.1, std::slice::from_ref(&entry));
-        }
         let action = if entry.get_entry_type() == EntryType::EntryNormal {
             let payload = Payload::from_entry(entry).map_err(|error| bad(error.to_string()))?;
             match (payload.id().map(|id| (id, self.window.accept(id))), payload) {
                 (Some((_, Verdict::Duplicate)), _) => Action::Skip, // the first one was answered (O22)
                 (Some((id, Verdict::Stale)), _) => Action::Stale(id),
                 (_, payload) => match payload {
-                    Payload::Application { id, .. } if index <= self.state_applied => {
-                        Action::Contained(id)
-                    }
-                    Payload::Application { id, data } => {
-                        Action::Command(Command { index, term, data, id })
-                    }
                     Payload::Attributes { id, update } => {
                         self.follow(ask_core(MembersEntry::Attributes { index, id, update })?)
                     }
@@ -186,7 +173,9 @@ impl Applier {
                         Action::Comparison { origin: id.origin, step }
                     }
                     Payload::Empty => Action::Skip,
-                    other => return Err(bad(format!("nothing applies {other:?}")).into()),
+                    other @ (Payload::Application { .. } | _) => {
+                        return Err(bad(format!("nothing applies {other:?}")).into());
+                    }
                 },
             }
         } else {
@@ -194,6 +183,43 @@ impl Applier {
         };
         self.applied = (index, term);
         Ok(action)
+    }
+
+    /// The part of [`take`](Self::take) for an entry that [is a command](is_command), which needs no core.
+    ///
+    /// # Errors
+    /// The entry leaves a gap or cannot be read. The node has to end.
+    #[inline(always)] // so that the entry and the action stay in registers
+    pub fn take_command(&mut self, entry: Entry) -> Result<Action, NodeError> {
+        if !self.begin(&entry)? {
+            return Ok(Action::Skip);
+        }
+        let (index, term) = (entry.index, entry.term);
+        let (id, data) = split_command(entry)
+            .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
+        self.applied = (index, term);
+        Ok(match self.window.accept(id) {
+            Verdict::First if index <= self.state_applied => Action::Contained(id),
+            Verdict::First => Action::Command(Command { index, term, data, id }),
+            Verdict::Duplicate => Action::Skip,
+            Verdict::Stale => Action::Stale(id),
+        })
+    }
+
+    /// Adds the next entry to the summary. Returns false for an entry that was applied before (O23).
+    #[inline(always)]
+    fn begin(&mut self, entry: &Entry) -> Result<bool, NodeError> {
+        let (index, (last, last_term)) = (entry.index, self.applied);
+        if index <= last {
+            return Ok(false);
+        }
+        if index != last + 1 {
+            return Err(NodeError::BadEntry { index, reason: format!("it follows entry {last}") });
+        }
+        if let Some(summary) = &mut self.summary {
+            summary.extend(last_term, std::slice::from_ref(entry));
+        }
+        Ok(true)
     }
 
     fn follow(&mut self, members: MembersApplied) -> Action {

@@ -39,6 +39,7 @@ impl<S: StateMachine> Machine<S> {
     ///
     /// # Errors
     /// The state machine's. The node has to end.
+    #[inline(always)] // a run of commands then needs no match
     pub fn step(
         &mut self,
         step: Step,

@@ -57,11 +57,11 @@ fn bare(entry: Entry) -> Entry {
 
 #[test]
 fn what_is_to_be_applied_comes_from_memory_or_is_to_be_fetched_to_where_memory_begins() {
-    let (_, view, first) = mostly_on_disk();
-    assert_eq!(view.in_memory(first..38, u64::MAX), entries(first, 37, 1));
-    assert_eq!(view.in_memory(first..38, 1), entries(first, first, 1));
+    let (_, mut view, first) = mostly_on_disk();
+    assert_eq!(view.take(first..38, u64::MAX, 0), entries(first, 37, 1));
+    assert_eq!(view.take(first..38, 1, 0), entries(first, first, 1));
     assert!(view.fetch_to_apply(first..38, u64::MAX).is_none());
-    assert!(view.in_memory(first - 1..38, u64::MAX).is_empty(), "no gap");
+    assert!(view.take(first - 1..38, u64::MAX, 0).is_empty(), "no gap");
     for (low, high, end) in [(3, 41, first), (3, 10, 10)] {
         let fetch = view.fetch_to_apply(low..high, 1 << 20).expect("only the log has it");
         assert!(fetch.is_to_apply());

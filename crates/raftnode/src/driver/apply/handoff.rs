@@ -20,10 +20,10 @@ use oarlock_wire::Payload;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::comparison::FingerprintRequest;
-use super::steps::{End, Work};
+use super::steps::Work;
 use crate::driver::inbox::input::Control;
 use crate::driver::requests::backup::BackupRequest;
-use crate::driver::requests::waiters::Waiters;
+use crate::driver::requests::waiters::{Lookahead, Waiters};
 use crate::driver::state::NodeState;
 
 /// No further job is added to a batch that has so many entries, or so many bytes (O34).
@@ -344,18 +344,13 @@ impl<R: Send + 'static> Apply<'_, R> {
     /// The next step. `None` when there are no more, and when the node is ending.
     pub fn step(&mut self) -> Option<Step> {
         let queue = &mut *self.queue;
-        if queue.ended {
-            return None;
-        }
-        match queue.step() {
-            Ok(step) => step,
-            Err(End::Stopping) => {
-                queue.ended = true;
-                None
+        loop {
+            let step = queue.pull_other();
+            if step.is_some() || !queue.is_at_command() {
+                return step;
             }
-            Err(End::Failed(error)) => {
-                queue.fail(Arc::new(error));
-                None
+            if let Some(command) = queue.pull_command() {
+                return Some(Step::Command(command));
             }
         }
     }
@@ -365,7 +360,7 @@ impl<R: Send + 'static> Apply<'_, R> {
     /// its log again after a restart.
     #[must_use]
     pub fn is_awaited(&self, command: &Command) -> bool {
-        self.queue.waiters.is_awaited(command.id)
+        self.queue.waiters.is_awaited(command.id, 0, &mut Lookahead::default())
     }
 
     /// The machine's level for the step that was pulled last: commands up to it may occur from here on, and the content
@@ -395,8 +390,8 @@ impl<R: Send + 'static> Apply<'_, R> {
 
     /// The data of the commands among the next `entries`, duplicates included. `None` for less than two entries.
     pub(crate) fn upcoming(&self, entries: usize) -> Option<impl Iterator<Item = Bytes>> {
-        let Work::Entries { rest, .. } = &self.queue.work else { return None };
-        let next = rest.as_slice().iter().take(entries);
+        let rest = self.queue.rest();
+        let next = rest.iter().take(entries);
         // Entries that were read from the log's files are not in the CPU caches. Touching them together overlaps the
         // cache misses.
         let ends = next.clone().filter_map(|entry| Some(entry.data.first()? ^ entry.data.last()?));

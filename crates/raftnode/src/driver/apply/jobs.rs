@@ -4,8 +4,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use oarlock_wire::APPLICATION;
-use raft::eraftpb::{Entry, EntryType};
+use oarlock_wire::is_command;
 
 use super::handoff::ApplyJob;
 use crate::driver::runtime::Work;
@@ -54,8 +53,5 @@ impl Drop for ApplyJobs {
 
 /// Whether a job has only a few commands. Any other job may take long, or wait for the node's loop.
 fn is_short(job: &ApplyJob) -> bool {
-    let is_command = |entry: &Entry| {
-        entry.get_entry_type() == EntryType::EntryNormal && entry.data.first() == Some(&APPLICATION)
-    };
     matches!(job, ApplyJob::Entries(entries) if entries.len() <= MAX_INLINE && entries.iter().all(is_command))
 }

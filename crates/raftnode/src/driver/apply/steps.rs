@@ -6,14 +6,15 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_core::driver::apply::{Action, MembersEntry, Step};
+use oarlock_core::driver::apply::{Action, Command, MembersEntry, Step};
 use oarlock_core::driver::snapshot::{UntilStop, open_snapshot};
 use oarlock_core::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
 use oarlock_core::{MembersApplied, NodeError, ProposeError, Restore, Unknown};
 use oarlock_logstore::SnapshotMark;
-use oarlock_wire::SnapshotHead;
+use oarlock_membership::ProposalId;
+use oarlock_wire::{SnapshotHead, is_command};
 use raft::eraftpb::Entry;
 
 use super::handoff::ApplyQueue;
@@ -47,19 +48,77 @@ impl From<NodeError> for End {
 }
 
 impl<R: Send + 'static> ApplyQueue<R> {
-    pub(super) fn step(&mut self) -> Result<Option<Step>, End> {
+    /// The entries of the present batch that were not pulled yet.
+    pub(super) fn rest(&self) -> &[Entry] {
+        match &self.work {
+            Work::Entries { rest, .. } if !self.ended => rest.as_slice(),
+            _ => &[],
+        }
+    }
+
+    pub(super) fn is_at_command(&self) -> bool {
+        self.rest().first().is_some_and(is_command)
+    }
+
+    /// Pulls the next entry, which must be a command. `None` if it takes no effect, or the queue has ended.
+    #[inline(always)]
+    pub(super) fn pull_command(&mut self) -> Option<Command> {
+        self.try_pull_command().unwrap_or_else(|end| self.end(end))
+    }
+
+    /// Pulls the next step that is no command. `None` at a command, and at the end of the batch or of the queue.
+    pub(super) fn pull_other(&mut self) -> Option<Step> {
+        if self.ended { None } else { self.try_pull_other().unwrap_or_else(|end| self.end(end)) }
+    }
+
+    #[cold]
+    fn end<T>(&mut self, end: End) -> Option<T> {
+        match end {
+            End::Stopping => self.ended = true,
+            End::Failed(error) => self.fail(Arc::new(error)),
+        }
+        None
+    }
+
+    /// Shows the node that the loop makes progress.
+    #[inline(always)]
+    fn begin_step(&self) -> Result<(), End> {
         let steps = &self.shared.apply_steps; // only the owner of the queue writes it
         steps.store(steps.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        loop {
-            if self.stop.load(Ordering::Relaxed) {
-                return Err(End::Stopping);
+        if self.stop.load(Ordering::Relaxed) { Err(End::Stopping) } else { Ok(()) }
+    }
+
+    #[inline(always)]
+    fn try_pull_command(&mut self) -> Result<Option<Command>, End> {
+        self.begin_step()?;
+        let Work::Entries { rest, .. } = &mut self.work else { return Ok(None) };
+        let Some(entry) = rest.next() else { return Ok(None) };
+        match self.applier.take_command(entry)? {
+            Action::Command(command) => {
+                fail_point!(
+                    "beforeApplyOneEntryNormal",
+                    self.shared.id,
+                    Err(NodeError::Apply { index: command.index, source: injected().into() }.into())
+                );
+                self.commands += 1;
+                return Ok(Some(command));
             }
+            Action::Stale(id) => self.refuse_stale(id),
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn try_pull_other(&mut self) -> Result<Option<Step>, End> {
+        loop {
+            self.begin_step()?;
             match self.upcoming.pop_front() {
                 Some(Step::Snapshot { id, content }) => {
                     let content = Box::new(UntilStop::new(content, &self.stop)); // a stop ends the restore (O46)
                     return Ok(Some(Step::Snapshot { id, content }));
                 }
                 Some(step) => return Ok(Some(step)),
+                None if self.is_at_command() => return Ok(None),
                 None => {}
             }
             match &mut self.work {
@@ -83,20 +142,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
     fn entry(&mut self, entry: Entry) -> Result<Option<Step>, End> {
         match self.applier.take(entry, |entry| ask_node(&self.shared, &self.stop, entry))? {
             Action::Skip | Action::Contained(_) => {}
-            Action::Stale(id) => {
-                if self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale)) {
-                    self.shared.counters.proposals_failed.add(1);
-                }
-            }
-            Action::Command(command) => {
-                fail_point!(
-                    "beforeApplyOneEntryNormal",
-                    self.shared.id,
-                    Err(NodeError::Apply { index: command.index, source: injected().into() }.into())
-                );
-                self.commands += 1;
-                return Ok(Some(Step::Command(command)));
-            }
+            Action::Stale(id) => self.refuse_stale(id),
+            Action::Command(_) => unreachable!("`pull_command` takes the commands"),
             Action::Members { changed } => {
                 let cluster = &self.applier.members().cluster;
                 self.machine_level = cluster.levels().machine;
@@ -105,6 +152,12 @@ impl<R: Send + 'static> ApplyQueue<R> {
             Action::Comparison { origin, step } => self.compare(origin, step),
         }
         Ok(None)
+    }
+
+    fn refuse_stale(&self, id: ProposalId) {
+        if self.waiters.refuse(id, ProposeError::OutcomeUnknown(Unknown::Stale)) {
+            self.shared.counters.proposals_failed.add(1);
+        }
     }
 
     fn restore(&mut self, restore: Restore) -> Result<(), NodeError> {

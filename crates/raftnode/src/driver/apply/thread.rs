@@ -1,14 +1,17 @@
 //! The built-in apply loop: calls a [`StateMachine`] for the steps of an [`ApplyQueue`].
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use oarlock_core::driver::apply::{Machine, Step};
-use oarlock_core::{ApplyError, NodeError, StateMachine};
+use oarlock_core::{Applied, ApplyError, NodeError, StateMachine};
+use oarlock_membership::ProposalId;
 
 use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
 use crate::driver::panic_message;
+use crate::driver::requests::waiters::{Lookahead, PER_LOCK};
 use crate::driver::runtime::Work;
 use crate::driver::state::shared_apply::SharedApply;
 
@@ -22,20 +25,26 @@ const TURN_BATCHES: usize = 4;
 pub(crate) struct ApplyLoop<S: StateMachine> {
     queue: ApplyQueue<S::Output>,
     machine: Machine<S>,
+    held: HeldAnswers<S::Output>,
 }
+
+/// Answers that wait for the end of a run of commands, so that they share a lock. `None` unless the state machine never
+/// blocks, because a slow command must not delay the answers before it (O35).
+type HeldAnswers<R> = Option<Vec<(ProposalId, Applied<R>)>>;
 
 impl<S: StateMachine> ApplyLoop<S> {
     pub(crate) fn new(mut queue: ApplyQueue<S::Output>, machine: Machine<S>) -> Self {
         if machine.state.applies_in_batches() {
             queue.merge_jobs();
         }
-        Self { queue, machine }
+        Self { queue, machine, held: None }
     }
 
     /// Runs until the node ends or the state machine fails. Then it drops `finished`, which tells the node.
     pub(crate) fn serve(mut self, finished: Sender<()>) {
         // A state machine with its own data is never run inline, because its flush waits for the disk.
         if self.machine.state.never_blocks() && !self.queue.shared.keeps_own_data {
+            self.held = Some(Vec::new());
             let shared = Arc::clone(&self.queue.shared);
             let turn = move || {
                 while self.batch(ApplyQueue::try_recv) {}
@@ -61,10 +70,10 @@ impl<S: StateMachine> ApplyLoop<S> {
 
     /// Applies the batch that `pull` returns, and takes a snapshot if one is due. Returns whether there was a batch.
     fn batch(&mut self, pull: Pull<S::Output>) -> bool {
-        let Self { queue, machine } = self;
-        let work = std::panic::AssertUnwindSafe(|| {
+        let Self { queue, machine, held } = self;
+        let work = AssertUnwindSafe(|| {
             let Some(mut apply) = pull(queue) else { return false };
-            match apply_steps(machine, &mut apply) {
+            match apply_steps(machine, &mut apply, held) {
                 Ok(()) => {
                     apply.done();
                     checkpoint(machine, queue);
@@ -73,7 +82,10 @@ impl<S: StateMachine> ApplyLoop<S> {
             }
             true
         });
-        std::panic::catch_unwind(work).unwrap_or_else(|panic| {
+        catch_unwind(work).unwrap_or_else(|panic| {
+            // A caller's waker may panic too.
+            let answer = AssertUnwindSafe(|| answer_held(&self.queue, &mut self.held));
+            let _ = catch_unwind(answer);
             let message = format!("{} (at entry {})", panic_message(&*panic), self.queue.applied());
             self.queue.fail(Arc::new(NodeError::Panicked { thread: "oarlock-apply", message }));
             false
@@ -98,16 +110,10 @@ fn checkpoint<S: StateMachine>(machine: &mut Machine<S>, queue: &mut ApplyQueue<
 fn apply_steps<S: StateMachine>(
     machine: &mut Machine<S>,
     apply: &mut Apply<'_, S::Output>,
+    held: &mut HeldAnswers<S::Output>,
 ) -> Result<(), ApplyError> {
-    let mut steps = 0;
     loop {
-        if steps % PREFETCHED == 0
-            && let Some(mut upcoming) = apply.upcoming(PREFETCHED)
-        {
-            machine.state.prefetch(&mut upcoming);
-        }
-        steps += 1;
-        let step = apply.step();
+        let step = apply.queue.pull_other();
         if let Some(asked) = apply.take_fingerprint_request() {
             end_batch(machine, apply)?; // the fingerprint covers every entry before it
             machine.set_level(asked.machine_level);
@@ -116,14 +122,55 @@ fn apply_steps<S: StateMachine>(
             }
         }
         machine.set_level(apply.machine_level());
-        let Some(step) = step else { return end_batch(machine, apply) };
-        let is_awaited = matches!(&step, Step::Command(command) if apply.is_awaited(command));
-        let is_unanswered = matches!(step, Step::Command(_)) && !is_awaited;
-        match machine.step(step, is_awaited)? {
-            Some((command, output)) => apply.answer(&command, output),
-            None if is_unanswered => apply.applied_one(),
-            None => {}
+        if let Some(step) = step {
+            machine.step(step, false)?;
+        } else if apply.queue.is_at_command() {
+            let applied = apply_commands(machine, apply, held);
+            answer_held(apply.queue, held); // also after an error: these commands have taken effect
+            applied?;
+        } else {
+            return end_batch(machine, apply);
         }
+    }
+}
+
+/// Applies the commands up to the next entry of another kind. Neither the level nor the members change meanwhile.
+fn apply_commands<S: StateMachine>(
+    machine: &mut Machine<S>,
+    apply: &mut Apply<'_, S::Output>,
+    held: &mut HeldAnswers<S::Output>,
+) -> Result<(), ApplyError> {
+    let mut lookahead = Lookahead::default();
+    let mut pulled = 0;
+    while apply.queue.is_at_command() {
+        if pulled % PREFETCHED == 0
+            && let Some(mut upcoming) = apply.upcoming(PREFETCHED)
+        {
+            machine.state.prefetch(&mut upcoming);
+        }
+        pulled += 1;
+        let Some(command) = apply.queue.pull_command() else { continue };
+        let following = apply.queue.rest().len();
+        let is_awaited = apply.queue.waiters.is_awaited(command.id, following, &mut lookahead);
+        match (machine.step(Step::Command(command), is_awaited)?, &mut *held) {
+            (Some((command, output)), Some(answers)) => {
+                apply.applied_one();
+                answers.push((command.id, Applied::new(command.index, command.term, output)));
+                if answers.len() == PER_LOCK {
+                    answer_held(apply.queue, held);
+                }
+            }
+            (Some((command, output)), None) => apply.answer(&command, output),
+            (None, _) if is_awaited => {} // the output waits for the end of the batch
+            (None, _) => apply.applied_one(),
+        }
+    }
+    Ok(())
+}
+
+fn answer_held<R>(queue: &ApplyQueue<R>, held: &mut HeldAnswers<R>) {
+    if let Some(answers) = held.as_mut().filter(|answers| !answers.is_empty()) {
+        queue.waiters.answer_all(answers.drain(..));
     }
 }
 

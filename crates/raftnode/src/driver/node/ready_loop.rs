@@ -162,7 +162,8 @@ impl Driver for Node {
         hint: WriteHint,
         ack: Message,
     ) -> Result<(), NodeError> {
-        let ack = self.out.encode(&ack).map(|it| Ack { index: ack.index, envelopes: vec![it] });
+        let index = ack.index;
+        let ack = self.out.encode(ack).map(|envelope| Ack { index, envelopes: vec![envelope] });
         self.write(persist, WriteHint { urgency: Urgency::OwnWrite, ack, ..hint })
     }
 

@@ -53,7 +53,7 @@ impl Outbox {
                 MessageType::MsgHeartbeat => self.observe_heartbeat(message.to),
                 _ => {}
             }
-            envelopes.extend(self.encode(&message));
+            envelopes.extend(self.encode(message));
         }
         if !envelopes.is_empty() {
             self.transport.send(envelopes);
@@ -110,8 +110,8 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn encode(&self, message: &Message) -> Option<Envelope> {
-        self.sendable(wire::encode(message))
+    pub(crate) fn encode(&self, message: Message) -> Option<Envelope> {
+        self.sendable(wire::into_envelope(message))
     }
 
     fn sendable(&self, encoded: Result<Envelope, WireError>) -> Option<Envelope> {

@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod conditions;
+mod deadlines;
 pub(super) mod proposal;
 pub(super) mod reads;
 pub(super) mod results;

@@ -1,9 +1,9 @@
 //! The callers that wait for proposals on this node.
 
-use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::collections::{BinaryHeap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vit
 use oarlock_membership::{Cluster, ProposalId};
 use parking_lot::Mutex;
 
+use super::deadlines::Deadlines;
 use super::results::{Numbered, NumberedResult, deliver};
 use super::timing::Timing;
 use crate::waiter::Resolver;
@@ -23,6 +24,16 @@ const STALE_DEADLINES: usize = 1024;
 /// The number of deadlines that are handled at once. Very many may pass at the same time, and ticks must not wait for
 /// all.
 const MAX_EXPIRED_AT_ONCE: usize = 4096;
+
+/// The most proposals that the apply loop looks up or answers while it holds the table's lock.
+pub(crate) const PER_LOCK: usize = 64;
+
+/// Consecutive proposals whose callers were waiting at the last lookup.
+#[derive(Debug, Default)]
+pub(crate) struct Lookahead {
+    incarnation: u64,
+    sequences: Range<u64>,
+}
 
 /// The waiting callers, by proposal. Callers register, the apply thread answers, and the node thread refuses and
 /// expires.
@@ -46,7 +57,7 @@ pub(crate) struct Waiters<R> {
 struct ProposalTable<R> {
     waiting: HashMap<u64, PendingProposal<R>, BuildHasherDefault<SequenceHasher>>,
     /// May include deadlines of proposals that were answered.
-    deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
+    deadlines: Deadlines,
     /// The total size of the waiting proposals, which stay in memory until they are answered.
     bytes: usize,
     closed: bool,
@@ -140,7 +151,7 @@ impl<R> Waiters<R> {
     pub(crate) fn new(origin: u64, incarnation: u64) -> Self {
         let table = ProposalTable {
             waiting: HashMap::default(),
-            deadlines: BinaryHeap::new(),
+            deadlines: Deadlines::default(),
             bytes: 0,
             closed: false,
         };
@@ -163,10 +174,16 @@ impl<R> Waiters<R> {
         (bytes, max_bytes): (usize, usize),
         waiter: Waiter<R>,
     ) -> bool {
-        let mut refused = self.register_many(deadline, max_bytes, [(id, bytes, waiter)]);
-        let Some((_, waiter, error)) = refused.pop() else { return true };
-        waiter.refuse(error);
-        false
+        let proposed = self.timing.as_ref().map(|_| Instant::now());
+        let mut table = self.table.lock();
+        if let Err(error) = table.check_room(bytes, max_bytes) {
+            drop(table);
+            waiter.refuse(error);
+            return false;
+        }
+        let pending = PendingProposal { incarnation: id.incarnation, bytes, proposed, waiter };
+        self.insert(&mut table, id, deadline, pending);
+        true
     }
 
     /// As [`register`](Self::register), for several proposals with one lock. Returns those that are to be refused.
@@ -180,39 +197,78 @@ impl<R> Waiters<R> {
         let proposed = self.timing.as_ref().map(|_| Instant::now());
         let mut table = self.table.lock();
         for (id, bytes, waiter) in waiters {
-            debug_assert!(self.is_own(id));
-            if table.closed {
-                refused.push((id, waiter, ProposeError::Stopped));
-            } else if !table.waiting.is_empty() && table.bytes.saturating_add(bytes) > max_bytes {
-                refused.push((id, waiter, ProposeError::Busy(Busy::Requests)));
-            } else {
-                table.await_until(deadline, id.sequence);
-                table.bytes += bytes;
-                let incarnation = id.incarnation;
-                let pending = PendingProposal { incarnation, bytes, proposed, waiter };
-                table.waiting.insert(id.sequence, pending);
+            if let Err(error) = table.check_room(bytes, max_bytes) {
+                refused.push((id, waiter, error));
+                continue;
             }
-        }
-        let deadline = self.since_epoch(deadline);
-        if !table.waiting.is_empty() && deadline < self.earliest.load(Ordering::Relaxed) {
-            self.earliest.store(deadline, Ordering::Relaxed);
+            let pending = PendingProposal { incarnation: id.incarnation, bytes, proposed, waiter };
+            self.insert(&mut table, id, deadline, pending);
         }
         refused
     }
 
-    /// Answers a proposal with its result, if its caller waits on this node.
-    pub(crate) fn answer(&self, id: ProposalId, applied: Applied<R>) {
-        deliver(self.resolve(id, applied));
+    #[inline]
+    fn insert(
+        &self,
+        table: &mut ProposalTable<R>,
+        id: ProposalId,
+        deadline: Instant,
+        pending: PendingProposal<R>,
+    ) {
+        debug_assert!(self.is_own(id));
+        if table.deadlines.len() > 2 * table.waiting.len() + STALE_DEADLINES {
+            table.deadlines.retain(|sequence| table.waiting.contains_key(&sequence));
+        }
+        if table.deadlines.push((deadline, id.sequence)) {
+            let deadline = self.since_epoch(deadline);
+            if deadline < self.earliest.load(Ordering::Relaxed) {
+                self.earliest.store(deadline, Ordering::Relaxed);
+            }
+        }
+        table.bytes += pending.bytes;
+        table.waiting.insert(id.sequence, pending);
     }
 
-    /// The same for several. Results for the same [`Results`](super::results::Results) are delivered together.
-    pub(crate) fn answer_all(&self, answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
-        deliver(answers.filter_map(|(id, applied)| self.resolve(id, applied)));
+    /// Answers a proposal with its result, if its caller waits on this node.
+    pub(crate) fn answer(&self, id: ProposalId, applied: Applied<R>) {
+        if let Some(pending) = self.take_pending(id)
+            && let Some(numbered) = self.resolve(pending, applied)
+        {
+            deliver([numbered]);
+        }
+    }
+
+    /// The same for several proposals of this node. Results for the same [`Results`](super::results::Results) are
+    /// delivered together.
+    pub(crate) fn answer_all(&self, mut answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
+        let (mut chunk, mut numbered) = (Vec::new(), Vec::new());
+        loop {
+            chunk.extend(answers.by_ref().take(PER_LOCK).map(|(id, applied)| (id, applied, None)));
+            if chunk.is_empty() {
+                return deliver(numbered);
+            }
+            let mut table = self.table.lock();
+            for (id, _, pending) in &mut chunk {
+                debug_assert!(self.is_own(*id));
+                *pending = table.take(*id);
+            }
+            drop(table); // a caller that is woken may propose at once
+            for (_, applied, pending) in chunk.drain(..) {
+                if let Some(result) = pending.and_then(|pending| self.resolve(pending, applied)) {
+                    numbered.push(result);
+                }
+            }
+        }
     }
 
     /// Wakes a single caller. Returns the result instead if its proposal is one of many.
-    fn resolve(&self, id: ProposalId, applied: Applied<R>) -> Option<NumberedResult<R>> {
-        let PendingProposal { proposed, waiter, .. } = self.take_pending(id)?;
+    #[inline]
+    fn resolve(
+        &self,
+        pending: PendingProposal<R>,
+        applied: Applied<R>,
+    ) -> Option<NumberedResult<R>> {
+        let PendingProposal { proposed, waiter, .. } = pending;
         if let Some((timing, proposed)) = self.timing.as_ref().zip(proposed) {
             timing.report(applied.index, proposed);
         }
@@ -226,19 +282,37 @@ impl<R> Waiters<R> {
 
     /// Whether a caller still wants the result of a proposal. If its [`Pending`](crate::Pending) was dropped, this
     /// removes the waiter, which frees its share of the limit.
-    pub(crate) fn is_awaited(&self, id: ProposalId) -> bool {
+    ///
+    /// As many as `following` more proposals may be asked for next. They are looked up now, and noted in `lookahead`.
+    #[inline]
+    pub(crate) fn is_awaited(
+        &self,
+        id: ProposalId,
+        following: usize,
+        lookahead: &mut Lookahead,
+    ) -> bool {
         if !self.is_own(id) {
             return false; // without taking the lock: all that a follower applies for others
         }
+        if lookahead.incarnation != id.incarnation || !lookahead.sequences.contains(&id.sequence) {
+            *lookahead = self.look_ahead(id, PER_LOCK.min(following + 1));
+        }
+        !lookahead.sequences.is_empty()
+    }
+
+    fn look_ahead(&self, first: ProposalId, most: usize) -> Lookahead {
+        let ProposalId { incarnation, sequence, .. } = first;
         let mut table = self.table.lock();
-        let awaited = table
-            .waiting
-            .get(&id.sequence)
-            .is_some_and(|it| it.incarnation == id.incarnation && it.waiter.is_awaited());
-        let abandoned = if awaited { None } else { table.take(id) };
+        let is_awaited = |sequence: &u64| {
+            let pending = table.waiting.get(sequence);
+            pending
+                .is_some_and(|found| found.incarnation == incarnation && found.waiter.is_awaited())
+        };
+        let count = (sequence..u64::MAX).take(most).take_while(is_awaited).count() as u64;
+        let abandoned = if count == 0 { table.take(first) } else { None };
         drop(table);
         drop(abandoned);
-        awaited
+        Lookahead { incarnation, sequences: sequence..sequence + count }
     }
 
     const fn is_own(&self, id: ProposalId) -> bool {
@@ -260,18 +334,23 @@ impl<R> Waiters<R> {
 }
 
 impl<R> ProposalTable<R> {
-    fn await_until(&mut self, deadline: Instant, sequence: u64) {
-        if self.deadlines.len() > 2 * self.waiting.len() + STALE_DEADLINES {
-            let waiting = &self.waiting;
-            self.deadlines.retain(|Reverse((_, sequence))| waiting.contains_key(sequence));
+    #[inline]
+    fn check_room(&self, bytes: usize, max_bytes: usize) -> Result<(), ProposeError> {
+        if self.closed {
+            return Err(ProposeError::Stopped);
         }
-        self.deadlines.push(Reverse((deadline, sequence)));
+        if !self.waiting.is_empty() && self.bytes.saturating_add(bytes) > max_bytes {
+            return Err(ProposeError::Busy(Busy::Requests));
+        }
+        Ok(())
     }
 
+    #[inline]
     fn take(&mut self, id: ProposalId) -> Option<PendingProposal<R>> {
         match self.waiting.entry(id.sequence) {
             Entry::Occupied(found) if found.get().incarnation == id.incarnation => {
                 self.bytes -= found.get().bytes;
+                self.deadlines.note_answer(id.sequence);
                 Some(found.remove())
             }
             _ => None,
@@ -297,19 +376,19 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         let mut expired = Vec::new();
         let mut table = self.table.lock();
         for _ in 0..MAX_EXPIRED_AT_ONCE {
-            let Some(Reverse((deadline, sequence))) = table.deadlines.peek().copied() else {
+            let Some((deadline, sequence)) = table.deadlines.first() else {
                 break;
             };
             let incarnation = table.waiting.get(&sequence).map(|pending| pending.incarnation);
             if incarnation.is_some() && deadline > now {
                 break;
             }
-            table.deadlines.pop();
+            table.deadlines.remove_first();
             if let Some(incarnation) = incarnation {
                 expired.push(ProposalId { origin: self.origin, incarnation, sequence });
             }
         }
-        let next = table.deadlines.peek().map(|Reverse((deadline, _))| self.since_epoch(*deadline));
+        let next = table.deadlines.first().map(|(deadline, _)| self.since_epoch(deadline));
         self.earliest.store(next.unwrap_or(u64::MAX), Ordering::Relaxed);
         expired
     }
@@ -349,7 +428,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         let waiting = {
             let mut table = self.table.lock();
             table.closed = true;
-            table.deadlines.clear();
+            table.deadlines = Deadlines::default();
             table.bytes = 0;
             self.earliest.store(u64::MAX, Ordering::Relaxed);
             std::mem::take(&mut table.waiting)
@@ -400,13 +479,13 @@ mod tests {
             }
         }
         let (waiters, counts) = (waiters(), Arc::new(Counts(Mutex::default())));
-        let ids = || (0..3).map(|sequence| ProposalId { sequence, ..ID });
+        let ids = || (0..3 * PER_LOCK as u64).map(|sequence| ProposalId { sequence, ..ID });
         for id in ids() {
             let one = Numbered { number: id.sequence, results: Some(Arc::clone(&counts) as _) };
-            waiters.register(id, Instant::now(), (1, MAX_BYTES), Waiter::Numbered(one));
+            waiters.register(id, Instant::now(), (0, MAX_BYTES), Waiter::Numbered(one));
         }
         waiters.answer_all(ids().map(|id| (id, Applied { index: 5, term: 2, output: () })));
-        assert_eq!(*counts.0.lock(), [3]);
+        assert_eq!(*counts.0.lock(), [3 * PER_LOCK]);
     }
 
     #[test]
@@ -423,15 +502,36 @@ mod tests {
     #[test]
     fn only_who_waits_here_and_has_not_given_up_is_awaited() {
         let waiters: Waiters<()> = waiters();
-        assert!(!waiters.is_awaited(ID), "nobody registered");
+        let is_awaited = |id| waiters.is_awaited(id, 0, &mut Lookahead::default());
+        assert!(!is_awaited(ID), "nobody registered");
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
-        assert!(waiters.is_awaited(ID));
-        assert!(!waiters.is_awaited(ProposalId { origin: 2, ..ID }));
-        assert!(!waiters.is_awaited(ProposalId { incarnation: 2, ..ID }));
+        assert!(is_awaited(ID));
+        assert!(!is_awaited(ProposalId { origin: 2, ..ID }));
+        assert!(!is_awaited(ProposalId { incarnation: 2, ..ID }));
         drop(answer);
-        assert!(!waiters.is_awaited(ID));
+        assert!(!is_awaited(ID));
         assert_eq!((waiters.len(), waiters.table.lock().bytes), (0, 0), "its room is free again");
+    }
+
+    #[test]
+    fn a_lookahead_covers_only_callers_that_wait_for_these_very_proposals() {
+        let (waiters, mut lookahead) = (waiters::<()>(), Lookahead::default());
+        let waits = |sequence: u64| sequence % 100 != 7;
+        let mut answers = Vec::new();
+        for sequence in 0..300 {
+            let (id, (resolver, answer)) = (ProposalId { sequence, ..ID }, pending());
+            waiters.register(id, Instant::now(), (0, MAX_BYTES), Waiter::Apply(resolver));
+            answers.extend(waits(sequence).then_some(answer));
+        }
+        for sequence in 0..300 {
+            let id = ProposalId { sequence, ..ID };
+            assert_eq!(waiters.is_awaited(id, 300, &mut lookahead), waits(sequence), "{sequence}");
+        }
+        let last = ProposalId { sequence: 299, ..ID };
+        assert!(!waiters.is_awaited(ProposalId { origin: 2, ..last }, 0, &mut lookahead));
+        assert!(!waiters.is_awaited(ProposalId { incarnation: 2, ..last }, 0, &mut lookahead));
+        assert_eq!(waiters.len(), answers.len());
     }
 
     #[test]

@@ -129,3 +129,16 @@ fn data_is_not_copied() {
     assert!(entry.as_ptr_range().contains(&data.as_ptr()));
     assert!(entry.len() <= data.len() + Payload::MAX_OVERHEAD);
 }
+
+#[test]
+fn a_varint_is_read_as_prost_reads_it_if_it_is_in_the_shortest_form() {
+    for (len, filler) in (0..12).flat_map(|len| [0x80, 0x81, 0xff].map(|filler| (len, filler))) {
+        for last in 0..=u8::MAX {
+            let bytes = [vec![filler; len], vec![last]].concat();
+            let mut rest = bytes.as_slice();
+            let value = prost::encoding::decode_varint(&mut rest).ok();
+            let shortest = value.filter(|value| encoded_len_varint(*value) == bytes.len());
+            assert_eq!(varint(&bytes), shortest.map(|value| (value, rest)), "{bytes:x?}");
+        }
+    }
+}
