@@ -35,6 +35,17 @@ jobs:
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: .ci/run
 
+  book:
+    name: the manual builds as a book
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v6
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: mdbook@0.5.2
+      - run: mdbook build docs
+
   semver:
     name: the released API is kept
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-# Prometheus alert rules for an Oarlock cluster. docs/metrics.md describes the series.
+# Prometheus alert rules for an Oarlock cluster. docs/operate/metrics.md describes the series.
 #
 # Scrape each cluster as one job whose name contains "oarlock" or "etcd", at least every 30 s.
 groups:

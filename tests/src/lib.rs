@@ -116,7 +116,12 @@ pub use writers::Writers;
 #[doc = include_str!("../../README.md")]
 pub struct Readme;
 
-/// The examples of the guide, compiled with the doctests.
+/// The examples of the guide to services, compiled with the doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide.md")]
-pub struct Guide;
+#[doc = include_str!("../../docs/guide/service.md")]
+pub struct ServiceGuide;
+
+/// The example of the guide to many groups, compiled with the doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide/many-groups.md")]
+pub struct ManyGroupsGuide;

@@ -111,7 +111,7 @@ impl AlertTest<'_> {
         let is_full = refusal.as_ref().is_some_and(|it| it.code() == Code::ResourceExhausted);
         ensure(is_full, || format!("puts beyond the quota end with {refusal:?}"))?;
         self.expect_firing(ALERTS)?;
-        // The repair of docs/operations.md.
+        // The repair of docs/operate/recover.md.
         keys().try_for_each(|key| client.delete(&key).map(drop))?;
         let _ = client.compact(client.status()?.revision); // the load may have been first
         retry("a put after the repair", STEP_TIMEOUT, || {

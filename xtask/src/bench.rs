@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use crate::{RELEASES, sh, upgrade};
+use crate::sh;
 
 const USAGE: &str = "usage: cargo xtask bench wal|groups|raftnode|transport|server [--only A,B] [--quick] [--list] \
                      ...   (--help says more)";
@@ -22,30 +22,19 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     sh::run(sh::cargo(&bench).args(["build", "--release", "--locked", "--package", package]))?;
     let mut command = Command::new(sh::target_dir(&bench).join("release").join(package));
     if package == "oarlock-bench-server" && !args.iter().any(|arg| arg == "--list") {
-        command.args(servers(args)?);
+        command.args(server(args)?);
     }
     sh::run(command.args(&args[1..]))
 }
 
-/// Builds the servers that take part, unless `args` name others. Returns the options that name them.
-fn servers(args: &[String]) -> Result<Vec<String>, String> {
-    let is_named = |name: &str| args.iter().any(|arg| arg.starts_with(&format!("{name}=")));
+/// Builds the server, unless `args` name one. Returns the option that names it.
+fn server(args: &[String]) -> Result<Vec<String>, String> {
+    if args.iter().any(|arg| arg.starts_with("oarlock=")) {
+        return Ok(Vec::new());
+    }
     let root = sh::root();
-    let mut servers = Vec::new();
-    if !is_named("oarlock") {
-        let build = ["build", "--profile", "dist", "--locked", "--package", "oarlock-server"];
-        sh::run(sh::cargo(&root).args(build).args(["--bin", "oarlock"]))?;
-        servers.push(("oarlock", sh::target_dir(&root).join("dist/oarlock")));
-    }
-    if !is_named("earlier") {
-        let [.., latest] = RELEASES;
-        match upgrade::build_old(&root, latest, "dist") {
-            Ok(program) => servers.push(("earlier", program)),
-            Err(error) => println!("the earlier server does not take part: {error}"),
-        }
-    }
-    let option = |(name, program): (_, std::path::PathBuf)| {
-        ["--program".to_owned(), format!("{name}={}", program.display())]
-    };
-    Ok(servers.into_iter().flat_map(option).collect())
+    let build = ["build", "--profile", "dist", "--locked", "--package", "oarlock-server"];
+    sh::run(sh::cargo(&root).args(build).args(["--bin", "oarlock"]))?;
+    let program = sh::target_dir(&root).join("dist/oarlock");
+    Ok(vec!["--program".to_owned(), format!("oarlock={}", program.display())])
 }

@@ -70,7 +70,7 @@ fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(&'static str, Pat
 }
 
 /// Returns the server binary of `commit`, in cargo's `profile`. The first call builds it.
-pub(crate) fn build_old(root: &Path, commit: &str, profile: &str) -> Result<PathBuf, String> {
+fn build_old(root: &Path, commit: &str, profile: &str) -> Result<PathBuf, String> {
     let built = if profile == "dev" { "debug" } else { profile };
     let sources = unpack(root, commit)?;
     let binary = sources.with_file_name(format!("oarlock-{profile}"));

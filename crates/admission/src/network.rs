@@ -2,6 +2,9 @@
 //!
 //! The questions are `async fn`s, so that a simulator can interleave those of many members in one thread, and kill a
 //! member at any of them. No runtime is involved: over TCP, each call blocks and returns a future that is ready.
+//!
+//! A join takes several queries that depend on each other. As states of the pure plan, they would hide the order of the
+//! steps that matters for safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

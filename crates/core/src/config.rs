@@ -37,7 +37,7 @@ pub enum WriteMode {
 /// The configuration of a node. [`Config::new`] has etcd's defaults. Each method changes one setting, and gives the
 /// reason for its default.
 ///
-/// [The guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide.md#limits) lists the limits in bytes and
+/// [The guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/node.md#limits) lists the limits in bytes and
 /// counts, with what happens at each.
 ///
 /// ```

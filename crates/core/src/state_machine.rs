@@ -275,7 +275,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// To add a new form of a command or of the snapshot: read both forms, return a higher number here, and write the
     /// new form only at that level. [The
-    /// guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide.md#changing-commands-or-snapshots) shows how.
+    /// guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/node.md#changing-commands-or-snapshots) shows how.
     fn max_level(&self) -> u32 {
         0
     }

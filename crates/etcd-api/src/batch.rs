@@ -7,6 +7,10 @@
 //!
 //! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
 //! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
+//!
+//! Work that could block the thread goes to other threads: a request or an answer beyond 64 KiB, a range beyond 100
+//! keys, a write's answer beyond 1,000 keys, reads beyond 16 MiB for one round, and incomplete requests beyond 128 on
+//! one connection.
 
 mod responder;
 

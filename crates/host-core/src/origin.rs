@@ -1,4 +1,7 @@
 //! Where a group comes from: the split that has made it, and those that have made its ancestors.
+//!
+//! A child records its ancestors, and not its keys: only the program can tell whether two descriptors overlap, and a
+//! method that it may leave out is no guard. Beyond the recorded ancestors, a rescue refuses where it cannot know.
 
 use prost::Message;
 

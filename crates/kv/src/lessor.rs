@@ -1,4 +1,8 @@
 //! When leases end: the deadlines that the leader of a log holds.
+//!
+//! Lease deadlines are not in the log, or every renewal would cost an entry. A new leader gives each lease its full
+//! length (T2), unless checkpoints have recorded its remaining time (T8). Leases that expire together are not spread
+//! out over time. Instead, a limit on the revocations in flight lets other writes through (T5).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

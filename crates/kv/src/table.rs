@@ -1,5 +1,8 @@
 //! Keys and their versions, in two orders: by key for ranges, and by revision for readers of changes. The table knows
 //! nothing of requests, levels or locks.
+//!
+//! A read names a revision, so it needs no copy of the state. A persistent map would copy nodes for each write, and has
+//! only one order.
 
 use self::{
     events::Events,

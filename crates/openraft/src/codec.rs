@@ -1,4 +1,4 @@
-//! The bytes of what the log stores, in the chosen [`Encoding`]. `docs/wal-format.md` describes them.
+//! The bytes that the log stores, in the chosen [`Encoding`]. `docs/internals/formats/wal.md` describes them.
 
 use std::collections::BTreeMap;
 use std::fmt;

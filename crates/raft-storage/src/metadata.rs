@@ -1,4 +1,4 @@
-//! The log's metadata, which holds all but entries and the hard state. `docs/wal-format.md` describes its bytes.
+//! The log's metadata, which holds all but entries and the hard state. See `docs/internals/formats/wal.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
-//! Adapts glibc's `malloc` to the server (docs/decisions.md, *The server*). Only the binary has this module.
+//! Adapts glibc's `malloc` to the server. Only the binary has this module.
+//!
+//! jemalloc would do as well, but needs `make` and a long build, and mimalloc keeps more memory. The libraries leave
+//! the allocator alone.
 
 use std::{thread, time::Duration};
 

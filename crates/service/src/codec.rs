@@ -9,6 +9,9 @@
 //! ```
 //!
 //! A snapshot with a [nested option](nested) has format 3 in place of 1, and 4 in place of 2.
+//!
+//! MessagePack is written with field names. JSON has only strings as keys, and loses infinite floats. bincode and
+//! postcard cannot read old data after a field is added.
 
 use std::cell::Cell;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};

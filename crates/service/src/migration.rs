@@ -1,4 +1,10 @@
 //! The steps of an upgrade: the check of the log before it (V8, V12), and the migrations after it (V9).
+//!
+//! A migration is an entry of its own, and not a side effect of the level upgrade. A program that replays the log
+//! without that migration then stops with an error, instead of silently building another state.
+//!
+//! A program has to name the migration that it removes. Nothing in an old state says that a later version had one. To
+//! refuse every state that is two versions behind would stop programs that have never had a migration.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! Makes the attempts that the [`Queue`] asks for. A caller makes its command's first attempt itself, and the node's
 //! threads deliver results; the thread `oarlock-service` repeats attempts, and ends commands at their deadlines.
+//!
+//! So a command proceeds whether or not its caller polls the future.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,6 +2,10 @@
 //!
 //! One thread, `oarlock-encode`, copies the state, encodes and drops the copy, and decodes the result. Allocators keep
 //! freed memory for the thread that allocated it, so on two threads the decoded copy would be a third state in memory.
+//!
+//! The nesting depth of a state is checked before it is cloned, although commands wait while the check traverses the
+//! state. `Clone` recurses without a limit, so a stack overflow would abort every member, and do so again at each
+//! restart.
 
 use std::io::{self, BufReader, Seek};
 use std::panic::resume_unwind;

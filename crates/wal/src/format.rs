@@ -1,4 +1,5 @@
-//! Encoding and decoding of the bytes on disk, without I/O. `docs/wal-format.md` describes the format byte by byte.
+//! Encoding and decoding of the bytes on disk, without I/O. `docs/internals/formats/wal.md` describes the format byte
+//! by byte.
 //!
 //! All numbers are little-endian. Frames and entries begin at multiples of eight.
 

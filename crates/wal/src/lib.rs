@@ -34,8 +34,8 @@
 //! # What this crate does not do
 //!
 //! It starts a thread only when you call [`Maintainer::spawn`] or [`PacedVfs::spawn`], and opening a log never repairs
-//! damage: [`repair`] plans a repair, and carries it out on request. The README gives the reason for each promise;
-//! `docs/wal-format.md` in the repository describes the format.
+//! damage: [`repair`] plans a repair, and carries it out on request. The README gives the reasons for the main
+//! promises; `docs/internals/formats/wal.md` in the repository describes the format.
 
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature

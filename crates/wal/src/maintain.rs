@@ -1,5 +1,8 @@
 //! Maintenance off the append path: preparing segments, writing footers and marking the durable end, and a thread that
 //! does all three and finishes long releases. Maintenance never adds or removes an entry.
+//!
+//! The maintainer finishes a long release, oldest file first. After a crash, the files that were left stay until the
+//! next release.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

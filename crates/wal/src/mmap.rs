@@ -1,4 +1,7 @@
 //! Read-only maps of files: the only `unsafe` code of this crate.
+//!
+//! Memory maps are used only for reading. A write through a map cannot report a full disk, and writes a whole page. The
+//! log instead writes into blocks that were zeroed in advance, so `fdatasync` has no metadata to sync.
 
 use std::fs::File;
 use std::io;

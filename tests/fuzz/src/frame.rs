@@ -1,6 +1,6 @@
 //! Frames with correct checksums and arbitrary contents, so that only the decoder's own checks can refuse them.
 //!
-//! The encoder here is not the log's: it follows `docs/wal-format.md`.
+//! The encoder here is not the log's: it follows `docs/internals/formats/wal.md`.
 
 use oarlock_wal::testing::SimDisk;
 

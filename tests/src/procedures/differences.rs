@@ -30,7 +30,7 @@ pub(super) struct Start {
 /// A kind of difference. It applies to a start that has both its fact and its refusal.
 #[derive(Debug)]
 pub(super) struct Difference {
-    /// The first cell of its row in `docs/etcd-api.md`.
+    /// The first cell of its row in `docs/operate/etcd-api.md`.
     pub(super) row: &'static str,
     fact: Fact,
     is_refusal: fn(&Start) -> bool,
@@ -197,13 +197,13 @@ mod tests {
 
     #[test]
     fn every_difference_is_documented_with_its_reason() {
-        let page = include_str!("../../../docs/etcd-api.md");
+        let page = include_str!("../../../docs/operate/etcd-api.md");
         let (_, rest) = page.split_once("\n## Differences from etcd\n").expect("the heading");
         let section = rest.split("\n## ").next().unwrap_or(rest);
         for Difference { row, .. } in &DIFFERENCES {
             let line = section.lines().find(|line| line.starts_with(&format!("| {row} |")));
             let cells = line.map(|line| line.split('|').filter(|it| !it.trim().is_empty()).count());
-            assert_eq!(cells, Some(4), "docs/etcd-api.md needs a row with a reason: {row}");
+            assert_eq!(cells, Some(4), "docs/operate/etcd-api.md needs a row with a reason: {row}");
         }
     }
 }

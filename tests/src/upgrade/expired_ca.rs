@@ -1,5 +1,5 @@
 //! The upgrade of members whose CA has expired, which cebf256 did not notice (C9). The steps are those of
-//! docs/operations.md, *Replace an unfit CA*.
+//! docs/operate/secure.md, *Replace an unfit CA*.
 
 use super::Version;
 use crate::cluster::{Cluster, START_TIMEOUT};

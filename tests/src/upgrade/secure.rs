@@ -1,4 +1,4 @@
-//! The members move to TLS, as docs/operations.md says it: one by one, while clients write.
+//! The members move to TLS, as docs/operate/secure.md says it: one by one, while clients write.
 //!
 //! 1. Each member gets a certificate, and listens with and without TLS on one port.
 //! 2. Each member's peer URL in the cluster changes to `https`. The others dial it again, and nobody loses the

@@ -1,4 +1,4 @@
-//! A member whose state differs from the others' is named in an alarm, and replaced as docs/operations.md says.
+//! A member whose state differs from the others' is named in an alarm, and replaced as docs/operate/recover.md says.
 
 use crate::util::{EX_CONFIG, SOON, accepted, has_applied, joiner, put_eventually, segments};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The three members of docs/operations.md, started as it says: only the ports and the place differ.
+//! The members of docs/operate/deploy.md and members.md, started as they say: only the ports and the place differ.
 
 use crate::util::{SOON, put_eventually};
 use oarlock_tests::{
@@ -9,11 +9,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The command on the page that begins with `start`, on one line, without the `&` that a shell needs. Where the page
+/// The command in the manual that begins with `start`, on one line, without the `&` that a shell needs. Where a page
 /// repeats it, it is the same.
 fn command(start: &str) -> Outcome<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
-    let joined = fs::read_to_string(page)?.replace("\\\n", " ");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate");
+    let deploy = fs::read_to_string(folder.join("deploy.md"))?;
+    let members = fs::read_to_string(folder.join("members.md"))?;
+    let joined = [deploy, members].concat().replace("\\\n", " ");
     let lines = joined.lines().map(str::trim_start).filter(|line| line.starts_with(start));
     let found: BTreeSet<&str> = lines.collect();
     match found.first() {

@@ -73,8 +73,8 @@ fn an_oversize_frame_takes_no_memory() {
             .map(|_| {
                 let mut stream = TcpStream::connect(("127.0.0.1", port))?;
                 stream.write_all(b"OARLOCK\x01")?;
-                // A frame header (crates/transport/README.md): checksum, length, kind Hello, length of the head, no
-                // payloads.
+                // A frame header (docs/internals/formats/protocol.md): checksum, length, kind Hello, length of the
+                // head, no payloads.
                 stream.write_all(&[
                     0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0,
                     0, 0,

@@ -1,5 +1,5 @@
-//! `docs/contracts.md` states the contracts, and `tests/contracts.toml` names the tests, scenarios, planted bugs and
-//! failpoints of each. This check keeps both true: they have the same numbers, every name exists, no contract lacks
+//! `docs/internals/contracts` states the contracts, and `tests/contracts.toml` names the tests, scenarios, planted bugs
+//! and failpoints of each. This check keeps both true: they have the same numbers, every name exists, no contract lacks
 //! the evidence that its kind needs, and every failpoint is listed.
 
 use super::Report;
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-const PAGE: &str = "docs/contracts.md";
+const PAGES: &str = "docs/internals/contracts";
 const LIST: &str = "tests/contracts.toml";
 const SCENARIOS: &str = "tests/scenarios";
 const BUGS: &str = "tests/planted";
@@ -41,14 +41,16 @@ struct Defined {
 
 pub(super) fn contracts(root: &Path) -> Report {
     let mut report = Report::default();
-    let Some(page) = report.check(read(root, Path::new(PAGE))) else { return report };
     let list = read(root, Path::new(LIST)).and_then(|text| parse(&text));
     let Some(contracts) = report.check(list) else { return report };
     let Some(files) = report.check(sh::tracked(root)) else { return report };
     let bugs = report.check(planted::names(root)).unwrap_or_default();
     let mut defined = Defined::default();
+    let mut pages = Vec::new();
     for file in &files {
-        if file.starts_with(SCENARIOS) {
+        if file.starts_with(PAGES) {
+            pages.extend(report.check(read(root, file)));
+        } else if file.starts_with(SCENARIOS) {
             defined.scenarios.extend(file.file_stem().map(|stem| stem.to_string_lossy().into()));
         } else if file.extension().is_some_and(|ext| ext == "rs") {
             let text = read(root, file).unwrap_or_default();
@@ -58,7 +60,7 @@ pub(super) fn contracts(root: &Path) -> Report {
             }
         }
     }
-    report.faults.extend(heading_faults(&page, &contracts));
+    report.faults.extend(heading_faults(&pages.join("\n"), &contracts));
     report.faults.extend(numbering_faults(&contracts));
     report.faults.extend(reference_faults(&contracts, &defined));
     report.faults.extend(planted_bug_faults(&contracts, &bugs));
@@ -87,13 +89,13 @@ fn needs_scenario(contract: &str) -> bool {
     contract.starts_with(['O', 'L'])
 }
 
-/// Contracts that the page lacks or repeats, and headings that the list lacks.
+/// Contracts that the pages lack or repeat, and headings that the list lacks.
 fn heading_faults(page: &str, contracts: &Contracts) -> Vec<String> {
     let headings = page.lines().filter_map(|line| line.strip_prefix("### ")?.split_once(':'));
     let headings: Vec<&str> = headings.map(|(number, _)| number).collect();
     let miscounted = contracts.keys().filter_map(|contract| {
         let count = headings.iter().filter(|heading| *heading == contract).count();
-        (count != 1).then(|| format!("{PAGE}: {count} headings `### {contract}:`, not one"))
+        (count != 1).then(|| format!("{PAGES}: {count} headings `### {contract}:`, not one"))
     });
     let unlisted = headings.iter().filter(|heading| !contracts.contains_key(**heading));
     let unlisted = unlisted.map(|heading| format!("{LIST}: there is no table [{heading}]"));

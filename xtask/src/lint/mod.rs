@@ -9,7 +9,9 @@ mod build;
 mod contracts;
 mod deny;
 mod imports;
+mod links;
 mod log_targets;
+mod markdown;
 mod published;
 mod purity;
 mod seams;
@@ -65,6 +67,7 @@ const CHECKS: &[Check] = &[
     ("profiles", tidy::profiles),
     ("planted", bugs::planted),
     ("contracts", contracts::contracts),
+    ("links", links::links),
     ("purity", purity::purity),
     ("imports", imports::imports),
     ("log-targets", log_targets::log_targets),

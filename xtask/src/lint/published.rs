@@ -1,19 +1,19 @@
 //! Checks that published documentation reads right on docs.rs and crates.io. It names no contract by its number alone,
 //! which leads nowhere there, and its Markdown has nothing that works only in rustdoc or in the checkout.
 
-mod markdown;
-
 use super::Report;
+use super::markdown;
 use super::source::{self, Item, Support};
 use super::tidy::read;
 use std::path::Path;
 
-/// The letters with which the numbers of `docs/contracts.md` begin. V is left out: `V1` and `V2` are also the two kinds
-/// of configuration changes.
+/// The letters with which the numbers of `docs/internals/contracts` begin. V is left out: `V1` and `V2` are also the
+/// two kinds of configuration changes.
 const LETTERS: &str = "BCDEGHKLMOSTUW";
 
 /// The pages outside the crates from which a new user copies code.
-const PAGES: [&str; 2] = ["README.md", "docs/guide.md"];
+const PAGES: [&str; 4] =
+    ["README.md", "docs/guide/service.md", "docs/guide/node.md", "docs/guide/many-groups.md"];
 
 pub(super) fn published(root: &Path) -> Report {
     let mut report = Report::default();
@@ -92,7 +92,9 @@ mod tests {
         let private = "//! O99\npub trait T {\n/// W7\nfn f(); }";
         let planted = Fixture::empty("published")
             .with("README.md", "")
-            .with("docs/guide.md", "")
+            .with("docs/guide/service.md", "")
+            .with("docs/guide/many-groups.md", "")
+            .with("docs/guide/node.md", "")
             .with_crate("a", &[("lib.rs", lib), ("private.rs", private), ("public.rs", "//! K8")])
             .with(
                 "crates/a/README.md",
@@ -108,8 +110,10 @@ mod tests {
     fn every_readme_and_the_guide_are_read_as_plain_markdown() {
         let code = "```rust\n# let hidden = 1;\n```\n";
         let planted = Fixture::empty("published-markdown")
-            .with("README.md", "PATH/TO\n[guide](docs/guide.md)")
-            .with("docs/guide.md", code)
+            .with("README.md", "PATH/TO\n[guide](docs/guide/node.md)")
+            .with("docs/guide/service.md", "")
+            .with("docs/guide/many-groups.md", "")
+            .with("docs/guide/node.md", code)
             .with_crate("a", &[("lib.rs", "#![doc = include_str!(\"../README.md\")]")])
             .with("crates/a/README.md", code)
             .with_crate("b", &[("lib.rs", "")])
@@ -117,7 +121,7 @@ mod tests {
         let faults = published(planted.root()).faults;
         let places: Vec<_> = faults.iter().filter_map(|fault| fault.split(": ").next()).collect();
         let (a, b) = ("crates/a/README.md", "crates/b/README.md");
-        let expected = format!("{a}:2 {b}:1 {b}:2 README.md:1 docs/guide.md:2");
+        let expected = format!("{a}:2 {b}:1 {b}:2 README.md:1 docs/guide/node.md:2");
         assert_eq!(places.join(" "), expected, "{faults:#?}");
     }
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With
 //! `--changed [COMMIT]` only those whose files the latest commits changed, for at most ten minutes; with `--shipped`
-//! those that others shipped, which `docs/shipped-bugs.md` lists, each within its time.
+//! those that others shipped, which `docs/guarantees.md` lists, each within its time.
 //!
 //! A bug is an edit of a crate's source, listed below `tests/planted/<crate>`. All edits are made together in a copy of
 //! the workspace below `target/`, where each test binary is built once. The environment variable `OARLOCK_PLANTED`
@@ -87,7 +87,7 @@ fn conclude(bugs: &[Bug], outcomes: Vec<Outcome>) -> Result<(), String> {
 }
 
 /// The check behind `cargo xtask lint planted`: every edit finds its text exactly once, no two edits overlap, and
-/// `docs/shipped-bugs.md` agrees with the lists.
+/// `docs/guarantees.md` agrees with the lists.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     let bugs = list::read(root)?;
     let mut faults = list::duplicate_names(&bugs);

@@ -1,4 +1,4 @@
-//! Checks that `docs/shipped-bugs.md`, the table of bugs that other projects shipped, names the same planted bugs and
+//! Checks that the table of bugs that other projects shipped, in `docs/guarantees.md`, names the same planted bugs and
 //! tests as the lists.
 
 use super::list::Bug;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PAGE: &str = "docs/shipped-bugs.md";
+const PAGE: &str = "docs/guarantees.md";
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

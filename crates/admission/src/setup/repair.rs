@@ -1,4 +1,8 @@
 //! The questions of a member that has itself replaced, because it cannot use its data (M22).
+//!
+//! A peer must confirm the cluster id, the member id and the data directory id for the member at this URL, and must
+//! know of the member's own rescues. A repair that was interrupted goes on only with a peer of the history that has
+//! confirmed it, which lists the old member or knows of its removal.
 
 use oarlock_core::bootstrap::{has_run, inspect};
 use oarlock_logstore::{LogReader, LogStore, WalView};

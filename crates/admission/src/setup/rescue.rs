@@ -1,4 +1,10 @@
 //! Asks the other members whether a forced standalone restart is needed, and whose turn it is (M18).
+//!
+//! The member asks the members in its log and in its list, those that their answers name, and those that dial it. Two
+//! members have diverged if either has that verdict, their committed entries or summaries conflict, they hold different
+//! proposals of one index and term, or the newer log lacks the other's last committed entry. The refusal then
+//! recommends neither. A member of the log that answers for another cluster counts as rescued, unless its answer shows
+//! another history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

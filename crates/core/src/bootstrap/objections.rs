@@ -2,6 +2,9 @@
 //!
 //! The handshake keeps the two sides apart in any case. Stopping one side tells the operator which data directory is
 //! wrong, but must never take a member from a healthy cluster.
+//!
+//! A member asks its peers about itself when it starts, and after a refused handshake. A member that stops beside
+//! another history, and has published its directory's id, says to keep that directory: it may hold the real data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,10 @@
 //! Each hello has a [`LogSummary`]. A member refuses the messages of a peer whose summary conflicts with its own log.
 //! That stores nothing, because neither of the two knows which side goes on. A leader does know, once a majority has
 //! answered it. It then *rejects* the peer's log in its heartbeats, and the peer goes into quarantine.
+//!
+//! For a leader, it is also a conflict if a peer of its own or an earlier term has committed beyond the end of its log.
+//! A voter that has another leader, or leads, accepts no proof from a conflicting peer, but a sole voter does. No
+//! member votes for a candidate whose committed entry contradicts its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 

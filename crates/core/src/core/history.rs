@@ -2,6 +2,20 @@
 //!
 //! Raft treats two entries with the same index and term as equal. That does not hold between two clusters that were
 //! bootstrapped from one configuration. So each message carries the last history id in its sender's log.
+//!
+//! The entry that raises a cluster to library level 5 holds a random *history id*. If all members are connected, a new
+//! leader appends that entry before any proposal, and it appends no proposal until the entry is committed. The id is
+//! *settled* on a member that knows that the entry is committed, holds a later entry with data, or has the id in a
+//! snapshot.
+//!
+//! - A member with a settled id accepts no request from a leader or candidate that does not name that id.
+//! - A member without a settled id refuses a request if the two ids differ although the logs agree in index and term at
+//!   or beyond the index of either id. It also refuses the request if it has committed something else at the index of
+//!   the sender's id.
+//! - A response that does not name the receiver's id counts only if its sender has not yet reached the index of that
+//!   id.
+//!
+//! A joiner that replays the log follows the changes of the id by rescues, up to the entry of its own addition.
 
 use std::collections::BTreeMap;
 

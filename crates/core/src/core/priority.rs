@@ -3,6 +3,9 @@
 //! In raft-rs a voter refuses a candidate of a lower priority than its own, unless the candidate's log is longer
 //! (`Raft::step`). A voter that refuses the others and cannot win itself would leave the cluster without a leader. So a
 //! member uses its priority only while it could lead, and only for the first election timeouts without a leader.
+//!
+//! A leader does not transfer its leadership by itself to a member of higher priority. That would undo an operator's
+//! transfer, and a member that keeps restarting would cost an election each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Decides when a learner may become a voter (M2).
+//!
+//! A future voter catches up in rounds (M4). Each round ends when the learner has applied the entries that were
+//! committed at the round's start.
 
 use oarlock_logstore::convert;
 use oarlock_membership::{Change, ChangeEntry};

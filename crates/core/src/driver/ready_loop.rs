@@ -1,4 +1,10 @@
 //! The order in which the stages of a Ready are carried out. A [`Driver`] supplies the I/O.
+//!
+//! The writer itself sends a response that accepts new entries, straight after their sync. It does so only while no
+//! snapshot, change of role, unapplied membership change or earlier message is pending. All other messages wait for the
+//! node's loop. If the term changes during the write, the response still leaves, like any message that the network
+//! delays. The writer queues its report before it sends the response, and the loop takes reports before messages (O7,
+//! O16).
 
 use oarlock_logstore::LogError;
 use raft::eraftpb::{Entry, Message, MessageType};

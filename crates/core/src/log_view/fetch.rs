@@ -1,4 +1,6 @@
 //! Reads of entries that are no longer in the tail cache, for a thread that may wait for a disk.
+//!
+//! If the log changes while entries are being read for a follower, the result of that read is discarded (O12).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

@@ -3,6 +3,9 @@
 //! A request becomes the gRPC request of the same method, and is answered by the server's own gRPC routes. So limits,
 //! memory for answers, alarms and errors are the same for both. The gateway knows only paths and encodings, and neither
 //! the store nor the node.
+//!
+//! The translation streams its output, and holds a large answer once. `prost-reflect` would hold it three times, and
+//! take a misspelt comparison for `EQUAL`. `pbjson` needs the whole text at once, and would put JSON into `oarlock-kv`.
 
 mod answers;
 mod error;

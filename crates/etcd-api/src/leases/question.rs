@@ -1,4 +1,4 @@
-//! Questions about leases that only the leader can answer. `docs/protocol.md` describes the messages.
+//! Questions about leases that only the leader can answer. `docs/internals/formats/protocol.md` describes the messages.
 
 use std::{collections::BTreeSet, time::Duration};
 

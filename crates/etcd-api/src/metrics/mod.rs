@@ -1,7 +1,7 @@
 //! Metrics in Prometheus' text format, with etcd's names.
 //!
 //! The node brings the metrics of Raft and its peers. The other libraries count their events, and the counters are read
-//! for each request. The calls of clients are recorded here. The help texts are the table of `docs/metrics.md`.
+//! for each request. The calls of clients are recorded here. The help texts are the table of `docs/operate/metrics.md`.
 
 mod call;
 pub(crate) use call::OpenCall;

@@ -108,7 +108,7 @@ fn the_table_in_the_docs_lists_every_metric() {
     };
     let mut rows: Vec<_> = page.0.take().into_iter().map(row).collect();
     rows.sort();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/metrics.md");
     let docs = std::fs::read_to_string(path).expect("the page");
     let (text, table) = docs.split_once(HEAD).expect("the table's head");
     if std::env::var_os("OARLOCK_BLESS").is_some() {
@@ -117,7 +117,7 @@ fn the_table_in_the_docs_lists_every_metric() {
     let missing: Vec<_> = rows.iter().filter(|row| !table.contains(*row)).collect();
     assert!(
         table == rows.concat(),
-        "docs/metrics.md is outdated: run this test with OARLOCK_BLESS=1. It lacks {missing:#?}"
+        "docs/operate/metrics.md is outdated: run this test with OARLOCK_BLESS=1. It lacks {missing:#?}"
     );
 }
 

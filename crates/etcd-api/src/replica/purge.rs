@@ -1,4 +1,6 @@
 //! Frees compacted history in short bursts, so that a command waits for one burst at most.
+//!
+//! Each command also frees some compacted history, in proportion to the changes that it makes (K6).
 
 use std::{
     sync::Arc,

@@ -3,6 +3,8 @@
 //! A backup is written to a file in the data directory at the disk's speed, and sent from there, so that a slow client
 //! pins no history. The file is unlinked before the first write, so the system frees it when the member closes it or
 //! crashes.
+//!
+//! The file is synced and freed in steps, because the log's syncs would otherwise wait for all of it.
 
 use std::{
     fs::{self, File, OpenOptions},

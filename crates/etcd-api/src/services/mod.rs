@@ -2,6 +2,13 @@
 //!
 //! A method gets a request that [`validation`](crate::validation) has checked, and reaches the node only through
 //! [`Backend`].
+//!
+//! A member catches up before it refuses a caller, for up to a second, so a token or a grant works on all members as
+//! soon as it is acknowledged. The member does not wait for the log index that a token names, since anybody can invent
+//! one.
+//!
+//! A request that needs a higher level waits only if that level is being raised. If a member holds the cluster back,
+//! the server answers `UNAVAILABLE` at once, and names that member.
 
 mod alarm;
 mod auth;

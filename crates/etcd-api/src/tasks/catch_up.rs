@@ -1,4 +1,8 @@
 //! Keeps a member that has just started from serving a state whose users may be out of date (U10).
+//!
+//! A restarted member without users serves serializable reads without a quorum. etcd serves nothing until it has
+//! reached a majority. Reading the keys of a survivor is useful in a disaster, and they were public when it stopped.
+//! `--strict-auth-check` gives etcd's behaviour.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,7 @@
 //! Raises the alarm `CORRUPT` when the members' states differ after the same entries.
+//!
+//! Only the leader that began a comparison raises its alarm. Old fingerprints in the log must not bring back an alarm
+//! that an operator has cleared. A new leader compares again at once.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The bytes of records. `docs/grouplog-format.md` in the repository describes them.
+//! The bytes of records. `docs/internals/formats/grouplog.md` in the repository describes them.
 
 mod change;
 pub(crate) use change::{Bodies, Change, Span, body_len, record};

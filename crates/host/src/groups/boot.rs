@@ -1,4 +1,7 @@
 //! Boots and starts members: those that the log already holds, founders, and invited members.
+//!
+//! A founder still starts in a group that has a lost founder, if it is invited, or if another founder says that it runs
+//! the group. Under `start_manual`, no other founder is asked (H17).
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};

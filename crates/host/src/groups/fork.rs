@@ -4,6 +4,9 @@
 //! the data is divided until the child's log is durable. After a crash in between, the data shows how far the fork got.
 //!
 //! If the child's id is taken on a host, the parent pauses there until the child gets its one alternative id (H14).
+//!
+//! A host recognises its own children by their recorded cluster ids. When one of a child's two ids has had a leader,
+//! the members under the other id are removed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! The mark is a field appended to the metadata of the member's log. So any number of marks share one sync, and the
 //! boot that rescues or releases a member drops the mark in the same batch.
+//!
+//! A held member starts only on the order of a rescue, and no invitation replaces it. Until all groups with cold copies
+//! are rescued, the children of splits are marked as copies too.
 
 use oarlock_grouplog::{GroupLog, GroupStore};
 use oarlock_host_core::messages::{Condition, Stage};

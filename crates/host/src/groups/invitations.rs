@@ -1,5 +1,8 @@
 //! Creates the members that other hosts invite: founders for which `create` was not called here (H15), and members that
 //! begin empty (H4).
+//!
+//! A host that defers an invitation tells the inviter, which repeats it within a second. So a host that was away waits
+//! for no pause that grows with the splits that it has missed (H13).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

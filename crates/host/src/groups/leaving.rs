@@ -3,6 +3,9 @@
 //! A committed split is in the logs of a majority. Each of these members stays until it has applied its log, and until
 //! its children have committed an entry, which takes a majority with their data. So the parent keeps a majority for as
 //! long as it needs one, and a parent without a majority has no split left to complete.
+//!
+//! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
+//! are not listed. A removed member that fails to start stays for as long as it fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

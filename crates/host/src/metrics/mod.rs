@@ -18,7 +18,7 @@ use crate::{Error, Host, Machines, host_of};
 /// The metrics of a host, from [`Host::metrics`]. `to_string` gives their present values in Prometheus's text format,
 /// and a [`Registry`] takes them as a [`Collector`], even beside the metrics of other hosts and of nodes.
 ///
-/// [The list](https://github.com/oarlock-rs/oarlock/blob/main/docs/metrics.md#a-host) has no series for a single group;
+/// [The list](https://github.com/oarlock-rs/oarlock/blob/main/docs/operate/metrics.md#a-host) has no series for a single group;
 /// [`Host::status`] names the groups that need attention. Collecting visits every group, and wakes none. This value
 /// does not keep the host running, and has no series once the host has been shut down.
 #[derive(Clone)]

@@ -5,6 +5,9 @@
 //!
 //! A stalled host keeps sending beats, but acknowledges nothing new. So the link goes down as if the host were silent.
 //! Yet the other host always has a beat to acknowledge between two of its own stalls (H20).
+//!
+//! A host is stalled while a worker has been in one turn for a heartbeat interval. The same holds for its writer,
+//! unless the other host writes as slowly.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! The rows of a bundle: version 1 of the protocol between hosts. `docs/host-format.md` describes it.
+//! The rows of a bundle: version 1 of the protocol between hosts. `docs/internals/formats/host.md` describes it.
 
 use bytes::{Bytes, BytesMut};
 use oarlock_host_core::origin::Origin;
@@ -268,7 +268,7 @@ mod tests {
         Ok(rows)
     }
 
-    /// A row of each kind, byte for byte, as `docs/host-format.md` gives the fields.
+    /// A row of each kind, byte for byte, as `docs/internals/formats/host.md` gives the fields.
     const BUNDLE: &[u8] = b"\x14\x08\x07\x10\x01\x18\x02\x21session!\x28\x02\x32\x01m\
         \x1f\x3a\x1d\x09run.....\x11cluster.\x18\x03\x22\x01h\x2a\x02ms\x30\x09\
         \x02\x42\x00\

@@ -3,6 +3,9 @@
 //! Each member announces that it leads or follows the other in a term, and withdraws the notice when that ends. The two
 //! support each other while both have announced the same term, and their hosts hear each other. There are no requests
 //! or replies, so messages that cross cannot race.
+//!
+//! A supported follower votes for no other candidate. A request, a message, a notice or a change of a link wakes a
+//! sleeping member.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -4,6 +4,8 @@
 //! length thresholds for shared-memory packet switches*, 1998). So the largest consumer is refused first. One greedy
 //! group gets half of a budget, and `n` of them get `1 / (n + 1)` each. A cache shrinks when others grow, but the
 //! backlog of a hung state machine does not. So each group may hold a small backlog even if nothing is free.
+//!
+//! The threshold costs one atomic sum. Ranking the groups would need a lock in each iteration of their loops.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,4 +1,7 @@
 //! Decides when a member without a leader campaigns, so that the death of a host causes no election storm (H8).
+//!
+//! The first voter campaigns after two ticks. In a new child, the member on the host of the parent's leader campaigns
+//! at once.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,4 +1,7 @@
 //! A running member, and the queues in which its work waits.
+//!
+//! Preferring groups whose write is under way would revisit a member while its state may still be in the cache. With
+//! many busy groups that is no faster, and it lets the traffic of other hosts delay local callers.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Version 1 of the host's record and of its hello, byte for byte, as `docs/host-format.md` gives the fields.
+//! Version 1 of the host's record and of its hello, byte for byte, as `docs/internals/formats/host.md` gives the
+//! fields.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -129,12 +129,12 @@ fn the_metrics_share_a_registry_with_those_of_nodes_are_documented_and_end_with_
     for host in &hosts {
         registry.register(Box::new(host.metrics())).expect("names, labels and helps agree");
     }
-    let (metrics, docs) = (hosts[0].metrics(), include_str!("../../../../docs/metrics.md"));
+    let (metrics, docs) = (hosts[0].metrics(), include_str!("../../../../docs/operate/metrics.md"));
     let section = docs.split("\n## ").find(|it| it.starts_with("A host")).expect("a section");
     for description in metrics.desc() {
         let name = &description.fq_name;
         let listed = if name.contains("_network_") { docs } else { section };
-        assert!(listed.contains(&format!("`{name}`")), "docs/metrics.md lacks {name}");
+        assert!(listed.contains(&format!("`{name}`")), "docs/operate/metrics.md lacks {name}");
     }
     assert!(metrics.to_string().contains("member_id=\"1\""));
     drop(hosts);

@@ -20,10 +20,10 @@ use prost::Message as _;
 use crate::machine::Lists;
 use crate::world::open_log;
 
-/// The kind of record that changes a group's log, in `docs/grouplog-format.md`.
+/// The kind of record that changes a group's log, in `docs/internals/formats/grouplog.md`.
 const BATCH: u8 = 3;
 
-/// The fields of `docs/host-format.md` that lead to Raft's messages.
+/// The fields of `docs/internals/formats/host.md` that lead to Raft's messages.
 #[derive(prost::Message)]
 struct Row {
     #[prost(uint64, tag = "1")]

@@ -1,4 +1,7 @@
 //! Which checkpoints the leader writes, and when.
+//!
+//! Expiry times refer to a replicated lease clock. They are rounded up and the clock is rounded down, so rounding never
+//! shortens a lease. A checkpoint skips leases that were granted after it was made (T8).
 
 use std::{collections::BTreeSet, time::Duration};
 

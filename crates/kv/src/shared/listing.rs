@@ -2,6 +2,9 @@
 //!
 //! A first pass over the keys finds the answer's length, which gRPC sends before the message. A second pass at the same
 //! revision encodes the keys. Neither pass keeps a copy of what it has seen.
+//!
+//! Unlike etcd's, such an answer can fail halfway. So answers within the default size limit of most gRPC clients are
+//! built whole.
 
 use bytes::{BufMut, Bytes};
 use prost::{

@@ -1,5 +1,8 @@
 //! Reads at one revision, in pieces, so that a change never waits for a whole list. Locks and pins are left to
 //! `shared`.
+//!
+//! A read copies packed values until it has gathered a 64th of the store's size, and shares their pages beyond that. A
+//! complete read holds fewer keys than three times its limit (K6).
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,12 @@
 //! What the server sends on a watch stream, and when.
+//!
+//! Each watch reads the shared history when its client is ready. etcd instead moves watches between three groups, by
+//! how far they lag, and had several bugs there (etcd issues 15220, 17507, 17529).
+//!
+//! A progress request waits until all watches of its stream have caught up. etcd drops it, so under constant writes a
+//! client might never get an answer.
+//!
+//! Negative watch ids are refused, because −1 also means "no watch".
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -3,6 +3,9 @@
 //! *Control* contains reports of the node's own threads. It is taken first and never refused, because otherwise the
 //! node thread and a reporting thread could each wait for room in the other's queue. The work given to those threads
 //! limits its size. *Data* comes from peers and callers, and is limited in number and bytes.
+//!
+//! The node thread spins only for the end of a burst. Spinning before each sleep gains little, and holding results back
+//! to deliver more of them together gains nothing.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};

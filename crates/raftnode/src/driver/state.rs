@@ -1,6 +1,14 @@
 //! The state that the handle, the threads and the transport's callbacks share.
 //!
 //! Every thread's module depends on this one. This module must not know the threads, the handle or the builder.
+//!
+//! An older copy of a directory that goes undetected (M1) reuses the start count of an earlier run. So after a restart,
+//! the sequence numbers begin at the time of day, or at a random number on a multi-Raft host. An entry of the earlier
+//! run is then not mistaken for a new proposal.
+//!
+//! The window would skip the copy's proposals if it holds a higher id of this member. So a member that applies an id of
+//! its own above all that it has issued raises its count of starts beyond that id, syncs the count before it uses it,
+//! and warns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};

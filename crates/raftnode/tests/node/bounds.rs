@@ -1,5 +1,5 @@
 //! Every queue is bounded, and every call that waits ends. There is one test for each line of the table of limits in
-//! `docs/guide.md` that no other test covers.
+//! `docs/guide/node.md` that no other test covers.
 
 use std::time::{Duration, Instant};
 

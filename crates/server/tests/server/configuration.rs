@@ -111,11 +111,11 @@ fn printed(line: &str) -> String {
 
 #[test]
 fn the_manual_has_the_flags_of_the_binary() {
-    let page = include_str!("../../../../docs/configuration.md");
+    let page = include_str!("../../../../docs/operate/configuration.md");
     let table = page.find("| flags | here |").map(|start| &page[start..]);
     assert!(
         table == Some(&printed("etcd-flags --markdown")),
-        "replace the table at the end of docs/configuration.md with what `oarlock etcd-flags --markdown` prints"
+        "replace the table at the end of docs/operate/configuration.md with what `oarlock etcd-flags --markdown` prints"
     );
     assert!(printed("--help").contains("oarlock etcd-flags"));
     assert!(printed("etcd-flags").contains("\n  --max-wals\n"));

@@ -167,7 +167,7 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
         client.must("Txn", json!({"success": [put("b"), nested], "failure": [put("d")]}))?;
         client.must("DeleteRange", json!({"key": "b"}))?;
         client.must("Compact", json!({"revision": 3}))?;
-        let docs = include_str!("../../../../docs/metrics.md");
+        let docs = include_str!("../../../../docs/operate/metrics.md");
         for member in &cluster.members {
             let page = eventually("the compaction, and two round trips", BOUND, || {
                 let page = Page::of(member).ok()?;

@@ -1,6 +1,9 @@
 //! A hash of what serde sees of a value, which does not depend on the order of hash maps and hash sets.
 //!
 //! The same walk limits the depth. It runs before any other recursion over a value, which could overflow the stack.
+//!
+//! Running members compare hashes, because `Service` does not require `PartialEq`; only `simulate` uses `==`. Missing a
+//! difference in order is better than a false alarm.
 
 use std::any::type_name;
 use std::collections::{LinkedList, VecDeque};

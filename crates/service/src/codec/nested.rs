@@ -3,6 +3,9 @@
 //! Such a nil is written as an extension whose one byte counts the `Some`s around it. All other values keep their
 //! bytes, so a field can still become an `Option` in a later version. The adapters below pass everything else on to
 //! rmp-serde, and wrap what it hands back so that they also see the values inside.
+//!
+//! Below library level 7, a state with such a nil gets no snapshot: the log then grows for a while, whereas a snapshot
+//! would lose a value for good.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -100,7 +100,7 @@
 //! are compared, by what their snapshots hold. So the same state has to write the same snapshot. In the end all faults
 //! cease, and each member has to write again within [`HEALS_WITHIN`].
 //!
-//! `docs/simulator.md` says what is simulated, and what is not.
+//! `docs/guide/simulator.md` says what is simulated, and what is not.
 
 use std::fmt;
 use std::rc::Rc;

@@ -1,4 +1,8 @@
 //! The algorithms, and their names in Go.
+//!
+//! rustls uses ring. The other provider, a large C library, would dominate every build. ring lacks P-521 and
+//! post-quantum key exchange. RustCrypto's `p256` and `p384` add ECDSA with SHA-512, and keys without their public
+//! half; they never sign.
 
 use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;

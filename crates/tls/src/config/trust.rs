@@ -2,6 +2,8 @@
 //!
 //! webpki builds and validates the path. What is added here refuses more (C7, C8), or accepts the exact bytes of a
 //! certificate that the operator has listed.
+//!
+//! A path that webpki cannot check stays refused, even where etcd accepts it.
 
 use std::cell::Cell;
 use std::path::Path;

@@ -4,6 +4,8 @@
 //! Such a peer requests connections in its keepalives, on the message lane that the member has dialled. The member
 //! opens them, and the peer sends on them. The peer keeps dialling, and uses ordinary connections again as soon as that
 //! works.
+//!
+//! The peer has to ask, because the member cannot tell why a connection is missing, or when a snapshot needs one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

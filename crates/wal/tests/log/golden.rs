@@ -132,7 +132,7 @@ fn truncations_keep_their_bytes_and_their_effect() {
     assert_eq!(all_entries(&reopen(&disk_of(&golden)).expect("opens")), kept);
 }
 
-/// The worked example of `docs/wal-format.md`.
+/// The worked example of `docs/internals/formats/wal.md`.
 #[test]
 fn the_documented_example_is_what_is_written() {
     let disk = SimDisk::new();
@@ -142,6 +142,6 @@ fn the_documented_example_is_what_is_written() {
     append(&log, &Batch { hard_state: Some(state), ..Batch::of(&entries) });
     log.close().expect("closes");
     let text = hex_dump(&disk.contents(segment(1)).expect("a segment"));
-    let documented = include_str!("../../../../docs/wal-format.md");
-    assert!(documented.contains(&text), "docs/wal-format.md should say:\n{text}");
+    let documented = include_str!("../../../../docs/internals/formats/wal.md");
+    assert!(documented.contains(&text), "docs/internals/formats/wal.md should say:\n{text}");
 }

@@ -16,7 +16,7 @@ pub(crate) const LOG_ID: u64 = 7;
 /// A payload length of which ten entries fit into a segment, and twelve do not.
 pub(crate) const TENTH_OF_SEGMENT: usize = 1800;
 
-// Sizes and offsets from `docs/wal-format.md`.
+// Sizes and offsets from `docs/internals/formats/wal.md`.
 pub(crate) const SECTOR: usize = 512;
 pub(crate) const BLOCK: usize = 4096;
 pub(crate) const HEADER_LEN: usize = 64;

@@ -40,7 +40,7 @@ usage: cargo xtask bench {bench} [options]
                  A page that is there keeps the tables that this run does not measure
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH
-                 a program that takes part in `bench server`: oarlock, earlier (another oarlock) or etcd
+                 a program that takes part in `bench server`: oarlock or etcd
   --list         names the workloads
 
 environment: OARLOCK_BENCH_NO_CHRT=1 stays at ordinary priority"

@@ -156,11 +156,6 @@ impl Client {
         Ok(answer.header.ok_or("no header")?)
     }
 
-    /// Reads all keys at once.
-    pub(crate) async fn read_all(&mut self) -> Result<usize> {
-        Ok(self.kv.range(all()).await?.into_inner().kvs.len())
-    }
-
     /// Reads all keys as of one revision, `limit` at a time, as Kubernetes' apiserver does. Returns how many there
     /// were.
     pub(crate) async fn list(&mut self, limit: i64) -> Result<usize> {

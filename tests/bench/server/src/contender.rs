@@ -15,7 +15,6 @@ use crate::footprint::Peaks;
 /// The first cell of each table, where it takes part.
 pub(crate) const ETCD: &str = "etcd";
 pub(crate) const OURS: &str = "oarlock";
-pub(crate) const EARLIER: &str = "oarlock, earlier";
 
 /// How long a server may take to start or to stop.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -41,16 +40,6 @@ impl Contender {
         }
         let etcd = etcd.map(|program| Self { name: ETCD, program });
         Ok(etcd.into_iter().chain([Self::ours(args)?]).collect())
-    }
-
-    /// The `oarlock` of an earlier commit, if there is one, and the present one.
-    pub(crate) fn releases(args: &Args) -> Result<Vec<Self>> {
-        let earlier = args.program("earlier");
-        if earlier.is_none() {
-            println!("no earlier oarlock takes part: --program earlier=PATH names none");
-        }
-        let earlier = earlier.map(|program| Self { name: EARLIER, program: program.into() });
-        Ok(earlier.into_iter().chain([Self::ours(args)?]).collect())
     }
 
     pub(crate) fn ours(args: &Args) -> Result<Self> {

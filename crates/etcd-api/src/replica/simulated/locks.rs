@@ -6,8 +6,8 @@
 //! - A client that holds the lock knows its lease to be alive for the lease's length since it sent the last request
 //!   that succeeded. No lease ends before, and no other client gets the lock before (contracts T1 to T4, T6). Only a
 //!   leader whose own clock jumps ends leases early.
-//! - Former holders keep writing, guarded by the create revision of their key, as `docs/etcd-api.md` advises. No write
-//!   takes effect after its client has lost the lock, whatever clocks do (T6).
+//! - Former holders keep writing, guarded by the create revision of their key, as `docs/operate/etcd-api.md` advises.
+//!   No write takes effect after its client has lost the lock, whatever clocks do (T6).
 //!
 //! In runs with checkpoints, no recorded end is before the time that a client knows its lease to last (T8).
 

@@ -18,6 +18,9 @@
 //! An offset counts from the beginning of its own element. Pages 0 and 1 hold two versions of the meta: the valid one
 //! with the later transaction counts. Only they have a checksum; the rest of the file relies on the one that follows a
 //! backup.
+//!
+//! The crate `bbolt-rs` is not used, because it is a whole database: it maps and locks files, buffers transactions in
+//! memory, and brings many dependencies.
 
 mod database;
 mod node;

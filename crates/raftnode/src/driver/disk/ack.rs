@@ -1,4 +1,7 @@
 //! A follower's acknowledgement of entries, which the writer sends straight after its sync (O7).
+//!
+//! That saves an iteration of the node's loop. The ready loop decides which acknowledgements may leave this way, so
+//! threads, hosts and simulators share the rule.
 
 use std::sync::atomic::Ordering;
 

@@ -21,7 +21,7 @@ use page::{Page, Reading};
 /// format, and a [`Registry`] takes them as a [`Collector`].
 ///
 /// The metrics have the same names as the Oarlock server's, which uses etcd's names where they exist. So the server's
-/// [alert rules](https://github.com/oarlock-rs/oarlock/blob/main/docs/metrics.md) apply. Every series has the labels
+/// [alert rules](https://github.com/oarlock-rs/oarlock/blob/main/docs/operate/metrics.md) apply. Every series has the labels
 /// `cluster_id` and `member_id`, in hexadecimal, so one registry can hold several nodes.
 ///
 /// Collecting waits for no thread of the node, and so may run on an executor. This value does not keep the node

@@ -2,6 +2,8 @@
 //! waking the node thread (O43).
 //!
 //! At most one caller runs the loop at a time, and only while the node thread is parked.
+//!
+//! The caller wakes the node thread if work is left, if a deadline has moved closer, or if the node has to stop.
 
 use std::sync::Weak;
 use std::time::Instant;

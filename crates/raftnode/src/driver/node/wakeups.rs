@@ -1,4 +1,12 @@
 //! Decides which reports and responses need not wake the node (O35). A wake costs more than handling a small entry.
+//!
+//! These wait for the next iteration, and at most for a tick:
+//!
+//! - the report that entries are applied or a commit index is written, unless a read, a wait or a message needs it
+//!   (`vitals` and `status` show the applied index at once);
+//! - the report of a leader's own write, while no follower has acknowledged more;
+//! - the report of a follower's write that its writer has acknowledged, while the entries are not committed;
+//! - on a leader, an acknowledgement of the last entry once that is committed, if no other work waits for it.
 
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::{Effects, Role};

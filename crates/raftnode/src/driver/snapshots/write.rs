@@ -1,4 +1,8 @@
 //! Writes snapshots of this node's own state while entries are applied.
+//!
+//! Writing a snapshot gives way to the log, unless the snapshot is urgent. The file is synced every 256 KiB, so that
+//! syncs of the log wait little. If a member waits for it, or the log grows by `snapshot_bytes` meanwhile, it is synced
+//! every 4 MiB, because a slow snapshot keeps old entries on the disk and overwritten values in memory.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -65,7 +65,7 @@ fn members_found_and_join_a_cluster_over_tls() {
     });
 }
 
-/// The steps in docs/operations.md, *Move to TLS*.
+/// The steps in docs/operate/secure.md, *Move to TLS*.
 #[test]
 fn a_cluster_moves_to_tls_while_it_serves() {
     scenario("tls move", |scratch| {

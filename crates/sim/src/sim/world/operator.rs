@@ -1,4 +1,4 @@
-//! The operator replaces members whose disks have lost something, as `docs/operations.md` says.
+//! The operator replaces members whose disks have lost something, as `docs/operate/recover.md` says.
 
 use std::collections::BTreeSet;
 

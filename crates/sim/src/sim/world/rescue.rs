@@ -17,7 +17,7 @@ use crate::sim::report::coverage::Situation;
 
 impl<M: StateMachine> World<'_, M> {
     /// Only a minority survives. The survivor with the newest log is rescued, and the others are stopped for good, as
-    /// `docs/operations.md` says.
+    /// `docs/operate/recover.md` says.
     pub(super) fn lose_majority(&mut self, random: &mut Random) {
         let is_intact = |member: &Member<M>| {
             !member.host.is_retired

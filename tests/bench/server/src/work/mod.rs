@@ -1,7 +1,6 @@
 //! The workloads, by name.
 
 mod calls;
-mod earlier;
 mod growth;
 mod large;
 mod leases;
@@ -33,7 +32,6 @@ pub(crate) const BENCH: Bench = Bench {
         calls::READS,
         calls::VALUES,
         calls::TXNS,
-        earlier::EARLIER,
         watches::WATCH,
         watches::WATCHERS,
         lists::LISTS,

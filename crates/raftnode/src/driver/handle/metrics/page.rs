@@ -1,4 +1,4 @@
-//! The names and help texts of the metrics, from plain values. They are part of the table in `docs/metrics.md`.
+//! The names and help texts of the metrics, from plain values. They are part of the table in `docs/operate/metrics.md`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

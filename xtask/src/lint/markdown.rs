@@ -12,14 +12,14 @@ const REFUSED: [(&str, &str); 3] = [
 
 /// What a line of a page belongs to.
 #[derive(Clone, Copy, PartialEq)]
-enum Block {
+pub(super) enum Block {
     Prose,
     Rust,
     OtherCode,
 }
 
 /// The lines with their numbers. An opening fence belongs to its block, and a closing one to the prose.
-fn lines(text: &str) -> impl Iterator<Item = (usize, Block, &str)> {
+pub(super) fn lines(text: &str) -> impl Iterator<Item = (usize, Block, &str)> {
     let mut block = Block::Prose;
     text.lines().map(str::trim).zip(1..).map(move |(line, number)| {
         if let Some(info) = line.strip_prefix("```") {
@@ -78,7 +78,7 @@ pub(super) fn package_faults(root: &Path, readme: &Path, text: &str) -> Vec<Stri
 }
 
 /// The targets of `[text](target)` and `[label]: target`.
-fn link_targets(line: &str) -> impl Iterator<Item = &str> {
+pub(super) fn link_targets(line: &str) -> impl Iterator<Item = &str> {
     let defined = line.strip_prefix('[').and_then(|rest| rest.split_once("]: "));
     let rests = line.split("](").skip(1).chain(defined.map(|(_, target)| target));
     rests.filter_map(|rest| rest.split([')', ' ']).next())
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn only_links_that_leave_the_package_are_refused() {
-        let page = "[a](examples/a.rs), [b](#limits), [c](https://example.com/../c)\n[d](../wal)\n[e]: /docs/e.md\n\
+        let page = "[a](examples/a.rs), [b](#limits), [c](https://example.com/../c)\n[d](../wal)\n[e]: /book/e.md\n\
                     ```text\n[f](../f)\n```\n";
         assert_eq!(numbers(&package_faults(Path::new(""), Path::new("page"), page)), ["2", "3"]);
     }
