@@ -177,8 +177,8 @@ impl Core {
         self.answer_changes();
     }
 
-    /// Frees the cached entries that are applied here and, on a leader, replicated to every member. The last such entry
-    /// stays, because raft-rs needs its term to send the next one, and must not wait for a disk (O12). Members that
+    /// Frees the cached entries that are applied here and, on a leader, replicated to every member. It leaves the last
+    /// one, because raft-rs needs its term to send the next, and must not wait for a disk (O12). Members that
     /// join later, or lag behind a new leader, get the freed entries from the log.
     fn free_delivered(&mut self) {
         let delivered = self.replicated().min(self.applied);

@@ -46,16 +46,16 @@ impl Batch {
     }
 
     /// Moves the entries out, if there are exactly `count` and the writer has dropped them. A clone of the last one
-    /// stays, because raft-rs needs its term to send the next entry.
+    /// stays, because raft-rs needs its term to send the next entry. The batch's bytes still count, since that entry
+    /// may keep the buffer of a whole message alive.
     fn move_out(&mut self, count: u64) -> Option<Vec<Entry>> {
         if self.entries.len() < MIN_MOVED || self.entries.len() as u64 != count {
             return None;
         }
         let entries = Arc::get_mut(&mut self.entries)?;
         let last = entries.last()?.clone();
-        let moved = std::mem::replace(entries, vec![last]);
-        *self = Self::new(&self.entries)?;
-        Some(moved)
+        (self.origin, self.held.start) = (last.index, last.index);
+        Some(std::mem::replace(entries, vec![last]))
     }
 }
 
@@ -163,11 +163,10 @@ impl Tail {
         while !range.is_empty() {
             let position = self.position(range.start);
             let batch = &mut self.batches[position];
-            let (end, bytes_before) = (batch.held.end.min(range.end), batch.bytes);
+            let end = batch.held.end.min(range.end);
             if end - 1 <= unneeded
                 && let Some(mut entries) = batch.move_out(end - range.start)
             {
-                self.bytes -= bytes_before - batch.bytes;
                 self.free_through(range.start - 1);
                 if taken.is_empty() { taken = entries } else { taken.append(&mut entries) }
             } else {

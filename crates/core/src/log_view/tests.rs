@@ -492,12 +492,12 @@ fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
             in_writer.extend(Some(batch).filter(|_| random.u8(..4) == 0));
 
             let due = handed + 1..random.u64(handed..=view.last()) + 1;
-            let (max_bytes, before) = (random.u64(..600), view.cached_bytes());
+            let (max_bytes, before) = (random.u64(..600), view.tail.first());
             let expected = view.read(due.start, due.end, max_bytes).expect("in the log");
             replicated = random.u64(replicated..=view.last().max(replicated));
             assert_eq!(view.take(due, max_bytes, replicated), expected, "seed {seed}");
             handed += expected.len() as u64;
-            moves += u32::from(view.cached_bytes() < before);
+            moves += u32::from(view.tail.first() != before);
 
             let needed = handed.min(replicated).max(1);
             assert!(view.tail.get(needed).is_some(), "seed {seed}: entry {needed} is gone (O12)");
@@ -507,4 +507,15 @@ fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
         assert_eq!(view.cached_bytes(), 0, "seed {seed}");
     }
     assert!(moves > 50, "only {moves} batches were moved");
+}
+
+/// A host limits its memory by this count.
+#[test]
+fn the_entry_that_stays_of_a_moved_batch_counts_for_the_buffer_that_it_shares() {
+    let (_, mut view) = view(0);
+    view.append(&entries(1, 5, 1)).expect("fits");
+    view.persisted(5, 1);
+    let before = view.cached_bytes();
+    assert_eq!(view.take(1..6, u64::MAX, 5), entries(1, 5, 1));
+    assert_eq!((view.tail.first(), view.cached_bytes()), (Some(5), before));
 }
