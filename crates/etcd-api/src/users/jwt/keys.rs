@@ -12,7 +12,10 @@ use ring::{
 };
 use x509_cert::{
     Certificate,
-    der::{Decode, asn1::UintRef},
+    der::{
+        Decode,
+        asn1::{AnyRef, UintRef},
+    },
     spki::SubjectPublicKeyInfoOwned,
 };
 
@@ -21,22 +24,76 @@ use super::method::{Method, SigningKey, VerifyingKey};
 /// The sizes of a modulus with which ring verifies.
 const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
-/// The keys that a method takes, for messages.
-pub(super) const fn needs(method: Method) -> &'static str {
+/// The public exponents with which ring signs.
+const RSA_EXPONENTS: std::ops::Range<u64> = 65537..1 << 33;
+
+const NOT_PEM: &str = "PEM: the file is damaged, or has another format";
+
+/// The requirement that a file without a fitting private key misses, for messages.
+pub(super) fn private_needs(method: Method, file: &[u8]) -> &'static str {
+    let blocks = pem::parse_many(file).unwrap_or_default();
+    let is_encrypted = |block: &pem::Pem| {
+        block.tag().contains("ENCRYPTED") || block.headers().get("DEK-Info").is_some()
+    };
     match method {
         Method::Hmac(_) => "a secret that is not empty",
-        Method::Rsa(..) => "RSA with 2048, 3072 or 4096 bits, as unencrypted PEM",
-        Method::P256 => "ECDSA with P-256, as unencrypted PEM",
-        Method::P384 => "ECDSA with P-384, as unencrypted PEM",
-        Method::Ed25519 => "Ed25519, as unencrypted PEM",
+        _ if blocks.is_empty() => NOT_PEM,
+        _ if blocks.iter().any(is_encrypted) => {
+            "a key without a passphrase: decrypt it with `openssl pkey`"
+        }
+        _ if blocks.iter().all(is_public) => "the private half: give this file as pub-key",
+        _ if blocks.iter().any(|block| block.tag().starts_with("OPENSSH")) => {
+            "PKCS#8, PKCS#1 or SEC1, and not OpenSSH's format"
+        }
+        Method::Rsa(..) => {
+            let needs = blocks.iter().find_map(|block| rsa_needs(block.contents()));
+            needs.unwrap_or("RSA with 2048, 3072 or 4096 bits")
+        }
+        Method::P256 => "ECDSA with P-256 as a named curve",
+        Method::P384 => "ECDSA with P-384 as a named curve",
+        Method::Ed25519 => "Ed25519",
     }
+}
+
+/// The requirement other than its size that a private RSA key misses (RFC 8017, appendix A.1.2).
+fn rsa_needs(key: &[u8]) -> Option<&'static str> {
+    let info = PrivateKeyInfoRef::try_from(key);
+    let fields =
+        Vec::<AnyRef<'_>>::from_der(info.map_or(key, |info| info.private_key.as_bytes())).ok()?;
+    // A key with two primes has nine fields. A tenth lists further primes.
+    match fields.len() {
+        9 if !fields[2]
+            .decode_as::<u64>()
+            .is_ok_and(|exponent| RSA_EXPONENTS.contains(&exponent)) =>
+        {
+            Some("a public exponent from 65537 to 2^33: make a new key with `openssl genrsa 2048`")
+        }
+        10 => Some("RSA with only two primes: make a new key with `openssl genrsa 2048`"),
+        _ => None,
+    }
+}
+
+/// The requirement that a file without a fitting public key misses, for messages.
+pub(super) fn public_needs(method: Method, file: &[u8]) -> &'static str {
+    let blocks = pem::parse_many(file).unwrap_or_default();
+    match method {
+        Method::Hmac(_) => "a secret as priv-key",
+        _ if blocks.is_empty() => NOT_PEM,
+        _ if private(method, file).is_some() => "the public half: give this file as priv-key",
+        Method::Rsa(..) => "RSA with 2048 to 8192 bits",
+        Method::P256 => "ECDSA with P-256, as an uncompressed point",
+        Method::P384 => "ECDSA with P-384, as an uncompressed point",
+        Method::Ed25519 => "Ed25519",
+    }
+}
+
+fn is_public(block: &pem::Pem) -> bool {
+    block.tag().contains("PUBLIC KEY") || block.tag() == "CERTIFICATE"
 }
 
 /// Why others could forge the tokens that are signed with this file as their HMAC secret.
 pub(super) fn weakness(method: Method, file: &[u8]) -> Option<String> {
     let Method::Hmac(hash) = method else { return None };
-    let is_public =
-        |block: &pem::Pem| block.tag().contains("PUBLIC KEY") || block.tag() == "CERTIFICATE";
     let blocks = pem::parse_many(file).unwrap_or_default();
     let needed = hash.digest_algorithm().output_len(); // RFC 7518, section 3.2
     let fault = if !blocks.is_empty() && blocks.iter().all(is_public) || file.starts_with(b"ssh-") {

@@ -66,7 +66,7 @@ pub enum JwtError {
         path: PathBuf,
         /// `private` or `public`.
         half: &'static str,
-        /// The keys that the method takes.
+        /// The method's requirement that the file misses.
         needs: &'static str,
     },
     /// The two keys are no pair.
@@ -105,21 +105,22 @@ impl Jwt {
     ) -> Result<Self, JwtError> {
         let name = method.to_owned();
         let method = Method::named(method).ok_or_else(|| JwtError::Method(name.clone()))?;
-        let unfit = |path: &Path, half| {
-            let (path, needs) = (path.to_owned(), keys::needs(method));
-            JwtError::UnfitKey { path, half, needs }
-        };
+        let unfit =
+            |path: &Path, half, needs| JwtError::UnfitKey { path: path.to_owned(), half, needs };
         let pair = private_key.map(|path| {
             let file = read(path)?;
             if let Some(weakness) = keys::weakness(method, &file) {
                 let path = path.display();
                 log::warn!(target: "oarlock_server::api::users", "--auth-token: the secret in {path} {weakness}");
             }
-            keys::private(method, &file).ok_or_else(|| unfit(path, "private"))
+            keys::private(method, &file)
+                .ok_or_else(|| unfit(path, "private", keys::private_needs(method, &file)))
         });
-        let public = public_key
-            .filter(|_| !matches!(method, Method::Hmac(_)))
-            .map(|path| keys::public(method, &read(path)?).ok_or_else(|| unfit(path, "public")));
+        let public = public_key.filter(|_| !matches!(method, Method::Hmac(_))).map(|path| {
+            let file = read(path)?;
+            keys::public(method, &file)
+                .ok_or_else(|| unfit(path, "public", keys::public_needs(method, &file)))
+        });
         let (signing, verifying) = match (pair.transpose()?, public.transpose()?) {
             (None, None) => return Err(JwtError::NoKey),
             (None, Some(public)) => (None, public),

@@ -15,3 +15,7 @@ openssl genpkey -algorithm ed25519 -out ed25519.key
 openssl genpkey -algorithm ed25519 | openssl pkey -pubout -out ed25519-other.pub
 for key in rsa p256 p384 ed25519; do openssl pkey -in $key.key -pubout -out $key.pub; done
 echo "a secret for tests" >hmac.key
+openssl genrsa -3 -out rsa-exponent-3.key 2048
+openssl genrsa -primes 3 -out rsa-3-primes.key 2048
+openssl pkey -in p256.key -aes128 -passout pass:test -out p256-encrypted.key
+openssl ec -in p256.key -aes128 -passout pass:test -out p256-sec1-encrypted.key
