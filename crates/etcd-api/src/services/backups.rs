@@ -201,6 +201,11 @@ impl Drop for Unnamed {
     }
 }
 
+/// The free space of a file system. `None` if it reports no size, as ramfs and some FUSE drivers do.
+fn free_bytes(disk: &rustix::fs::StatVfs) -> Option<u64> {
+    (disk.f_blocks > 0 && disk.f_frsize > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// A file whose writes fail when the disk is nearly full, or the client has gone.
 struct GuardedFile<W> {
     file: Unnamed,
@@ -219,7 +224,7 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
         if end > self.next_check {
             let disk = rustix::fs::fstatvfs(&self.file.0)?;
             let needed = end.min(MAX_MARGIN_BYTES) + bytes.len() as u64 + CHECK_INTERVAL_BYTES;
-            if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+            if free_bytes(&disk).is_some_and(|free| free < needed) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             self.next_check = end + CHECK_INTERVAL_BYTES;
@@ -273,5 +278,21 @@ impl From<BackupFailure> for Status {
             BackupFailure::Again(_) | BackupFailure::GivenUp => Code::Unavailable,
         };
         Self::new(code, failure.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::free_bytes;
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        let mut disk = rustix::fs::statvfs(".").expect("a directory");
+        for (blocks, available, block_bytes, free) in
+            [(0, 0, 512, None), (9, 2, 0, None), (9, 0, 512, Some(0)), (9, 2, 512, Some(1024))]
+        {
+            (disk.f_blocks, disk.f_bavail, disk.f_frsize) = (blocks, available, block_bytes);
+            assert_eq!(free_bytes(&disk), free);
+        }
     }
 }
