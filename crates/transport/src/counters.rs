@@ -29,6 +29,12 @@ impl Counters {
         }
     }
 
+    /// Adds one to a gauge of a known peer, until the result is dropped.
+    pub(crate) fn raise(&self, id: u64, gauge: fn(&mut PeerStats) -> &mut u64) -> RaisedGauge<'_> {
+        self.peer(id, |peer| *gauge(peer) += 1);
+        RaisedGauge { counters: self, id, gauge }
+    }
+
     pub(crate) fn add_peer(&self, id: u64) {
         self.0.lock().peers.entry(id).or_default();
     }
@@ -51,6 +57,23 @@ impl Counters {
 
     pub(crate) fn refused_us(&self, id: u64, refusal: &Refusal) {
         self.peer(id, |peer| increment(&mut peer.refused_us, refusal.label()));
+    }
+}
+
+/// Lowers a gauge when it is dropped, also by a panic.
+pub(crate) struct RaisedGauge<'a> {
+    counters: &'a Counters,
+    id: u64,
+    gauge: fn(&mut PeerStats) -> &mut u64,
+}
+
+impl Drop for RaisedGauge<'_> {
+    fn drop(&mut self) {
+        self.counters.peer(self.id, |peer| {
+            // A peer that was removed and added again has new counters.
+            let value = (self.gauge)(peer);
+            *value = value.saturating_sub(1);
+        });
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// A copy of a transport's counters. Counters never decrease. The counters of a removed peer are deleted.
+/// A copy of a transport's counters. Counts of events never decrease. The counters of a removed peer are deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Stats {
@@ -67,4 +67,8 @@ pub struct PeerStats {
     pub snapshots_received: u64,
     /// Snapshots from the peer that were refused, or not completed.
     pub snapshots_refused: u64,
+    /// Snapshots that are being sent to the peer now.
+    pub snapshots_sending: u64,
+    /// Snapshots that are being received from the peer now.
+    pub snapshots_receiving: u64,
 }

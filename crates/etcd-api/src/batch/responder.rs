@@ -50,6 +50,9 @@ impl CountingResponder {
 
     /// Counts `calls` as started at `now`. This is visible at once, since a worker may end them.
     pub(super) fn start(&mut self, calls: &mut [Call], now: Instant) {
+        for run in calls.chunk_by(|one, next| one.head.version == next.head.version) {
+            self.counts.unary_calls.add(run[0].head.version.minor(), run.len() as u64);
+        }
         for call in calls {
             call.head.since = Some(now);
             self.methods[call.head.method as usize].started += 1;

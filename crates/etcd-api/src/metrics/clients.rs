@@ -42,11 +42,30 @@ const OTHER_METHODS: [(&str, &str); 3] = [
 
 const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
 
-/// The counts since the start. The set of methods is fixed, so no client can create a series.
+/// The values of the label `client_api_version`. A version's place is its minor number.
+const API_VERSIONS: [&str; 11] =
+    ["3.0", "3.1", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9", "unknown"];
+const UNKNOWN_VERSION: usize = API_VERSIONS.len() - 1;
+
+/// Calls by the API version of their client.
+#[derive(Debug, Default)]
+pub(crate) struct VersionCounts([AtomicU64; API_VERSIONS.len()]);
+
+impl VersionCounts {
+    /// Counts `calls` of a client with the version 3.`minor`.
+    pub(crate) fn add(&self, minor: Option<u32>, calls: u64) {
+        let place = minor.map_or(UNKNOWN_VERSION, |minor| UNKNOWN_VERSION.min(minor as usize));
+        self.0[place].fetch_add(calls, Relaxed);
+    }
+}
+
+/// The counts since the start. The sets of methods and versions are fixed, so the number of series is bounded.
 #[derive(Debug)]
 pub(crate) struct ClientCounts {
     methods: Vec<Arc<MethodCounts>>,
     seconds: Option<HistogramVec>,
+    pub(crate) unary_calls: VersionCounts,
+    pub(crate) streams: VersionCounts,
     /// Bytes of gRPC messages, without their headers.
     pub(crate) received: AtomicU64,
     pub(crate) sent: AtomicU64,
@@ -71,6 +90,10 @@ pub(crate) struct MethodCounts {
 }
 
 impl MethodCounts {
+    pub(crate) fn is_unary(&self) -> bool {
+        self.labels[0] == "unary"
+    }
+
     pub(crate) const fn handled(&self, code: Code) -> &AtomicU64 {
         &self.handled[code as usize]
     }
@@ -96,7 +119,19 @@ impl ClientCounts {
         });
         let (received, sent, reads, watch_streams, watchers, health) = Default::default();
         let methods = methods.collect();
-        Self { methods, seconds, received, sent, reads, watch_streams, watchers, health }
+        let (unary_calls, streams) = Default::default();
+        Self {
+            methods,
+            seconds,
+            unary_calls,
+            streams,
+            received,
+            sent,
+            reads,
+            watch_streams,
+            watchers,
+            health,
+        }
     }
 
     pub(crate) fn method(&self, path: &str) -> Option<&Arc<MethodCounts>> {
@@ -154,6 +189,23 @@ impl Page {
         if let Some(seconds) = &counts.seconds {
             self.add(seconds.clone());
         }
+        self.calls_by_version(counts)
+    }
+
+    /// A series begins with its first call, as in etcd.
+    fn calls_by_version(&self, counts: &ClientCounts) -> prometheus::Result<()> {
+        let help = "Calls begun, unary or stream, by the API version that the client states.";
+        let options = Opts::new("etcd_server_client_requests_total", help);
+        let requests = IntCounterVec::new(options, &["type", "client_api_version"])?;
+        for (kind, by_version) in [("unary", &counts.unary_calls), ("stream", &counts.streams)] {
+            for (version, calls) in API_VERSIONS.into_iter().zip(&by_version.0) {
+                let calls = calls.load(Relaxed);
+                if calls > 0 {
+                    requests.with_label_values(&[kind, version]).inc_by(calls);
+                }
+            }
+        }
+        self.add(requests);
         Ok(())
     }
 

@@ -68,7 +68,8 @@ impl Page {
             }
             let help =
                 HELP.iter().find(|(of, _)| of == name).map_or(&*about.help, |(_, help)| help);
-            let alias = name.starts_with(TWINS).then(|| format!("{name}_total"));
+            let is_twin = name.starts_with(TWINS) && !name.ends_with("_total");
+            let alias = is_twin.then(|| format!("{name}_total"));
             for name in alias.into_iter().chain([name.clone()]) {
                 family.set_name(name.clone());
                 family.set_help(help.to_owned());

@@ -128,3 +128,24 @@ fn a_counter_with_two_names_is_untyped() {
     };
     assert_eq!(node::without_twin_counters(&page("counter")), page("untyped"));
 }
+
+#[test]
+fn clients_are_counted_under_a_fixed_set_of_versions() {
+    let (handle, _queue) = node();
+    let (node, applied, clients) = (handle.metrics(), Default::default(), ClientCounts::new(false));
+    clients.streams.add(Some(5), 1);
+    for minor in [None, Some(10), Some(u32::MAX)] {
+        clients.unary_calls.add(minor, 2);
+    }
+    let metrics = Metrics::new(None).expect("valid names");
+    let page = metrics.text(&reading(&node, &applied, &clients)).expect("valid names");
+    let name = "etcd_server_client_requests_total";
+    let series: Vec<_> = page.lines().filter_map(|line| line.strip_prefix(name)).collect();
+    assert_eq!(
+        series,
+        [
+            r#"{client_api_version="3.5",type="stream"} 1"#,
+            r#"{client_api_version="unknown",type="unary"} 6"#
+        ]
+    );
+}

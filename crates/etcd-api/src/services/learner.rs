@@ -21,7 +21,7 @@ const WRITES: [&str; 8] = [
 ];
 
 /// The version of etcd's Go client that sent a request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClientVersion(Option<(u32, u32)>);
 
 impl ClientVersion {
@@ -31,6 +31,14 @@ impl ClientVersion {
             Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
         };
         Self(parse())
+    }
+
+    /// The `x` of a version 3.x.
+    pub(crate) const fn minor(self) -> Option<u32> {
+        match self.0 {
+            Some((3, minor)) => Some(minor),
+            _ => None,
+        }
     }
 
     /// The code for a call of the method at `path`.

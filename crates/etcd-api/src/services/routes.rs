@@ -33,7 +33,7 @@ use tonic::{
     service::Routes,
 };
 
-use super::{Api, RpcResult, unserved, watch};
+use super::{Api, ClientVersion, RpcResult, unserved, watch};
 use crate::{
     metrics::{ClientCounts, OpenCall},
     node::Backend,
@@ -227,6 +227,8 @@ async fn count(
         return next.run(request).await;
     };
     method.started.fetch_add(1, Ordering::Relaxed);
+    let by_version = if method.is_unary() { &counts.unary_calls } else { &counts.streams };
+    by_version.add(ClientVersion::of(request.headers()).minor(), 1);
     let call = OpenCall::new(&counts, method, Instant::now(), None);
     let request = request.map(|body| call.request(body));
     call.response(next.run(request)).await

@@ -92,6 +92,10 @@ fn each_call_is_counted_once_on_every_path() {
         assert_eq!(page.handled(&["Txn", "OK"]), 3.0, "a call that is passed on counts once");
         let rise = |name| page.sum(name, &[]) - before.sum(name, &[]);
         assert_eq!(rise("grpc_server_started_total"), 18.0);
+        assert_eq!(
+            page.sum("etcd_server_client_requests_total", &["unary", "unknown"]),
+            page.sum("grpc_server_started_total", &["unary"])
+        );
         assert_eq!(rise("grpc_server_handling_seconds_count"), 18.0);
         assert!(page.sum("grpc_server_handling_seconds_sum", &["Put"]) > 0.0);
         assert_eq!(rise("etcd_mvcc_range_total"), 9.0);
@@ -180,13 +184,16 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
                 ("etcd_mvcc_put_total", 3.0),
                 ("etcd_mvcc_delete_total", 2.0),
                 ("etcd_mvcc_txn_total", 2.0),
+                ("etcd_network_snapshot_send_inflights_total", 0.0),
+                ("etcd_network_snapshot_receive_inflights_total", 0.0),
                 ("etcd_debugging_mvcc_keys_total", 1.0),
                 ("etcd_debugging_mvcc_current_revision", 4.0),
             ] {
                 assert_eq!(page.sum(name, &[]), expected, "{name}");
             }
             for (name, kind) in page.types() {
-                let is_twin = name.starts_with("etcd_network_snapshot_");
+                let is_twin =
+                    name.starts_with("etcd_network_snapshot_") && !name.contains("inflights");
                 assert_eq!(kind == "untyped", is_twin, "{name}");
                 let kind = if is_twin { "counter" } else { kind };
                 assert!(docs.contains(&format!("| `{name}` | {kind} |")), "the docs lack {name}");

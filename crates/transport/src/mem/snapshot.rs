@@ -18,6 +18,7 @@ pub(super) fn send(
 ) -> Result<(), SnapshotSendError> {
     let SnapshotEnvelope { to, head, len } = envelope;
     let id = from.identity.id;
+    let _sending = from.counters.raise(to, |peer| &mut peer.snapshots_sending);
     let unreachable = || SnapshotSendError::Unreachable {
         id: to,
         source: io::ErrorKind::ConnectionRefused.into(),
@@ -38,6 +39,7 @@ pub(super) fn send(
         return Err(SnapshotSendError::Refused(Refusal::Busy));
     }
     let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(unreachable)?;
+    let _receiving = remote.counters.raise(id, |peer| &mut peer.snapshots_receiving);
     let mut content =
         Content { from, remote: &remote, content, declared: len, read: 0, failure: None };
     let result = handler.receive_snapshot(id, head, len, &mut content);

@@ -117,6 +117,7 @@ impl HandlerCall {
             return;
         }
         let answer = if are_earlier_finished {
+            let _receiving = shared.counters.raise(from, |stats| &mut stats.snapshots_receiving);
             handler.receive_snapshot(from, head, transfer.start.len, &mut transfer.content())
         } else {
             Err(Refusal::Busy)

@@ -29,6 +29,7 @@ pub(super) fn send(
     content: Box<dyn Read + Send>,
     permit: Arc<SnapshotPermit>,
 ) -> Result<(), SnapshotSendError> {
+    let _sending = shared.counters.raise(peer.id, |stats| &mut stats.snapshots_sending);
     let mut connector = Connector::new(shared, peer);
     let result = connector.connect().and_then(|connection| {
         let transfer_id = connection.link.resumes_snapshots.then(crate::identity::random_id);

@@ -135,6 +135,26 @@ fn the_receivers_refusal_comes_back_typed_early_and_late() {
 }
 
 #[test]
+fn a_snapshot_is_counted_on_both_sides_while_it_is_in_flight() {
+    let (one, two, second) = pair();
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    let held = parking_lot::Mutex::new(held);
+    *second.after_snapshot.lock() = Box::new(move || {
+        let _ = held.lock().recv();
+        Ok(())
+    });
+    let in_flight = || {
+        let receiving = two.stats().peers.get(&1).map(|peer| peer.snapshots_receiving);
+        (one.stats().peers[&2].snapshots_sending, receiving)
+    };
+    let running = begin_snapshot(&one, 3, Cursor::new(b"abc"));
+    eventually("both sides count it", || in_flight() == (1, Some(1)));
+    drop(release);
+    running.get().expect("accepted");
+    assert_eq!(in_flight(), (0, Some(0)));
+}
+
+#[test]
 fn a_receiver_that_is_gone_is_reported() {
     let (one, two, second) = pair();
     let (content, given) = endless();

@@ -194,6 +194,18 @@ impl<'a> Page<'a> {
         by_peer("etcd_network_snapshot_receive_success", help, "From", |it| it.snapshots_received);
         let help = "Snapshots refused, or not completed.";
         by_peer("etcd_network_snapshot_receive_failures", help, "From", |it| it.snapshots_refused);
+        self.gauges(
+            "etcd_network_snapshot_send_inflights_total",
+            "Snapshots that are being sent.",
+            ["To"],
+            stats.peers.iter().map(|(id, peer)| (hex(*id), peer.snapshots_sending)),
+        );
+        self.gauges(
+            "etcd_network_snapshot_receive_inflights_total",
+            "Snapshots that are being received.",
+            ["From"],
+            stats.peers.iter().map(|(id, peer)| (hex(*id), peer.snapshots_receiving)),
+        );
 
         for (name, help, label, counts) in [
             ("refused", "Handshakes, snapshots and queries refused.", "reason", &stats.refused),
