@@ -38,6 +38,7 @@ use self::responder::CountingResponder;
 use crate::{
     error::Error,
     node::{Backend, ReplyQueue},
+    replica::quota::QuotaReservation,
     services::{
         Api, ClientVersion, Dispatch, Method, ValidatedRead, complete_header, mismatch,
         routes::Counted,
@@ -165,6 +166,7 @@ struct PendingWrite {
     caller: Caller,
     /// Keeps the keys of the answer, if it can have any.
     pin: Option<ReplyPin>,
+    _quota: QuotaReservation,
     since: Instant,
 }
 
@@ -213,17 +215,18 @@ impl<B: Backend> BatchLoop<B> {
         }
         let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
         self.responder.start(&mut calls, since);
-        let is_full = self.api.is_full();
+        let headroom = self.api.headroom();
         for mut call in calls {
             if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
                 self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
             }
             let (caller, generation) = (caller_of(&call), state.users.generation);
-            match self.api.begin(&state, is_full, &caller, call.head.method, &call.body) {
-                Ok(Dispatch::Write { command, pin }) => {
+            match self.api.begin(&state, headroom, &caller, call.head.method, &call.body) {
+                Ok(Dispatch::Write { command, pin, quota }) => {
                     self.next += 1;
                     commands.push((self.next, command));
-                    self.writes.insert(self.next, PendingWrite { call, caller, pin, since });
+                    let write = PendingWrite { call, caller, pin, _quota: quota, since };
+                    self.writes.insert(self.next, write);
                 }
                 Ok(Dispatch::Read(request)) if request.serializable => {
                     serializable.push((ValidatedRead { request, caller, generation }, call));

@@ -1,12 +1,21 @@
 //! What counts towards the quota, and the alarms.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
+
 use oarlock_kv::{
     Level, Shared, Store,
-    pb::{AlarmMember, AlarmType},
+    pb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest, request_op::Request},
 };
 
 /// The bytes of a lease, as etcd counts them.
-const LEASE_BYTES: u64 = 64;
+pub(crate) const LEASE_BYTES: u64 = 64;
+
+/// The bytes that a put adds beside its key and value. This is the store's count for an old version, which is more than
+/// that for a new key.
+const PUT_OVERHEAD_BYTES: u64 = 160;
 
 /// The approximate bytes that count towards the quota: keys, values, leases, and the history that can still be read.
 ///
@@ -30,8 +39,82 @@ pub(crate) fn snapshot_bytes(store: &Store) -> u64 {
     used_bytes(store).saturating_sub(KEY_OVERHEAD_BYTES * store.size().keys)
 }
 
-/// Whether the quota is used up, so that puts are refused. `None` means no limit.
-pub(crate) fn is_full(store: &Shared, quota: Option<u64>) -> bool {
+/// The bytes that a put needs of the quota.
+pub(crate) fn put_bytes(put: &PutRequest) -> u64 {
+    PUT_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
+}
+
+/// The bytes that a transaction needs of the quota: those of the puts in its larger branch.
+pub(crate) fn txn_bytes(txn: &TxnRequest) -> u64 {
+    let op_bytes = |op: &RequestOp| match &op.request {
+        Some(Request::RequestPut(put)) => put_bytes(put),
+        Some(Request::RequestTxn(nested)) => txn_bytes(nested),
+        _ => 0,
+    };
+    u64::max(txn.success.iter().map(op_bytes).sum(), txn.failure.iter().map(op_bytes).sum())
+}
+
+/// The bytes that writes may still add to the store. A `quota` of `None` means no limit.
+pub(crate) fn free_bytes(store: &Shared, quota: Option<u64>) -> u64 {
+    let Some(quota) = quota else { return u64::MAX };
+    let (level, used) = store.with(|store| (store.level(), used_bytes(store)));
+    // At level 0 only a full store has an alarm, so no alarm would explain an earlier refusal.
+    if level < Level::History && used < quota { u64::MAX } else { quota.saturating_sub(used) }
+}
+
+/// The bytes that this member has reserved for its writes, and released again, since its start.
+///
+/// Both sums only grow. So a [`Headroom`] stays valid while writes end, and a batch locks the store only once.
+#[derive(Default)]
+pub(crate) struct QuotaLedger {
+    reserved: AtomicU64,
+    released: AtomicU64,
+}
+
+/// The free part of the quota at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Headroom {
+    max_reserved: u64,
+}
+
+/// The part of the quota that a write holds until it is answered.
+pub(crate) struct QuotaReservation {
+    ledger: Arc<QuotaLedger>,
+    bytes: u64,
+}
+
+impl QuotaLedger {
+    pub(crate) fn headroom(&self, store: &Shared, quota: Option<u64>) -> Headroom {
+        // Read before the store: a write that ends in between then counts twice, rather than not at all.
+        let released = self.released.load(SeqCst);
+        Headroom { max_reserved: released.saturating_add(free_bytes(store, quota)) }
+    }
+
+    /// Reserves `bytes`, if they fit beside the writes in flight. A write that adds nothing always fits.
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        headroom: Headroom,
+        bytes: u64,
+    ) -> Option<QuotaReservation> {
+        let mut reserved = self.reserved.load(SeqCst);
+        while bytes == 0 || reserved + bytes <= headroom.max_reserved {
+            match self.reserved.compare_exchange(reserved, reserved + bytes, SeqCst, SeqCst) {
+                Ok(_) => return Some(QuotaReservation { ledger: Arc::clone(self), bytes }),
+                Err(current) => reserved = current,
+            }
+        }
+        None
+    }
+}
+
+impl Drop for QuotaReservation {
+    fn drop(&mut self) {
+        self.ledger.released.fetch_add(self.bytes, SeqCst);
+    }
+}
+
+/// Whether the quota is used up. `None` means no limit.
+fn is_full(store: &Shared, quota: Option<u64>) -> bool {
     quota.is_some_and(|quota| store.with(used_bytes) >= quota)
 }
 

@@ -1,19 +1,28 @@
 //! Alarms, and the quota that raises one of them.
 
+use std::time::Duration;
+
 use oarlock_etcd_proto::etcdserverpb::{AlarmRequest, AlarmResponse, alarm_request::AlarmAction};
 use oarlock_kv::{
     Level, Reply, Store,
     pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
 };
+use tokio::time::Instant;
 use tonic::Response;
 
 use super::{Api, RpcResult};
 use crate::{
     error::Error,
     node::Backend,
-    replica::{own_command, quota},
+    replica::{
+        own_command,
+        quota::{self, Headroom, QuotaReservation},
+    },
     validation::Validated,
 };
+
+/// How often a write looks whether the writes in flight have left it enough of the quota.
+const QUOTA_POLL: Duration = Duration::from_millis(5);
 
 impl<B: Backend> Api<B> {
     /// Answers a request to list the alarms, or to raise or clear one.
@@ -64,11 +73,32 @@ impl<B: Backend> Api<B> {
         quota::alarms(self.backend.kv(), self.limits.quota_bytes, member_id)
     }
 
-    /// Refuses a put if the quota is used up. From level 1 on, the first refused put raises an alarm, as in etcd. Then
-    /// every member refuses puts until an operator clears the alarm.
-    pub(super) async fn check_quota(&self) -> Result<(), Error> {
+    /// The part of the quota that is free now.
+    pub(crate) fn headroom(&self) -> Headroom {
+        self.quota.headroom(self.backend.kv(), self.limits.quota_bytes)
+    }
+
+    /// Reserves `bytes` of the quota for a write. If only writes in flight are in the way, it waits for their outcome:
+    /// they may add less than they have reserved, so they must raise no alarm.
+    pub(super) async fn reserve_quota(&self, bytes: u64) -> Result<QuotaReservation, Error> {
+        let begun = Instant::now();
+        loop {
+            if let Some(reservation) = self.quota.reserve(self.headroom(), bytes) {
+                return Ok(reservation);
+            }
+            self.check_quota(bytes).await?;
+            if begun.elapsed() >= self.limits.request_timeout {
+                return Err(Error::TimedOut);
+            }
+            tokio::time::sleep(QUOTA_POLL).await;
+        }
+    }
+
+    /// Refuses a write whose `bytes` would exceed the quota. From level 1 on, the first refusal raises an alarm, as in
+    /// etcd. Then every member refuses puts until an operator clears the alarm.
+    async fn check_quota(&self, bytes: u64) -> Result<(), Error> {
         let store = self.backend.kv();
-        let is_full = || quota::is_full(store, self.limits.quota_bytes);
+        let is_full = || quota::free_bytes(store, self.limits.quota_bytes) < bytes;
         // A client may just have compacted, perhaps through another member. Memory that only waits to be freed must
         // raise no alarm.
         if !self.backend.purger().free_while(is_full).await {
@@ -83,8 +113,8 @@ impl<B: Backend> Api<B> {
         {
             log::warn!(
                 target: "oarlock_server::api::alarm",
-                "keys and their history take the whole quota, so puts are refused on every member: delete keys or \
-                 compact, then clear the alarm (etcdctl alarm disarm)"
+                "a write of {bytes} bytes would exceed the quota, so the alarm NOSPACE is raised, and every member \
+                 refuses puts: delete keys or compact, then clear the alarm (etcdctl alarm disarm)"
             );
             let change = AlarmChange { alarm: Some(alarm), raised: true };
             self.backend.propose(own_command(Op::Alarm(change))?).await?;

@@ -20,7 +20,7 @@ use super::{Api, kv};
 use crate::{
     error::Error,
     node::{Backend, ReplyQueue},
-    replica::quota,
+    replica::quota::{self, Headroom, QuotaReservation},
     validation::{Caller, MemberState, Rules, is_about_caller},
 };
 
@@ -79,7 +79,7 @@ pub(crate) struct ValidatedRead {
 /// How a validated call is served.
 pub(crate) enum Dispatch {
     /// The command is to be proposed. `pin` keeps the keys of its answer.
-    Write { command: Bytes, pin: Option<ReplyPin> },
+    Write { command: Bytes, pin: Option<ReplyPin>, quota: QuotaReservation },
     /// [`Api::read_few`] or [`Api::read_many`] answers the read. Unless it is serializable, the state first has to show
     /// all writes that were acknowledged before the call (O24).
     Read(RangeRequest),
@@ -93,11 +93,6 @@ impl<B: Backend> Api<B> {
         self.limits.request_timeout.saturating_add(GRACE)
     }
 
-    /// Whether the quota is used up.
-    pub(crate) fn is_full(&self) -> bool {
-        quota::is_full(self.backend.kv(), self.limits.quota_bytes)
-    }
-
     /// Decodes and validates a call whose `body` has gRPC's header, and decides how it is served.
     ///
     /// # Errors
@@ -105,7 +100,7 @@ impl<B: Backend> Api<B> {
     pub(crate) fn begin(
         &self,
         member: &MemberState,
-        is_full: bool,
+        headroom: Headroom,
         caller: &Caller,
         method: Method,
         body: &Bytes,
@@ -114,7 +109,7 @@ impl<B: Backend> Api<B> {
         if member.is_replaying || member.is_behind || self.validator.must_verify(member, caller) {
             return Ok(Dispatch::Service);
         }
-        match self.dispatch(member, is_full, caller, method, body) {
+        match self.dispatch(member, headroom, caller, method, body) {
             // The service catches up before it refuses a caller.
             Err(error) if is_about_caller(&error) => Ok(Dispatch::Service),
             dispatch => dispatch,
@@ -124,7 +119,7 @@ impl<B: Backend> Api<B> {
     fn dispatch(
         &self,
         member: &MemberState,
-        is_full: bool,
+        headroom: Headroom,
         caller: &Caller,
         method: Method,
         body: &Bytes,
@@ -143,9 +138,6 @@ impl<B: Backend> Api<B> {
             Method::Put => {
                 let Ok(request) = PutRequest::decode(message) else { return Ok(Dispatch::Service) };
                 let validated = self.validator.validate(member, caller, request)?;
-                if is_full {
-                    return Ok(Dispatch::Service);
-                }
                 Op::Put(validated.request)
             }
             Method::DeleteRange => {
@@ -162,14 +154,21 @@ impl<B: Backend> Api<B> {
                     return Ok(Dispatch::Service);
                 }
                 let validated = self.validator.validate(member, caller, request)?;
-                if is_full || is_read_only(&validated.request) {
+                if is_read_only(&validated.request) {
                     return Ok(Dispatch::Service);
                 }
                 Op::Txn(validated.request)
             }
         };
+        let bytes = match &op {
+            Op::Put(put) => quota::put_bytes(put),
+            Op::Txn(txn) => quota::txn_bytes(txn),
+            _ => 0,
+        };
+        let Some(quota) = self.quota.reserve(headroom, bytes) else { return Ok(Dispatch::Service) };
         let pin = self.backend.kv().pin_reply(&op);
-        Ok(Dispatch::Write { command: self.command(caller.identity(), Action::Op(op))?, pin })
+        let command = self.command(caller.identity(), Action::Op(op))?;
+        Ok(Dispatch::Write { command, pin, quota })
     }
 
     /// Reads the keys of `reply`, and returns their memory.

@@ -18,6 +18,7 @@ use super::{Api, RpcResult, reads::respond};
 use crate::{
     error::Error,
     node::Backend,
+    replica::quota,
     validation::{Caller, Validated},
 };
 
@@ -37,7 +38,7 @@ impl<B: Backend> Api<B> {
     }
 
     pub(super) async fn put(&self, validated: Validated<'_, PutRequest>) -> RpcResult<PutResponse> {
-        self.check_quota().await?;
+        let _quota = self.reserve_quota(quota::put_bytes(&validated.request)).await?;
         match self.write_and_read(validated.caller, Op::Put(validated.request)).await? {
             (Reply::Put(response), memory) => Ok(respond(response, memory)),
             (other, _) => Err(mismatch(&other)),
@@ -57,9 +58,7 @@ impl<B: Backend> Api<B> {
     pub(super) async fn txn(&self, validated: Validated<'_, TxnRequest>) -> RpcResult<TxnResponse> {
         let (request, caller) = (&validated.request, validated.caller);
         if !is_read_only(request) {
-            if any(request, &|op| matches!(op, request_op::Request::RequestPut(_))) {
-                self.check_quota().await?;
-            }
+            let _quota = self.reserve_quota(quota::txn_bytes(request)).await?;
             return match self.write_and_read(caller, Op::Txn(validated.request)).await? {
                 (Reply::Txn(response), memory) => Ok(respond(response, memory)),
                 (other, _) => Err(mismatch(&other)),
@@ -178,16 +177,6 @@ fn is_serializable(txn: &TxnRequest) -> bool {
         _ => false,
     };
     ops.peek().is_some() && ops.all(serializable)
-}
-
-/// Whether `test` holds for any operation of the transaction, including those of nested transactions. `test` is not
-/// called for a nested transaction itself.
-fn any(txn: &TxnRequest, test: &dyn Fn(&request_op::Request) -> bool) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|RequestOp { request }| match request {
-        Some(request_op::Request::RequestTxn(nested)) => any(nested, test),
-        Some(request) => test(request),
-        None => false,
-    })
 }
 
 /// A reply of the wrong kind. This is a bug, so the client gets an internal error.

@@ -40,6 +40,7 @@ use crate::{
     error::Error,
     leases::{DENIED, LeaseQuestion, ask},
     node::Backend,
+    replica::quota::LEASE_BYTES,
     validation::{Caller, Validated},
 };
 
@@ -182,7 +183,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<(i64, Grant), Error> {
         let LeaseGrantRequest { id, ttl } = validated.request;
         self.backend.need_machine_level(1).await?;
-        self.check_quota().await?;
+        let _quota = self.reserve_quota(LEASE_BYTES).await?;
         let ttl = ttl.max(self.limits.min_lease_ttl_secs);
         if id != 0 {
             // A former lease with this id may have been revoked by its owner, while the leader's revocation is still in

@@ -56,6 +56,7 @@ use crate::{
     limits::RequestLimits,
     metrics::ClientCounts,
     node::Backend,
+    replica::quota::QuotaLedger,
     users::{LoginSlots, Passwords, Refusals, Tokens, UserAccess},
     validation::{Caller, MemberState, Rules, Validated, Validator},
 };
@@ -80,6 +81,7 @@ pub(crate) struct Api<B> {
     validator: Arc<Validator>,
     /// The memory for the bodies of requests, on all ports.
     pub(crate) requests: RequestBudget,
+    quota: Arc<QuotaLedger>,
     /// Locked while a request raises the alarm `NOSPACE`.
     raising: Arc<tokio::sync::Mutex<()>>,
     lease_ids: Arc<LeaseIds>,
@@ -108,6 +110,7 @@ impl<B: Backend> Api<B> {
             requests: RequestBudget::new(limits.request_budget_bytes()),
             limits,
             validator,
+            quota: Arc::default(),
             raising,
             lease_ids,
             stream_shutdown,

@@ -12,6 +12,7 @@ mod leases;
 mod locks;
 mod logins;
 mod protocol;
+mod quota;
 mod range_stream;
 mod snapshot;
 mod uploads;

@@ -112,8 +112,7 @@ fn health_tells_of_a_full_quota() {
         let member = one(scratch, &["--quota-backend-bytes", "10000"])?;
         let port = member.flags.client_port;
         assert_eq!(http_get(port, "/health")?.status, 200);
-        member.client()?.put("large", &"v".repeat(10_000))?;
-        member.client()?.put("more", "v").expect_err("the quota is full");
+        member.client()?.put("large", &"v".repeat(10_000)).expect_err("it would exceed the quota");
         let full = r#"{"health":"false","reason":"ALARM NOSPACE"}"#;
         for path in ["/health", "/health?serializable=true"] {
             let health = http_get(port, path)?;
@@ -248,7 +247,7 @@ fn leadership_is_handed_over_before_a_stop() {
         cluster.members[leader].process()?.terminate()?;
         assert_eq!(cluster.members[leader].process()?.wait(BOUND)?.code(), Some(0));
         let log = cluster.members[leader].log_text();
-        assert!(log.contains("stopped"), "{log}");
+        assert!(log.contains("] stopped"), "{log}");
         // The new leader takes over at once, without an election timeout.
         cluster.client(others[0])?.put("after", "v")?;
         let next = cluster.client(others[0])?.status()?.leader;

@@ -10,7 +10,7 @@ use super::*;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 async fn at_level_1() -> Served {
     let served = Served::start(LIMITS).await;
@@ -118,18 +118,18 @@ async fn a_full_quota_raises_an_alarm_that_stays_until_it_is_cleared() {
 #[tokio::test]
 async fn what_was_compacted_does_not_count_towards_the_quota() {
     let limits = RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 100, ..LIMITS };
-    let served = Served::start(limits).await;
+    let served = Served::start(RequestLimits { quota_bytes: Some(70_000), ..limits }).await;
     served.fake.kv().raise(Level::History);
     let mut kv = served.kv();
     let puts = (0..100).map(|number| put(&format!("k{number}"), [7; 500]));
     let success = puts.map(|put| RequestOp { request: Some(Op::RequestPut(put)) }).collect();
-    kv.txn(TxnRequest { success, ..Default::default() }).await.expect("there was room before it");
+    kv.txn(TxnRequest { success, ..Default::default() }).await.expect("it just fits");
     let (key, range_end) = ("k".into(), "l".into());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     kv.delete_range(delete).await.expect("allowed without space");
     let compact = |revision| CompactionRequest { revision, physical: false };
     kv.compact(compact(3)).await.expect("allowed without space");
-    kv.put(put("k", "v")).await.expect("nothing but deletions is left");
+    kv.put(put("k", vec![7; 67_000])).await.expect("nothing but deletions is left");
 }
 
 /// One thread does everything here, as when every thread of a server has a long list to answer.
