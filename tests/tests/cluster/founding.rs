@@ -67,7 +67,7 @@ fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped
         for member in &mut cluster.members {
             member.kill();
         }
-        cluster.members[2].spawn()?.wait_for_log("serving clients; they are told", SOON)?;
+        cluster.members[2].spawn()?.wait_for_log("serving clients, advertised as", SOON)?;
         cluster.members[0].spawn()?;
         assert_eq!(cluster.members[2].process()?.wait(SOON)?.code(), Some(EX_CONFIG));
         assert!(cluster.members[0].process()?.ended().is_none());

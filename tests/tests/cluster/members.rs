@@ -80,7 +80,7 @@ fn a_removed_member_learns_it_and_stops() {
         let process = cluster.members[gone].process()?;
         assert_eq!(process.wait(SOON)?.code(), Some(EX_CONFIG));
         let log = cluster.members[gone].log_text();
-        assert!(log.to_lowercase().contains("removed"), "it says why:\n{log}");
+        assert!(log.contains("permanently removed"), "it says why:\n{log}");
         client.put("k", "v")?;
         assert_eq!(client.members()?.len(), 2);
         // After a restart the removed member ends in the same way, and causes no election.

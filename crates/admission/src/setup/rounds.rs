@@ -148,7 +148,8 @@ impl<'a> Rounds<'a> {
         if self.logged != reasons {
             log::info!(
                 target: LOG_TARGET,
-                "waiting to join or found a cluster: {}. If a majority has lost its data, rescue a survivor",
+                "waiting to join or found a cluster: {}. This is normal while the other members start. If a majority \
+                 has lost its data, rescue a survivor",
                 reasons.join("; ")
             );
             self.logged = reasons;

@@ -50,7 +50,7 @@ pub(super) fn found(
         ..LogBatch::default()
     };
     write(id, store, &batch)?;
-    log::info!(target: LOG_TARGET, "member {id:x} founded cluster {:x} of {members}", cluster.id());
+    log::info!(target: LOG_TARGET, "bootstrapped the {members}-member cluster {:x}", cluster.id());
     let mut recovered = Recovered { hard_state, last_index, ..fresh(metadata) };
     recovered.changes.append(&entries);
     recovered.rises.append(&entries);

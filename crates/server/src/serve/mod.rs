@@ -185,7 +185,7 @@ async fn serve<O: Owner>(
                 break Err(Failure::new(Kind::Internal, reason));
             }
             cause = &mut stop => {
-                log::info!("stopping on {cause}; a leader hands over first");
+                log::info!("stopping on {cause}");
                 break Ok(());
             }
         }
@@ -243,7 +243,7 @@ fn announce(config: &Config) {
         urls.iter().map(|listen| listen.url.as_str()).collect::<Vec<_>>().join(",")
     };
     let (peers, clients) = (config.advertise_peer.join(","), config.advertise_client.join(","));
-    log::info!("serving peers on {}; they are told {peers}", list(&config.listen_peer));
+    log::info!("serving peers on {}, advertised as {peers}", list(&config.listen_peer));
     for (what, urls) in [
         ("clients", &config.listen_client),
         ("HTTP", &config.listen_client_http),
@@ -253,5 +253,5 @@ fn announce(config: &Config) {
             log::info!("listening for {what} on {}", list(urls));
         }
     }
-    log::info!("serving clients; they are told {clients}");
+    log::info!("serving clients, advertised as {clients}");
 }

@@ -64,6 +64,6 @@ impl Owner for Process {
         };
         let words = ["put greeting hello", "get greeting", "endpoint status -w table"];
         let lines = words.map(|words| format!("  etcdctl {endpoints}{words}\n")).concat();
-        print_stderr(&format!("\noarlock serves. Try it from another terminal:\n\n{lines}\n"));
+        print_stderr(&format!("\noarlock is ready. Try it in another terminal:\n\n{lines}\n"));
     }
 }

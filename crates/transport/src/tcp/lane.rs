@@ -35,7 +35,7 @@ const REVERSE_BACKOFF_FACTOR: u32 = 10;
 #[derive(Debug, thiserror::Error)]
 enum LinkEnd {
     /// Everything is sent, and the lane has ended.
-    #[error("the peer was removed, or this member stops")]
+    #[error("this member is stopping, or the peer was removed")]
     Finished,
     #[error("{0}")]
     Lost(FrameError),

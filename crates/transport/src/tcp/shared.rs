@@ -52,6 +52,11 @@ pub(super) struct TransportState {
     log_limiter: LogLimiter,
 }
 
+/// Every member is busy while it starts, so that refusal is no reason for a warning.
+const fn log_level(refusal: &Refusal) -> log::Level {
+    if matches!(refusal, Refusal::Busy) { log::Level::Info } else { log::Level::Warn }
+}
+
 impl TransportState {
     pub(super) fn new(identity: Identity, options: TcpOptions) -> Self {
         Self {
@@ -87,7 +92,7 @@ impl TransportState {
         match (id, self.peer(id)) {
             (0, _) => "an unknown process".to_owned(),
             (_, Some(peer)) => peer.to_string(),
-            (_, None) => format!("member {id:x}, which is no known peer"),
+            (_, None) => format!("member {id:x}, which is not a known peer"),
         }
     }
 
@@ -156,12 +161,17 @@ impl TransportState {
         self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
         if self.log_limiter.may_log(error.label(), peer.id) {
             let advice = if error.is_missing() {
-                "; check that it runs, that the network lets this member through, and its peer URLs"
+                "; check that it is running, and reachable at its peer URLs"
             } else {
                 ""
             };
-            log::warn!(
-                "cannot connect to member {:x} at {} ({}): {error}{advice}",
+            let level = match &error {
+                DialError::Refused(refusal) => log_level(refusal),
+                _ => log::Level::Warn,
+            };
+            log::log!(
+                level,
+                "cannot connect to member {:x} at {} ({} stream): {error}{advice}",
                 peer.id,
                 url.as_str(),
                 purpose.label()
@@ -288,7 +298,8 @@ impl TransportState {
     pub(super) fn record_refusal(&self, id: u64, refusal: &Refusal) {
         self.counters.refused(refusal);
         if self.log_limiter.may_log(refusal.label(), id) {
-            log::warn!("refused a connection from {}: {refusal}", self.name(id));
+            let name = self.name(id);
+            log::log!(log_level(refusal), "refused a connection from {name}: {refusal}");
         }
     }
 

@@ -141,13 +141,20 @@ impl Node {
         self.publish_members();
         let cluster = Arc::clone(self.core.cluster());
         for member in cluster.members() {
+            let role = if member.is_learner { "learner" } else { "voter" };
             if before.member(member.id).is_none() {
+                let name = self.shared.member_label(member.id);
+                log::info!(id:% = Hex(self.shared.id); "added member {name} as a {role}");
                 self.prepare_snapshot_for(member.id);
             }
             if before.member(member.id).is_some_and(|was| was.is_learner != member.is_learner) {
                 let name = self.shared.member_label(member.id);
-                let role = if member.is_learner { "learner" } else { "voter" };
                 log::info!(id:% = Hex(self.shared.id); "member {name} has become a {role}");
+            }
+        }
+        for member in before.members() {
+            if cluster.member(member.id).is_none() {
+                log::info!(id:% = Hex(self.shared.id); "removed member {}", Hex(member.id));
             }
         }
         self.shared.observer.members_changed(&cluster);
@@ -202,10 +209,10 @@ impl Node {
         self.out.heartbeats.reset();
         let (id, term, leader) = (self.shared.id, vitals.term, vitals.leader);
         let (me, role) = (self.shared.own_label(), vitals.role);
-        let who = if leader == 0 { "nobody".to_owned() } else { self.shared.member_label(leader) };
+        let who = if leader == 0 { "unknown".to_owned() } else { self.shared.member_label(leader) };
         log::info!(
             id:% = Hex(id), term, leader:% = Hex(leader), role:?;
-            "member {me} is {role:?} in term {term}; {who} leads"
+            "member {me} is {role:?} in term {term}; the leader is {who}"
         );
         self.shared.publish(|published| {
             published.vitals = vitals;

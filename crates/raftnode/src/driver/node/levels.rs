@@ -59,7 +59,7 @@ impl Node {
             connected.contains(&id)
         });
         if let Some(to) = to {
-            log::info!(
+            log::debug!(
                 id:% = Hex(shared.id), from:%, to:%;
                 "every connected member reads level {to}: the cluster rises to it from {from}"
             );
@@ -77,9 +77,14 @@ impl Node {
         let levels = cluster.levels();
         let before = self.shared.read(|published| published.cluster.levels());
         if levels != before {
-            log::info!(
+            // A new cluster passes through library level 1 on its way to the levels that its members support.
+            let is_passing = before == Levels::ZERO
+                && levels.library == 1
+                && levels != self.shared.gate.lock().own();
+            log::log!(
+                if is_passing { log::Level::Debug } else { log::Level::Info },
                 id:% = Hex(self.shared.id), from:% = before, to:% = levels;
-                "the cluster is at level {levels}: a version that does not read it can no longer start on this data"
+                "the cluster's data format is now level {levels}; only versions that support it can start on this data"
             );
         }
         if levels != before || cluster.history() != self.shared.cluster().history() {

@@ -69,10 +69,7 @@ impl Node {
         if updates.is_empty() {
             return;
         }
-        log::info!(
-            "member {} publishes its name and the birth id of its data",
-            Hex(self.shared.id)
-        );
+        log::debug!("member {} publishes its attributes to the cluster", Hex(self.shared.id));
         let earlier = std::mem::take(&mut self.publisher.last);
         let _ = self.core.cancel(&earlier); // the new proposals replace them, whether they take effect or not
         self.publisher.due = now + 2 * self.shared.config.election_timeout().max(CHECK_INTERVAL);

@@ -113,7 +113,7 @@ impl Node {
         if let Some(error) = end.error().map(|error| Chain(error)) {
             log::error!(id:% = Hex(id), error:%; "member {me} has failed and ends: {error}");
         } else {
-            log::info!(id:% = Hex(id), end:?; "member {me} has ended: {end:?}");
+            log::info!(id:% = Hex(id), end:?; "member {me} was {end}");
         }
         self.shared.observer.ended(&end);
         let status = status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
