@@ -13,6 +13,7 @@ mod control_plane;
 mod counter;
 mod faults;
 mod informer;
+mod manifest;
 
 use crate::certificates::{ClientFiles, secure};
 use crate::failure::ensure;
@@ -58,6 +59,8 @@ pub fn kubernetes(scratch: &Scratch, say: &mut dyn FnMut(&str)) -> Outcome {
     cluster.start_all()?;
     let mut test = ControlPlaneTest::start(cluster, dir, &files)?;
     say(&format!("the control plane is up, and has scheduled {MANY_PODS} pods"));
+    manifest::apply(&test.api)?;
+    say("the manifest of docs/deploy is valid, and its pods pass the level `restricted`");
     let uncompacted = test.api.get(UNCACHED)?;
 
     let tally = test.survive(faults::kill_leader)?;

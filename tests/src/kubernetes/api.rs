@@ -46,6 +46,13 @@ impl Api {
         self.write("POST", collection, JSON, new)
     }
 
+    /// Creates an object from YAML. An unknown or repeated field is an error.
+    pub(super) fn create_strictly(&self, collection: &str, yaml: &str) -> Outcome<Value> {
+        let path = format!("{collection}?fieldValidation=Strict");
+        let headers = [self.authorization.as_str(), "Content-Type: application/yaml"];
+        object(self.http.send("POST", &path, &headers, yaml)?)
+    }
+
     /// Replaces an object, if it still has the resource version in `new`.
     pub(super) fn update(&self, path: &str, new: &Value) -> Outcome<Value> {
         self.write("PUT", path, JSON, new)

@@ -4,6 +4,7 @@
 mod corruption;
 mod crash;
 mod damage;
+mod deploy;
 mod distance;
 mod founding;
 mod locks;

@@ -1,0 +1,131 @@
+//! The containers that the files of `docs/deploy` describe.
+
+use super::yaml::documents;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const COMPOSE: &str = include_str!("../../../../docs/deploy/compose.yaml");
+const KUBERNETES: &str = include_str!("../../../../docs/deploy/kubernetes.yaml");
+
+const NAMESPACE: &str = "example";
+
+pub(super) struct Container {
+    /// The name under which other containers reach this one.
+    pub(super) host: String,
+    pub(super) args: Vec<String>,
+    pub(super) env: BTreeMap<String, String>,
+    /// Where its persistent volume is mounted.
+    pub(super) mount: String,
+    pub(super) readiness: Probe,
+    /// The probes whose failure restarts the container.
+    pub(super) liveness: Vec<Probe>,
+}
+
+pub(super) enum Probe {
+    Http { port: u16, path: String },
+    Command(Vec<String>),
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no scalar")).to_owned()
+}
+
+fn number(value: &Value) -> u16 {
+    text(value).parse().expect("a number")
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().unwrap_or_else(|| panic!("{value} is no list")).iter()
+}
+
+fn named<'a>(list: &'a Value, name: &Value) -> &'a Value {
+    items(list).find(|item| item["name"] == *name).unwrap_or_else(|| panic!("no {name} in {list}"))
+}
+
+pub(super) fn compose() -> Vec<Container> {
+    let file = documents(&COMPOSE.replace("$$", "$")).remove(0);
+    let mut unused_volumes = file["volumes"].as_object().expect("volumes").clone();
+    let mut containers = Vec::new();
+    for (name, service) in file["services"].as_object().expect("services") {
+        let volume = text(&service["volumes"][0]);
+        let (volume, mount) = volume.split_once(':').expect("a named volume");
+        assert!(unused_volumes.remove(volume).is_some(), "{name} has no volume of its own");
+        let check = &service["healthcheck"]["test"];
+        assert_eq!(check[0], "CMD");
+        let env = service["environment"].as_object().expect("variables");
+        containers.push(Container {
+            host: name.clone(),
+            args: items(&service["command"]).map(text).collect(),
+            env: env.iter().map(|(name, value)| (name.clone(), text(value))).collect(),
+            mount: mount.to_owned(),
+            readiness: Probe::Command(items(check).skip(1).map(text).collect()),
+            liveness: Vec::new(),
+        });
+    }
+    containers
+}
+
+/// Returns the pods, and checks the settings that make Kubernetes treat them as the test does.
+pub(super) fn stateful_set() -> Vec<Container> {
+    let objects = documents(KUBERNETES);
+    let of_kind = |kind: &'static str| objects.iter().filter(move |object| object["kind"] == kind);
+    let set = of_kind("StatefulSet").next().expect("a StatefulSet");
+    let spec = &set["spec"];
+    assert_eq!(spec["podManagementPolicy"], "Parallel");
+
+    let labels = &spec["template"]["metadata"]["labels"];
+    for service in of_kind("Service") {
+        assert_eq!(service["spec"]["selector"], *labels);
+    }
+    let headless =
+        of_kind("Service").find(|service| service["metadata"]["name"] == spec["serviceName"]);
+    let headless = &headless.expect("the service of the StatefulSet")["spec"];
+    assert_eq!(headless["clusterIP"], "None");
+    assert_eq!(headless["publishNotReadyAddresses"], "true");
+    let budget = &of_kind("PodDisruptionBudget").next().expect("a disruption budget")["spec"];
+    assert_eq!(budget["selector"]["matchLabels"], *labels);
+    assert_eq!(budget["maxUnavailable"], "1");
+
+    let name = text(&set["metadata"]["name"]);
+    (0..number(&spec["replicas"])).map(|ordinal| pod(spec, &format!("{name}-{ordinal}"))).collect()
+}
+
+fn pod(set: &Value, name: &str) -> Container {
+    let container = &set["template"]["spec"]["containers"][0];
+    let startup = &container["startupProbe"];
+    let seconds = number(&startup["periodSeconds"]) * number(&startup["failureThreshold"]);
+    assert!(seconds > 15 * 60, "the startup probe ends a repair after {seconds} s");
+
+    let mut env = BTreeMap::new();
+    for variable in items(&container["env"]) {
+        let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+            Some("metadata.name") => name.to_owned(),
+            Some("metadata.namespace") => NAMESPACE.to_owned(),
+            _ => expand(&variable["value"], &env),
+        };
+        env.insert(text(&variable["name"]), value);
+    }
+    let probe = |kind: &str| {
+        let request = &container[kind]["httpGet"];
+        let port = number(&named(&container["ports"], &request["port"])["containerPort"]);
+        Probe::Http { port, path: text(&request["path"]) }
+    };
+    let claim = &set["volumeClaimTemplates"][0]["metadata"]["name"];
+    Container {
+        host: format!("{name}.{}.{NAMESPACE}.svc", text(&set["serviceName"])),
+        args: items(&container["args"]).map(|arg| expand(arg, &env)).collect(),
+        env,
+        mount: text(&named(&container["volumeMounts"], claim)["mountPath"]),
+        readiness: probe("readinessProbe"),
+        liveness: vec![probe("startupProbe"), probe("livenessProbe")],
+    }
+}
+
+/// Replaces each `$(NAME)`, as the kubelet does.
+fn expand(template: &Value, env: &BTreeMap<String, String>) -> String {
+    let mut expanded = text(template);
+    for (name, value) in env {
+        expanded = expanded.replace(&format!("$({name})"), value);
+    }
+    expanded
+}
