@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// The number of seeds for a test that searches random runs for a bug. The first failure or the time limit ends it.
 const SEEDS: &str = "1000000";
 
+/// The time that is left for bugs at least, however long a slow machine has taken to build them.
+const MIN_TRIAL_TIME: Duration = Duration::from_secs(120);
+
 /// What became of a bug.
 #[derive(Clone)]
 pub(super) enum Outcome {
@@ -31,7 +34,7 @@ pub(super) struct Trials<'a> {
 }
 
 impl<'a> Trials<'a> {
-    /// Builds the test binaries that are to catch `bugs`. No test runs past `deadline`.
+    /// Builds the test binaries that are to catch `bugs`. Tests run until `deadline`, or for [`MIN_TRIAL_TIME`].
     pub(super) fn build(
         root: &Path,
         copy: &'a Path,
@@ -52,6 +55,7 @@ impl<'a> Trials<'a> {
         let built = programs::build(&mut cargo)
             .map_err(|why| format!("cannot build the workspace with its bugs:\n{why}"))?;
         println!("planted: built in {:.0} s", begin.elapsed().as_secs_f64());
+        let deadline = deadline.map(|end| end.max(Instant::now() + MIN_TRIAL_TIME));
         let baselines = catches().map(|catch| ((&catch.target, &*catch.test), OnceLock::new()));
         Ok(Self { copy, built, baselines: baselines.collect(), deadline })
     }
