@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use oarlock_host::raftnode::{Applied, Pending, ProposeError};
 use oarlock_host::host_of;
+use oarlock_host::raftnode::{Applied, Pending, ProposeError};
 
 use crate::fleet::{Fleet, STEP};
 use crate::ledger::{ORIGINAL, encode};
