@@ -175,7 +175,7 @@ impl StartingMember<'_> {
         if replace && !self.is_replacement.replace(true) {
             log::warn!(
                 target: LOG_TARGET,
-                "starting a self-repair: asking the cluster to replace the former member at {} with a new one",
+                "this member repairs itself: it asks the cluster to replace the former member at {} with a new one",
                 self.intent.url()
             );
         }

@@ -52,11 +52,6 @@ pub(super) struct TransportState {
     log_limiter: LogLimiter,
 }
 
-/// Every member is busy while it starts, so that refusal is no reason for a warning.
-const fn log_level(refusal: &Refusal) -> log::Level {
-    if matches!(refusal, Refusal::Busy) { log::Level::Info } else { log::Level::Warn }
-}
-
 impl TransportState {
     pub(super) fn new(identity: Identity, options: TcpOptions) -> Self {
         Self {
@@ -166,7 +161,7 @@ impl TransportState {
                 ""
             };
             let level = match &error {
-                DialError::Refused(refusal) => log_level(refusal),
+                DialError::Refused(Refusal::Busy) => log::Level::Info, // the peer starts, or warns itself
                 _ => log::Level::Warn,
             };
             log::log!(
@@ -298,8 +293,10 @@ impl TransportState {
     pub(super) fn record_refusal(&self, id: u64, refusal: &Refusal) {
         self.counters.refused(refusal);
         if self.log_limiter.may_log(refusal.label(), id) {
-            let name = self.name(id);
-            log::log!(log_level(refusal), "refused a connection from {name}: {refusal}");
+            // A member is busy while it starts, and knows no peers then. At other times it has reached a limit.
+            let is_starting = *refusal == Refusal::Busy && id != 0 && self.peer(id).is_none();
+            let level = if is_starting { log::Level::Info } else { log::Level::Warn };
+            log::log!(level, "refused a connection from {}: {refusal}", self.name(id));
         }
     }
 
