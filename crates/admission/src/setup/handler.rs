@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Recovered;
-use oarlock_core::{Role, Status};
+use oarlock_core::{LevelStatus, Role, Status};
 use oarlock_logstore::LogReader;
 use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_url};
-use oarlock_wire::levels::LEARNER_LIMITS;
+use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
 use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
@@ -219,6 +219,7 @@ impl Call<'_> {
             has_run = self.has_run(&request.url, status.leader).await?;
         }
         let needed = node.status()?.levels.in_log;
+        let reads = Levels::new(request.reads.0, request.reads.1);
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
         let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
         let is_listed = urls.iter().all(|url| listed.iter().any(|listed| same_url(listed, url)));
@@ -226,14 +227,12 @@ impl Call<'_> {
         match has_run {
             None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // only invited URLs join (M10)
             Some(true) if !may_replace => Ok(JoinAnswer::Started),
-            _ if !Levels::new(request.reads.0, request.reads.1).covers(needed) => {
-                Ok(JoinAnswer::Needs(needed.library, needed.machine))
-            }
+            _ if !reads.covers(needed) => Ok(JoinAnswer::Needs(needed.library, needed.machine)),
             Some(false) => Ok(JoinAnswer::Listed),
             Some(true) => {
                 let _permit = ReplacementPermit::take(&self.handler.is_replacing)
                     .ok_or("another member is being replaced")?;
-                self.replace(&urls, &cluster).await
+                self.replace(&urls, reads, &cluster).await
             }
             None => self.add(&urls, &cluster).await,
         }
@@ -246,17 +245,43 @@ impl Call<'_> {
         }
     }
 
+    /// The library level from which this member can add a future voter to `cluster`.
+    fn level_of_additions(&self, cluster: &Cluster) -> Result<u32, String> {
+        let has_own_limit =
+            self.node.max_learners()?.is_some_and(|it| it != cluster.max_learners());
+        Ok(if has_own_limit { LEARNER_LIMITS } else { MEMBER_REQUESTS })
+    }
+
     async fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
-        self.change(ChangeRequest::add_future_voter(self.new_member(urls, cluster))).await?;
-        Ok(JoinAnswer::Listed)
+        let levels = self.node.status()?.levels;
+        let silent = levels.held_back_by.iter().filter(|member| member.reads.is_none());
+        let silent: Vec<_> = silent
+            .filter_map(|member| Some(cluster.member(member.id)?.peer_urls.first()?.as_str()))
+            .collect();
+        let is_held_back =
+            levels.in_log.library < self.level_of_additions(cluster)? && !silent.is_empty();
+        match self.change(ChangeRequest::add_future_voter(self.new_member(urls, cluster))).await {
+            Ok(_) => Ok(JoinAnswer::Listed),
+            Err(reason) if is_held_back => Err(format!(
+                "{reason}; an addition needs a level upgrade, which waits for {}: start or remove those members",
+                silent.join(", ")
+            )),
+            Err(reason) => Err(reason),
+        }
     }
 
     fn new_member(&self, urls: &[String], cluster: &Cluster) -> Member {
         cluster.new_member(urls, self.asker.network.unix_time().as_secs())
     }
 
-    /// Replaces the member that has run at the first of `urls` (M16). A majority has just confirmed `cluster`.
-    async fn replace(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
+    /// Replaces the member that has run at the first of `urls` (M16), by a joiner that `reads` these levels. A
+    /// majority has just confirmed `cluster`.
+    async fn replace(
+        &self,
+        urls: &[String],
+        reads: Levels,
+        cluster: &Cluster,
+    ) -> Result<JoinAnswer, String> {
         let (url, connected) = (&urls[0], self.node.connected()?);
         let runs = |member: &Member| member.id == self.handler.id || connected.contains(&member.id);
         // Only a process without a member answers this query. With TLS, its certificate has to fit the URL.
@@ -265,8 +290,20 @@ impl Call<'_> {
         let limit = self.node.max_learners()?.unwrap_or(cluster.max_learners());
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
+        let (level, needed) = (cluster.levels().library, self.level_of_additions(cluster)?);
+        if level < needed {
+            check_upgrade(&self.node.status()?.levels, needed, reads)?;
+            if !is_voter {
+                return Err(format!(
+                    "a learner replaces itself only from library level {needed} on: stop the process at {url}, \
+                     remove its member, add a learner there, and start it again"
+                ));
+            }
+        }
         let removal = Change::Remove(old);
         let changed = match is_voter {
+            // This level has no conditional changes, and the upgrade waits for the lost member.
+            true if level < MEMBER_REQUESTS => self.change(ChangeRequest::new(removal)).await?,
             // The removal fails if the members have changed since (M5).
             true => self.change(ChangeRequest::new(removal).expecting(cluster)).await?,
             false => {
@@ -333,8 +370,25 @@ fn check_room(cluster: &Cluster, limit: u64) -> Result<(), String> {
             "the limit of learners, {limit}, is reached: raise `max_learners`, or promote or remove a learner"
         ));
     }
-    if limit != cluster.max_learners() && cluster.levels().library < LEARNER_LIMITS {
-        return Err(format!("its `max_learners` needs library level {LEARNER_LIMITS}"));
+    Ok(())
+}
+
+/// Checks the level upgrade that follows the removal of a lost member. As far as the connected members show, it must
+/// reach the library level that is `needed` to add the joiner, and stay within the levels that the `joiner` reads.
+fn check_upgrade(levels: &LevelStatus, needed: u32, joiner: Levels) -> Result<(), String> {
+    let others = levels.held_back_by.iter().filter_map(|member| member.reads);
+    let next = others.fold(levels.reads, Levels::lower);
+    if next.library < needed {
+        return Err(format!(
+            "a replacement needs library level {needed}, and the running members allow only level {next}: upgrade \
+             them, raise their `max_levels` (the server's --max-levels), or replace the member by hand"
+        ));
+    }
+    if !joiner.covers(next) {
+        return Err(format!(
+            "without the lost member, the cluster goes to level {next}, and the new member reads only {joiner}: \
+             upgrade it, or raise its `max_levels` (the server's --max-levels)"
+        ));
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use oarlock_service::raftnode::SetupError;
 use oarlock_service::raftnode::bootstrap::ask_members;
+use oarlock_service::raftnode::{Levels, SetupError};
 use oarlock_service::{Error, Node, Setup};
 
 use crate::support::{BOUND, Sites, Tally, fails, impatient, started, total, until};
@@ -290,6 +290,65 @@ fn a_replacement_respects_the_limit_of_learners_and_keeps_a_learner_one() {
         assert!(!nodes[0].handle().cluster().is_removed(voter), "M16: nothing can be added");
         format!("{error:?}").contains("raise `max_learners`").then_some(())
     });
+}
+
+/// Runs all sites until they are known to have run, and have one command. Returns their ids.
+fn run_and_stop(sites: &Sites, setup: impl Fn(usize) -> Setup<Tally>) -> Vec<u64> {
+    let calls: Vec<_> = (0..sites.urls.len()).map(|site| setup(site).start(&sites.urls)).collect();
+    let nodes: Vec<_> = calls.into_iter().map(started).collect();
+    let ids: Vec<_> = nodes.iter().map(|node| node.handle().id()).collect();
+    until("all have published the ids of their directories", || {
+        let known = ask_members(&[vec![sites.urls[0].clone()]], BOUND).pop()??;
+        ids.iter().all(|id| known.birth(*id).is_some()).then_some(())
+    });
+    nodes[0].propose(1).wait().expect("it is applied");
+    ids
+}
+
+#[test]
+fn a_replacement_before_the_level_upgrade_names_the_member_that_is_down() {
+    let sites = Sites::new(5);
+    let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
+    run_and_stop(&sites, |site| replacing(site).config(|it| it.max_levels(Levels::new(1, 0))));
+    sites.wipe(4);
+    let _majority = [0, 1, 2].map(|site| replacing(site).start(&sites.urls)).map(started);
+    until("the silent member is named", || {
+        let error =
+            brief(replacing(4)).start(&sites.urls).wait().expect_err("no upgrade is possible");
+        format!("{error:?}").contains(&format!("waits for {}:", sites.urls[3])).then_some(())
+    });
+    let _fourth = started(replacing(3).start(&sites.urls));
+    assert_eq!(total(&started(replacing(4).start(&sites.urls))), 1);
+}
+
+/// A level upgrade waits for all members, and so for the lost one. The caps stand for a cluster's first moments (M16).
+#[test]
+fn a_member_that_is_lost_before_the_level_upgrade_is_replaced_if_the_others_can_upgrade() {
+    for library in [1, 3] {
+        let sites = Sites::new(3);
+        let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
+        let capped = |site| replacing(site).config(|it| it.max_levels(Levels::new(library, 0)));
+        let old = run_and_stop(&sites, capped)[2];
+        sites.wipe(2);
+
+        let first = started(replacing(0).start(&sites.urls));
+        for (second, joiner) in
+            [(capped(1), &replacing as &dyn Fn(_) -> _), (replacing(1), &capped)]
+        {
+            let _second = started(second.start(&sites.urls));
+            until("the cap is named", || {
+                let refused = brief(joiner(2)).start(&sites.urls).wait();
+                assert!(!first.handle().cluster().is_removed(old), "M16: nothing can be added");
+                format!("{:?}", refused.err()?).contains("`max_levels`").then_some(())
+            });
+        }
+
+        let _second = started(replacing(1).start(&sites.urls));
+        let new = started(replacing(2).start(&sites.urls));
+        assert!(new.handle().cluster().is_removed(old));
+        assert_eq!(total(&new), 1);
+        until_voters(&new, 3);
+    }
 }
 
 /// Two members whose list has only themselves, and a third that has joined them and then lost its directory.

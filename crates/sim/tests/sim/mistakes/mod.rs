@@ -6,6 +6,7 @@
 
 mod checks;
 mod clients;
+mod early_loss;
 mod history;
 mod limits;
 mod losses;
@@ -147,6 +148,11 @@ fn long_sequences_of_mistakes_end_in_a_healthy_cluster() {
         let sequence = world.draw_sequence();
         world.play(&sequence);
     });
+}
+
+#[test]
+fn founders_that_are_lost_in_the_first_moments_replace_themselves() {
+    run_seeds(2 * SEEDS, &[early_loss::BEFORE_UPGRADE], World::lose_founders_early);
 }
 
 #[test]

@@ -50,6 +50,8 @@ pub(super) struct Outputs {
     pub(super) acknowledged: BTreeSet<String>,
     /// The members whose removal any member has applied.
     pub(super) removed: BTreeSet<u64>,
+    /// Whether the leader leaves the level upgrade for later.
+    pub(super) delays_upgrade: bool,
 }
 
 impl Process {
@@ -159,14 +161,18 @@ pub(super) fn tick(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
     }
     node.send_last_words(cx);
     let links = take(&mut node.process.links);
-    node.raise_levels(|peer| links.contains_key(&peer));
+    if !cx.env.delays_upgrade {
+        node.raise_levels(|peer| links.contains_key(&peer));
+    }
     node.process.links = links;
     node.compact(cx)
 }
 
 pub(super) fn poll(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
     let links = take(&mut node.process.links);
-    node.begin_history(|peer| links.contains_key(&peer));
+    if !cx.env.delays_upgrade {
+        node.begin_history(|peer| links.contains_key(&peer));
+    }
     node.process.links = links;
     node.poll(cx)
 }

@@ -17,7 +17,7 @@ use oarlock_admission::network::{
     BoxFuture, Diallers, Listener, Network, PeerPort, Query, Responder,
 };
 use oarlock_admission::setup::{AdmittingNode, JoinHandler};
-use oarlock_core::Status;
+use oarlock_core::{HeldBack, Status};
 use oarlock_membership::{Change, ChangeRequest, Cluster};
 use oarlock_sim::harness::Proposal;
 use oarlock_transport::{Identity, PeerInfo, QUERY_MEMBERS, QueryError, Refusal, TcpError};
@@ -272,6 +272,12 @@ impl World {
         let Some(node) = self.node(at) else { return };
         let mut status = node.core.status();
         status.levels.in_log = node.core.rises().in_log();
+        status.levels.reads = node.gate.own();
+        let members = node.core.configuration().ids();
+        let is_connected = |id| node.process.links.contains_key(&id);
+        for (id, reads) in node.gate.lacking(node.gate.own(), node.id, members, is_connected) {
+            status.levels.held_back_by.push(HeldBack::new(id, reads));
+        }
         answering.node.published.replace(Some(Published {
             status,
             cluster: Arc::clone(node.core.cluster()),
@@ -296,8 +302,8 @@ impl World {
     /// Proposes a handler's change. As in the driver, it has no effect below the library level that it needs.
     fn change_for(&mut self, asker: usize, at: usize, request: ChangeRequest, slot: Slot<Changed>) {
         let (Some(history), Some(node)) = (self.label(at), self.node(at)) else { return };
-        let has_level =
-            node.core.cluster().levels().library >= oarlock_wire::levels::MEMBER_REQUESTS;
+        let has_level = request.is_plain()
+            || node.core.cluster().levels().library >= oarlock_wire::levels::MEMBER_REQUESTS;
         if !has_level || !self.is_repairing || !self.may_grow(history) {
             return;
         }
