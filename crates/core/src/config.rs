@@ -46,7 +46,6 @@ pub enum WriteMode {
 /// assert_eq!(config.election_timeout(), Duration::from_millis(200));
 /// assert!(config.validate().is_ok());
 /// ```
-#[doc(alias = "raftNodeConfig")]
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Config(pub(crate) Settings);

@@ -26,8 +26,12 @@ pub use {
     bytes::Bytes, oarlock_membership as membership, oarlock_transport as transport, raft, slog,
 };
 
+// The names from etcd's `raft.go` stand on the re-exports, because the search of rustdoc 1.95 misses them on the items.
+
 mod driver;
-pub use driver::{Backup, NodeBuilder, NodeHandle};
+#[doc(alias("raftNode", "newRaftNode"))]
+pub use driver::NodeBuilder;
+pub use driver::{Backup, NodeHandle};
 
 mod waiter;
 pub use waiter::Pending;
@@ -44,9 +48,11 @@ pub use {
 
 // The crates below, by name: a glob would also publish the seams between them.
 
+#[doc(alias = "raftNodeConfig")]
+pub use oarlock_core::Config;
 pub use oarlock_core::{
-    Applied, ApplyError, Committed, Config, NodeEnd, ProposeError, ReadError, RestoreError,
-    SnapshotView, StateMachine,
+    Applied, ApplyError, Committed, NodeEnd, ProposeError, ReadError, RestoreError, SnapshotView,
+    StateMachine,
 };
 pub use oarlock_logstore::SnapshotId;
 pub use oarlock_membership::Levels;
@@ -76,10 +82,12 @@ pub mod error {
 
 /// What a node reports about itself: its status, events, counters and metrics.
 pub mod status {
+    #[doc(alias("raftReadyHandler", "TimeoutDetector"))]
+    pub use oarlock_core::Observer;
     pub use oarlock_core::{
-        Comparison, Difference, LevelStatus, LinkStatus, NoObserver, NodeEvent, Observer,
-        PeerState, PeerStatus, ProposalTimes, Quarantine, RefusalStatus, Role, Stalled, Stats,
-        Status, Subscription, Vitals, raft_logger,
+        Comparison, Difference, LevelStatus, LinkStatus, NoObserver, NodeEvent, PeerState,
+        PeerStatus, ProposalTimes, Quarantine, RefusalStatus, Role, Stalled, Stats, Status,
+        Subscription, Vitals, raft_logger,
     };
 
     #[cfg(feature = "metrics")]
@@ -105,7 +113,10 @@ pub mod apply {
     pub use oarlock_core::Fingerprint;
     pub use oarlock_core::driver::apply::{Command, Step};
 
-    pub use crate::driver::{Apply, ApplyQueue};
+    #[doc(alias("toApply", "notifyc"))]
+    pub use crate::driver::Apply;
+    #[doc(alias = "applyc")]
+    pub use crate::driver::ApplyQueue;
 }
 
 /// The receiving ends of [`NodeHandle::ask_leader`] and [`NodeHandle::propose_many`].
@@ -130,10 +141,16 @@ pub mod bootstrap {
     #[doc(hidden)]
     pub use oarlock_admission::setup::NoState;
     pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
+    #[doc(alias("startNode", "restartNode"))]
+    pub use oarlock_core::bootstrap::Boot;
+    #[doc(alias("bootstrap", "readWAL"))]
+    pub use oarlock_core::bootstrap::boot;
+    #[doc(alias("restartAsStandaloneNode", "createConfigChangeEnts", "force_new_cluster"))]
+    pub use oarlock_core::bootstrap::plan_standalone;
     pub use oarlock_core::bootstrap::{
-        Admission, Answer, Boot, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
-        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot, boot_or_restart, check_welcome,
-        forget_promises, found_from_backup, found_from_state, is_initialised, plan_standalone,
+        Admission, Answer, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
+        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot_or_restart, check_welcome,
+        forget_promises, found_from_backup, found_from_state, is_initialised,
         plan_standalone_with_data, record_own_data, record_verdict,
     };
     #[doc(hidden)]
@@ -175,12 +192,15 @@ pub mod hosted {
 /// compactions itself, check its peers' handshakes, raise the levels, and drop repeated proposals before it applies
 /// them. The example `own_core` shows a small one.
 pub mod core {
+    #[doc(alias = "shouldWaitWALSync")]
+    pub use oarlock_core::must_persist_before_apply;
+    #[doc(alias = "processMessages")]
+    pub use oarlock_core::prune_messages;
     #[doc(hidden)]
     pub use oarlock_core::should_wait_wal_sync;
     pub use oarlock_core::{
         AfterPersist, ApplyStage, Core, Effects, Event, Fetch, Held, LogView, MembersApplied, Now,
         Persist, ReadsConfirmed, Restore, RoleChange, SnapshotWish, StepError,
-        must_persist_before_apply, prune_messages,
     };
 }
 

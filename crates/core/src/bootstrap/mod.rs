@@ -60,7 +60,6 @@ mod standalone;
 pub use standalone::{Standalone, plan_standalone, plan_standalone_with_data};
 
 /// How a node starts.
-#[doc(alias("startNode", "restartNode"))]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Boot {
@@ -479,7 +478,6 @@ pub fn is_initialised(store: &dyn LogStore) -> Result<bool, LogError> {
 /// assert_eq!((again.id, again.incarnation), (id, 2));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[doc(alias("bootstrap", "readWAL"))]
 pub fn boot(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,

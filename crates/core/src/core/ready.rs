@@ -222,7 +222,6 @@ impl Core {
 /// committed while they were still being written (etcd #14370). Comparing the committed entries with the unstable ones
 /// of the same Ready is not enough; see [`should_wait_wal_sync`]. With raft 0.7 this is never true, which is asserted
 /// for every Ready.
-#[doc(alias = "shouldWaitWALSync")]
 #[must_use]
 pub fn must_persist_before_apply(committed: &[Entry], durable_index: u64) -> bool {
     committed.last().is_some_and(|last| last.index > durable_index)

@@ -75,7 +75,6 @@ impl Held {
 /// member in the same term, only the newest stays, because it supersedes the others. All rejections stay, because
 /// probing needs them. (etcd's `processMessages` keeps one response per batch, regardless of its content and recipient;
 /// raft-rs may emit responses of several terms together.)
-#[doc(alias = "processMessages")]
 #[must_use]
 pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<Message> {
     let accepts = |message: &Message| {

@@ -42,7 +42,6 @@ const LOG_TARGET: &str = "oarlock_raftnode::observer";
 ///
 /// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also run
 /// on the other threads that run the node's event loop.
-#[doc(alias("raftReadyHandler", "TimeoutDetector"))]
 pub trait Observer: Send + Sync + 'static {
     /// Term, role or leader changed; called before anything else of that Ready is done. On the node thread.
     fn role_changed(&self, vitals: &Vitals) {

@@ -29,7 +29,6 @@ use crate::{Configuration, ConfigurationError, EntryView};
 /// assert_eq!(after.to_conf_state().learners, [4]);
 /// # Ok::<(), oarlock_membership::UnreadableChange>(())
 /// ```
-#[doc(alias = "getIDs")]
 pub fn ids_from<'a>(
     conf: &ConfState,
     entries: impl IntoIterator<Item = EntryView<'a>>,

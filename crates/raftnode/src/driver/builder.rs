@@ -80,7 +80,6 @@ use super::{panicked, snapshots};
 /// node.shutdown();
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[doc(alias("raftNode", "newRaftNode"))]
 pub struct NodeBuilder {
     config: Config,
     recovered: Recovered,

@@ -14,6 +14,7 @@
 //! | 4 | changes of the members that carry their limit of learners |
 //! | 5 | the history id, in the entry that raises the levels, in heads of snapshots, and in every Raft message |
 //! | 6 | the migrations of `oarlock-service`, and snapshots that record them |
+//! | 7 | snapshots of `oarlock-service` that tell `Some(None)` from `None` |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
 //!

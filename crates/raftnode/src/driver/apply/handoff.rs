@@ -83,7 +83,6 @@ pub(crate) enum ApplyJob {
 /// When more than [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) bytes wait, nothing more is handed
 /// over and the node refuses proposals. A loop that makes no progress for an election timeout is reported to
 /// [`Observer::stalled`](crate::Observer::stalled). Dropping the queue while the node runs ends the node.
-#[doc(alias = "applyc")]
 pub struct ApplyQueue<R> {
     pub(super) jobs: Receiver<ApplyJob>,
     /// Whether the entries of several queued jobs are merged into one [`Apply`].
@@ -132,7 +131,6 @@ impl<R> std::fmt::Debug for ApplyQueue<R> {
 ///
 /// It may have no steps: then check [`ApplyQueue::snapshot_due`]. Pulling the next one before this is `done` ends the
 /// node, because the state may have missed something.
-#[doc(alias("toApply", "notifyc"))]
 #[must_use = "what is handed over has to be applied"]
 pub struct Apply<'a, R> {
     pub(super) queue: &'a mut ApplyQueue<R>,
