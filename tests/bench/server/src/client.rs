@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::Noise;
-use oarlock_server::pb::etcdserverpb::{
+use oarlock_etcd_proto::etcdserverpb::{
     CompactionRequest, Compare, MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest,
     RequestOp, ResponseHeader, SnapshotRequest, StatusRequest, TxnRequest,
     cluster_client::ClusterClient, compare, kv_client::KvClient,

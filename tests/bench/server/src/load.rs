@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_server::pb::etcdserverpb::{PutResponse, RangeResponse, TxnResponse};
+use oarlock_etcd_proto::etcdserverpb::{PutResponse, RangeResponse, TxnResponse};
 use prost::Message;
 
 use crate::client::{Call, Data, block_on, compare_and_put, get};

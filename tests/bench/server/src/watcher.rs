@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_server::pb::etcdserverpb::{
+use oarlock_etcd_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_client::WatchClient, watch_request,
 };
 use tokio::sync::mpsc;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::Work;
-use oarlock_server::pb::etcdserverpb::{
+use oarlock_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, lease_client::LeaseClient,
 };
 use tokio::task::JoinSet;

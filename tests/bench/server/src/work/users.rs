@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use oarlock_bench_harness::report::{Row, Unit};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_bench_harness::{Error, Result};
-use oarlock_server::pb::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use oarlock_etcd_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use oarlock_tests::{Credentials, KeyRange, UserChange};
 use oarlock_transport::tls::Request;
 use tokio::task::JoinSet;
