@@ -55,6 +55,13 @@ pub(crate) async fn import<T: Types, E: Encoding>(
     let outline = source.outline().await?;
     let mut first = next_index::<T>(outline.purged.as_ref());
     let end = next_index::<T>(outline.last.as_ref());
+    if outline.vote.is_none() && first.max(end) > 1 {
+        return Err(Error::Source(
+            "it has a leader's entries, but no vote; check where it reads the vote from. If the vote is lost, remove \
+             the member, and add it under a new id"
+                .into(),
+        ));
+    }
     check_reaches(&mut source, &outline, applied.as_ref()).await?;
     check_reaches(&mut source, &outline, outline.committed.as_ref()).await?;
     let postponed = if next_index::<T>(applied.as_ref()) < first.max(1) {

@@ -169,11 +169,16 @@ impl<'a> Plan<'a> {
                     "the snapshot names no voters; set its ConfState".into(),
                 ));
             }
-            // Only the state with which the log begins may be empty.
-            let may_be_empty = covered.index == 1 || covered == base && !continues_applied;
+            // Only the state with which the log begins may be empty. `MemStorage` invents one at the commit index.
+            let may_be_invented = base.index >= outline.hard_state.commit;
+            let may_be_empty =
+                covered.index == 1 || covered == base && !continues_applied && !may_be_invented;
             if snapshot.data.is_empty() && !may_be_empty {
                 let advice = if applied >= base.index {
                     "None".into()
+                } else if may_be_invented {
+                    "one with your state, or, if that is empty, this one once the member has committed a later entry"
+                        .into()
                 } else {
                     format!(
                         "one with your state, or one at index {} if that was empty there",

@@ -131,7 +131,7 @@ impl DiskStorage {
     ) -> Result<(), Error> {
         let head = snapshot.get_metadata();
         let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
-        // If this call fails, closing must not commit the entries that it was to replace (R1).
+        // If this call fails, a later one must not commit the entries that it was to replace (R1).
         let deferred_commit = std::mem::take(&mut self.state().deferred_commit);
         self.check_install(&self.state(), snapshot, origin)?;
         let mut file = self.create_file(id)?;
@@ -139,8 +139,8 @@ impl DiskStorage {
         write_file(file, &snapshot.data)?;
         let mut state = self.state();
         let stored = (state.hard_state.term, state.hard_state.vote);
-        let (term, vote) =
-            hard_state.filter(|it| it.term >= stored.0).map_or(stored, |it| (it.term, it.vote));
+        let is_newer = |it: &&HardState| it.term > stored.0 || it.term == stored.0 && it.vote != 0;
+        let (term, vote) = hard_state.filter(is_newer).map_or(stored, |it| (it.term, it.vote));
         let (term, vote) = if id.term > term { (id.term, 0) } else { (term, vote) };
         let confs = [(id.index, conf.clone())].into();
         let metadata = Metadata { confs, ..state.metadata.with_snapshot(id) };

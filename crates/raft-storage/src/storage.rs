@@ -90,26 +90,6 @@ impl State {
     }
 }
 
-impl Shared {
-    /// Writes the deferred commit index before the log closes. Like any commit index, it may be lost.
-    fn write_deferred_commit(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let commit = std::mem::take(&mut state.deferred_commit);
-        if (state.hard_state.commit + 1..=self.log.last_index()).contains(&commit)
-            && !std::thread::panicking()
-        {
-            let _ =
-                self.log.append(&Batch::hard_state(wal::HardState { commit, ..state.hard_state }));
-        }
-    }
-}
-
-impl Drop for Shared {
-    fn drop(&mut self) {
-        self.write_deferred_commit();
-    }
-}
-
 impl DiskStorage {
     pub(crate) fn assemble(
         log: Wal,
@@ -197,7 +177,7 @@ impl DiskStorage {
         let records: Vec<_> = entries.iter().map(entry::encode).collect();
         let mut state = self.state();
         let before = state.hard_state;
-        // If this call fails, closing must not commit the entries that it was to replace (R1).
+        // If this call fails, a later one must not commit the entries that it was to replace (R1).
         let commit = std::mem::take(&mut state.deferred_commit);
         let has_new_term = hard_state.is_some_and(|it| it.term > before.term);
         let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
@@ -294,17 +274,20 @@ impl DiskStorage {
 
     /// `MemStorageCore::set_hardstate`: the term and the vote are durable when this returns. It may come before or
     /// after the snapshot and the entries of the same `Ready`. So a commit index whose entry is missing, or may still
-    /// be replaced, is written only with the next append, or on closing.
+    /// be replaced, is written only with the next append. If none follows, raft-rs learns it again after the restart.
     ///
     /// # Errors
     /// [`Error::Log`].
     pub fn set_hardstate(&self, hard_state: &HardState) -> Result<(), Error> {
-        let (stored, commit) = (self.state().hard_state.commit, hard_state.commit);
-        // No leader of this term replaces an entry of this term. An older one may yield to this `Ready` (R1).
-        if commit <= stored || self.log().term(commit).is_ok_and(|term| term == hard_state.term) {
+        let (stored, commit) = (self.state().hard_state, hard_state.commit);
+        let last = self.log().last_index();
+        // No leader of this term replaces a log that ends in this term, and entries beyond the stored term are those of
+        // this `Ready`. Any other log may still yield to it (R1).
+        let stays = |term| term == hard_state.term || term > stored.term;
+        if commit <= stored.commit || commit <= last && self.log().term(last).is_ok_and(stays) {
             return self.save(&[], Some(hard_state));
         }
-        self.save(&[], Some(&HardState { commit: stored, ..hard_state.clone() }))?;
+        self.save(&[], Some(&HardState { commit: stored.commit, ..hard_state.clone() }))?;
         self.state().deferred_commit = commit;
         Ok(())
     }
@@ -381,7 +364,6 @@ impl DiskStorage {
     /// # Errors
     /// [`Error::Log`]. The directory is unlocked all the same.
     pub fn close(self) -> Result<(), Error> {
-        self.0.write_deferred_commit();
         Ok(self.log().clone().close()?)
     }
 

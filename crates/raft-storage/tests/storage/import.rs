@@ -223,6 +223,29 @@ fn an_invented_snapshot_does_not_replace_a_state_in_memory() {
 }
 
 #[test]
+fn an_invented_snapshot_is_refused_where_the_log_begins() {
+    let compacted = source(0, 5, 1);
+    compacted.wl().compact(5).expect("there");
+    for source in [compacted, source(5, 5, 1)] {
+        source.wl().set_conf_state(members_at(5));
+        let (disk, invented) = (SimDisk::new(), source.snapshot(0, 0).expect("invented"));
+        let import = || {
+            options(&disk).import(
+                "/data",
+                &Config::new(1),
+                &source,
+                &members_at(0),
+                Some(&invented),
+            )
+        };
+        let refusal = import().expect_err("R7").to_string();
+        assert!(refusal.contains("committed a later entry"), "{refusal}");
+        source.wl().set_hardstate(hard_state(2, 3, 6));
+        import().expect("the advice for a state that is really empty works");
+    }
+}
+
+#[test]
 fn an_empty_source_is_refused_and_one_with_only_a_vote_is_not() {
     let (disk, source) = (SimDisk::new(), MemStorage::new_with_conf_state(voters(&[1])));
     let refusal = import(&disk, &source, 0, 0).expect_err("R7").to_string();

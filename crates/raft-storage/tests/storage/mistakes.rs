@@ -197,7 +197,35 @@ fn a_hard_state_that_comes_before_its_entries_commits_none_that_they_replace() {
     let (disk, storage) = founder();
     storage.set_hardstate(&hard_state(2, 0, 5)).expect("writes");
     drop(storage);
-    assert_eq!(commit(&disk), (2, 5), "no entries followed");
+    assert_eq!(commit(&disk), (2, 1), "R1: the loop may have ended before its append");
+}
+
+#[test]
+fn a_hard_state_that_follows_its_entries_commits_those_of_earlier_terms() {
+    for (stored, term) in [(1, 2), (1, 3), (2, 2)] {
+        let (disk, storage) = founder();
+        storage.set_hardstate(&hard_state(stored, 0, 1)).expect("writes");
+        storage.append(&[entry(6, 2, EntryNormal, 1)]).expect("writes");
+        storage.set_hardstate(&hard_state(term, 0, 5)).expect("writes");
+        drop(storage);
+        let state = open(&disk, 0).expect("opens").0.initial_state().expect("known");
+        assert_eq!(state.hard_state, hard_state(term, 0, 5));
+    }
+}
+
+#[test]
+fn a_repeated_ready_with_a_snapshot_takes_no_vote_back() {
+    let (_disk, storage) = founder();
+    let mut node = RawNode::new(&Config::new(1), storage.clone(), &logger()).expect("valid");
+    let mut message = raft::eraftpb::Message { from: 2, to: 1, term: 3, ..Default::default() };
+    message.set_msg_type(raft::eraftpb::MessageType::MsgSnapshot);
+    message.set_snapshot(snapshot(9, 3, voters(&[1, 2])));
+    node.step(message).expect("taken");
+    let ready = node.ready();
+    storage.persist(&ready).expect("writes");
+    storage.set_hardstate(&hard_state(3, 2, 9)).expect("writes");
+    storage.persist(&ready).expect("writes");
+    assert_eq!(storage.initial_state().expect("known").hard_state, hard_state(3, 2, 9), "R5");
 }
 
 #[test]
@@ -243,11 +271,12 @@ fn a_large_snapshot_is_installed_with_few_syncs() {
     assert!(disk.count(Op::Sync) - before <= 4);
 }
 
-/// The commit index after a program has stored that of a new leader, failed in `write`, and closed the storage.
+/// The commit index after a program has stored that of a new leader, failed in `write`, and gone on all the same.
 fn commit_after_failure(write: fn(&DiskStorage) -> Result<(), Error>) -> u64 {
     let (disk, storage) = founder();
     storage.set_hardstate(&hard_state(3, 0, 5)).expect("writes");
     assert!(write(&storage).is_err());
+    storage.append(&[]).expect("writes");
     drop(storage);
     open(&disk, 0).expect("opens").0.initial_state().expect("known").hard_state.commit
 }

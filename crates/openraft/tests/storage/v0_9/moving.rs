@@ -57,6 +57,7 @@ async fn imported_built_and_installed_snapshots_are_loaded_at_a_start() -> TestR
 async fn a_refused_import_leaves_no_snapshot_that_would_stop_the_next() -> TestResult {
     let (mut old, disk) = (open(&SimDisk::new()).await?, SimDisk::new());
     old.blocking_append(entries(1, 0..9)).await?;
+    old.save_vote(&Vote::new(1, 1)).await?;
     let options = simulated(&disk);
     // The first state machine is ahead of the source, and the last finds a finished import.
     for (last, stored) in [(20, None), (4, Some(log_id(1, 4))), (7, Some(log_id(1, 4)))] {
@@ -67,6 +68,18 @@ async fn a_refused_import_leaves_no_snapshot_that_would_stop_the_next() -> TestR
         let imported = LogStore::import(&options, DIR, &mut old, &mut machine).await;
         assert_eq!(imported.is_ok(), last == 4, "{imported:?}");
         assert_eq!(restore(&disk).await?.applied_state().await?.0, stored, "R7");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_source_with_a_leaders_entries_and_no_vote_is_refused() -> TestResult {
+    // `Raft::initialize` writes entry 0 before any vote.
+    for end in [1, 2] {
+        let (mut old, options) = (open(&SimDisk::new()).await?, simulated(&SimDisk::new()));
+        old.blocking_append(entries(1, 0..end)).await?;
+        let imported = LogStore::import(&options, DIR, &mut old, &mut empty()?).await;
+        assert_eq!(imported.is_ok(), end == 1, "R7: {imported:?}");
     }
     Ok(())
 }
