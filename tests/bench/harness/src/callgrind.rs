@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::Result;
+use crate::{Result, machine};
 
 const OPTIONS: [&str; 6] = [
     "--tool=callgrind",
@@ -50,7 +50,8 @@ impl Profile {
     /// Runs this program with `--child task` in `dir`.
     pub fn of_child(dir: &Path, task: &str, scope: Scope) -> Result<Self> {
         fs::create_dir_all(dir)?;
-        let mut command = Command::new("valgrind");
+        // Valgrind runs one thread at a time. At real-time priority, that can keep writes from forming batches.
+        let mut command = machine::at_ordinary_priority("valgrind");
         command.current_dir(dir).args(OPTIONS);
         let second_part = match scope {
             Scope::MainThread => {

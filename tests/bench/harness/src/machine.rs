@@ -18,6 +18,16 @@ pub enum Priority {
     Ordinary(&'static str),
 }
 
+/// A command whose process does not inherit a [raised](Priority::raise) priority.
+pub(crate) fn at_ordinary_priority(program: &str) -> Command {
+    if std::env::var_os(RAISED).is_none() {
+        return Command::new(program);
+    }
+    let mut command = Command::new("chrt");
+    command.args(["-o", "0", program]);
+    command
+}
+
 impl Priority {
     /// Starts this process anew under `chrt -r 1`, if that is allowed.
     pub fn raise() -> Self {
