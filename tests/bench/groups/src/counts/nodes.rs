@@ -6,6 +6,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc::{Receiver, Sender, channel},
     },
     time::Instant,
 };
@@ -34,6 +35,7 @@ struct Member {
     node: Node,
     hosted: Hosted,
     wakes: Arc<Wakes>,
+    jobs: Receiver<Job>,
     handler: Arc<dyn Handler>,
     sent: Arc<Mailbag>,
 }
@@ -42,6 +44,7 @@ struct Wakes {
     clock: Clock,
     /// By [`Work`].
     is_due: [AtomicBool; 3],
+    jobs: Sender<Job>,
 }
 
 impl Runtime for Wakes {
@@ -58,7 +61,7 @@ impl Runtime for Wakes {
     }
 
     fn spawn(&self, _: JobKind, job: Job) -> io::Result<()> {
-        std::thread::Builder::new().spawn(job).map(drop) // the counted writes need none
+        self.jobs.send(job).map_err(|_| io::Error::other("the member has stopped"))
     }
 }
 
@@ -67,7 +70,9 @@ impl Member {
         let mut log = WalOptions::new(dir.join(format!("{id:x}"))).open_or_create()?;
         let snapshots = log.snapshots();
         let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster: cluster.clone() })?;
-        let wakes = Arc::new(Wakes { clock: clock.clone(), is_due: Default::default() });
+        let (sender, jobs) = channel();
+        let wakes =
+            Arc::new(Wakes { clock: clock.clone(), is_due: Default::default(), jobs: sender });
         let (sent, mut handler) = (Arc::new(Mailbag::new()), None);
         let machine = Machine { tallies: tallies(1), at: 0 };
         let (node, hosted) = NodeBuilder::new(Config::new(), recovered, Box::new(log), snapshots)
@@ -75,7 +80,7 @@ impl Member {
             handler = Some(given);
             Ok(Arc::clone(&sent))
         })?;
-        Ok(Self { id, node, hosted, wakes, handler: handler.ok_or("no handler")?, sent })
+        Ok(Self { id, node, hosted, wakes, jobs, handler: handler.ok_or("no handler")?, sent })
     }
 
     fn take(&self, work: Work) -> bool {
@@ -99,6 +104,18 @@ impl Member {
     }
 }
 
+impl Nodes {
+    /// Also runs the jobs, such as the first read of the log. The counted writes need none.
+    fn settle_with_jobs(&mut self) -> Result<()> {
+        self.settle()?;
+        while let Some(job) = self.0.iter().find_map(|member| member.jobs.try_recv().ok()) {
+            job();
+            self.settle()?;
+        }
+        Ok(())
+    }
+}
+
 impl Stepped for Nodes {
     type Answer = Answer;
 
@@ -114,12 +131,12 @@ impl Stepped for Nodes {
                 acceptor.handler.admit(&peer)?;
             }
         }
-        this.settle()?;
+        this.settle_with_jobs()?;
         this.0[0].node.campaign();
         // The members publish their attributes, and raise the levels.
         for _ in 0..500 {
             this.0.iter().for_each(|member| member.wakes.wake(Work::Pass));
-            this.settle()?;
+            this.settle_with_jobs()?;
             clock.advance();
         }
         if this.0[0].node.vitals().role == Role::Leader {
