@@ -243,7 +243,12 @@ impl Claim {
             // A peer that has never heard of the owner may run on a copy from before its addition.
             (Some(_), None, _) if !theirs.is_removed(owner.member) => ClaimMatch::NotYet,
             (Some(then), ..) if theirs.epoch() == then.epoch => {
-                yes_if(then.history.zip(theirs.history()).is_none_or(|(was, is)| was == is.id))
+                match (then.history, theirs.history()) {
+                    (Some(was), Some(is)) => yes_if(was == is.id),
+                    (None, _) if listed.is_none_or(|listed| listed.is_learner) => ClaimMatch::Yes,
+                    // The peer replays its log, or has bootstrapped again, which gives the same member ids.
+                    _ => ClaimMatch::NotYet,
+                }
             }
             // A learner that was still catching up has published nothing.
             (None, Some(listed), None) if listed.is_learner => ClaimMatch::Yes,
@@ -315,14 +320,19 @@ mod tests {
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0, history: Some(5) });
         assert_eq!(claim(own).fit(&known, URL), ClaimMatch::Yes);
         let interrupted = Claim { confirmed, ..claim(own) };
-        assert_eq!(
-            interrupted.fit(&removed, URL),
-            ClaimMatch::Yes,
-            "its own request has removed it"
-        );
+        let early = confirmed.map(|confirmed| Confirmation { history: None, ..confirmed });
+        let early = Claim { confirmed: early, ..claim(own) };
+        assert_eq!(early.fit(&removed, URL), ClaimMatch::Yes, "its own request has removed it");
+        let fits = [(&interrupted, &cluster), (&interrupted, &removed), (&early, &cluster)]
+            .map(|(claim, theirs)| claim.fit(theirs, URL));
+        assert_eq!(fits, [const { ClaimMatch::NotYet }; 3], "M22: it may have bootstrapped again");
         let unknown = Claim { confirmed, ..claim(Owner { member: 9, ..own }) };
-        assert_eq!(unknown.fit(&removed, URL), ClaimMatch::NotYet, "M22: no removal is committed");
         let with_history = |id| removed.clone().with_history(Some(History::new(id, 9)));
+        assert_eq!(
+            unknown.fit(&with_history(5), URL),
+            ClaimMatch::NotYet,
+            "M22: no removal is committed"
+        );
         assert_eq!(interrupted.fit(&with_history(5), URL), ClaimMatch::Yes);
         assert_eq!(interrupted.fit(&with_history(6), URL), ClaimMatch::No, "M22: another history");
         assert_eq!(claim(own).fit(&cluster, URL), ClaimMatch::NotYet);
