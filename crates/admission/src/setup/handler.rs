@@ -253,21 +253,20 @@ impl Call<'_> {
     }
 
     async fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
+        let addition = ChangeRequest::add_future_voter(self.new_member(urls, cluster));
+        let Err(reason) = self.change(addition).await else { return Ok(JoinAnswer::Listed) };
         let levels = self.node.status()?.levels;
         let silent = levels.held_back_by.iter().filter(|member| member.reads.is_none());
         let silent: Vec<_> = silent
             .filter_map(|member| Some(cluster.member(member.id)?.peer_urls.first()?.as_str()))
             .collect();
-        let is_held_back =
-            levels.in_log.library < self.level_of_additions(cluster)? && !silent.is_empty();
-        match self.change(ChangeRequest::add_future_voter(self.new_member(urls, cluster))).await {
-            Ok(_) => Ok(JoinAnswer::Listed),
-            Err(reason) if is_held_back => Err(format!(
-                "{reason}; an addition needs a level upgrade, which waits for {}: start or remove those members",
-                silent.join(", ")
-            )),
-            Err(reason) => Err(reason),
+        if silent.is_empty() || levels.in_log.library >= self.level_of_additions(cluster)? {
+            return Err(reason);
         }
+        Err(format!(
+            "{reason}; an addition needs a level upgrade, which waits for {}: start or remove those members",
+            silent.join(", ")
+        ))
     }
 
     fn new_member(&self, urls: &[String], cluster: &Cluster) -> Member {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use oarlock_service::raftnode::bootstrap::ask_members;
+use oarlock_service::raftnode::membership::Change;
 use oarlock_service::raftnode::{Levels, SetupError};
 use oarlock_service::{Error, Node, Setup};
 
@@ -349,6 +350,40 @@ fn a_member_that_is_lost_before_the_level_upgrade_is_replaced_if_the_others_can_
         assert_eq!(total(&new), 1);
         until_voters(&new, 3);
     }
+}
+
+#[test]
+fn a_learner_that_is_lost_before_the_level_upgrade_is_replaced_by_hand() {
+    let sites = Sites::new(3);
+    let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
+    let capped =
+        |site| replacing(site).config(|it| it.max_levels(Levels::new(3, 0)).max_learners(1));
+    let old = run_and_stop(&sites, capped)[2];
+    let nodes = [0, 1, 2].map(|site| capped(site).start(&sites.urls)).map(started);
+    until("it is demoted", || {
+        let _ = nodes[0].handle().demote(old).wait(); // it needs level 3, and a leader
+        nodes[0].handle().cluster().member(old)?.is_learner.then_some(())
+    });
+    drop(nodes);
+    sites.wipe(2);
+
+    let voters = [0, 1].map(|site| replacing(site).start(&sites.urls)).map(started);
+    let handle = voters[0].handle();
+    until("the steps are named", || {
+        let error = brief(replacing(2)).start(&sites.urls).wait().expect_err("it is too early");
+        assert!(!handle.cluster().is_removed(old), "M16: it would come back as a voter");
+        format!("{error:?}").contains("remove its member, add a learner there").then_some(())
+    });
+
+    voters[0].remove(&sites.urls[2]).wait().expect("it is removed");
+    until_voters(&voters[0], 2);
+    let learner = handle.cluster().new_member(&sites.urls[2..], 1);
+    until("it is added", || {
+        let _ = handle.change_members(Change::AddLearner(learner.clone())).wait();
+        handle.cluster().member(learner.id).map(drop)
+    });
+    let new = started(replacing(2).start(&sites.urls));
+    assert_eq!((new.handle().id(), total(&new)), (learner.id, 1));
 }
 
 /// Two members whose list has only themselves, and a third that has joined them and then lost its directory.
