@@ -92,6 +92,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
 
 /// The one allocation is the slot for the answer. Buffers and queues are shared, and add little for each proposal.
 #[test]
+#[cfg_attr(feature = "prost-codec", ignore = "with this codec, raft-rs copies every payload")]
 fn a_small_proposal_takes_one_allocation_and_its_share_of_a_few() {
     const MANY: usize = 2000;
     let gate = Arc::new(Gate::default());
