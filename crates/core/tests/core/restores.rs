@@ -32,6 +32,25 @@ fn a_copy_stays_for_a_member_that_accepted_it_and_needs_it_again() {
     assert_eq!(sim.core(1).withdraw_unneeded_content(), None);
 }
 
+/// Own data that is not this cluster's can claim any index (O37).
+#[test]
+fn own_data_commits_no_entry_of_the_leaders_term_and_none_beyond_its_log() {
+    for ahead in [1, 2] {
+        let mut sim = sending_a_copy();
+        let commit = sim.core(1).vitals().commit;
+        sim.core(1).handle_snapshot_sent(3, false);
+        assert!(sim.core(1).handle_snapshot_damaged(commit));
+        sim.cut = vec![2];
+        sim.propose(1, "on no majority");
+        sim.core(1).set_state_applied(commit + ahead);
+        sim.tick(1);
+        for _ in 0..3 {
+            sim.deliver_and_write();
+        }
+        assert_eq!(sim.core(1).vitals().commit, commit, "O37: it is on no majority");
+    }
+}
+
 #[test]
 fn a_copy_outlasts_a_short_outage_of_its_receiver() {
     let mut sim = sending_a_copy();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
-use oarlock_raftnode::membership::UncommittedTail;
+use oarlock_raftnode::membership::{Change, UncommittedTail};
 use oarlock_raftnode::{Levels, LogBatch, LogStore, StartError};
 
-use crate::services::database::{Disk, Rows, Service};
-use crate::support::{PATIENCE, config, wait_for};
+use crate::services::database::{Disk, Host, Rows, Service};
+use crate::support::{PATIENCE, config, member, wait_for};
 
 /// Ten ticks: long enough for a step that must not happen.
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -127,6 +127,42 @@ fn data_older_than_its_head_is_refused_with_both_indexes() {
     }
 }
 
+/// The commit index is not synced, so a power cut can leave an earlier one.
+fn revert_commit_index(host: &mut Host, commit: u64) {
+    let mut hard_state = host.log.state().expect("readable").hard_state;
+    hard_state.commit = commit;
+    host.log
+        .append(&LogBatch { hard_state: Some(hard_state), ..LogBatch::default() })
+        .expect("written");
+}
+
+/// The leader commits nothing without the third member, which needs a copy of the leader's data (O37).
+#[test]
+fn a_leader_whose_data_is_ahead_of_its_commit_index_sends_a_snapshot() {
+    let service = Service::on_disk(config().snapshot_catchup_entries(0));
+    let mut first = service.found();
+    let second = service.join(&first, &Arc::default());
+    wait_for("the promotion", || (first.node().cluster().voters().count() == 2).then_some(()));
+    let cluster = first.node().change_members(Change::AddVoter(member(3))).wait().expect("added");
+    let commit = first.write(2);
+    first.node().compact_log(commit, PATIENCE).wait().expect("compacted");
+    first.write(2);
+    *first.disk.flushed.lock() = first.disk.committed.lock().clone(); // the database has synced by itself
+    first.cut_power();
+    drop(second);
+    revert_commit_index(&mut first, commit);
+
+    let mut third = Host::default();
+    service.start(&mut first, &Boot::Restart).expect("it starts");
+    service
+        .start(&mut third, &Boot::Join { id: 3, cluster: (*cluster).clone() })
+        .expect("it starts");
+    wait_for("the snapshot", || (third.disk.restores.calls() > 0).then_some(()));
+    third.wait_for_count(4);
+    first.write(1);
+    third.wait_for_count(5);
+}
+
 #[test]
 fn a_rescue_keeps_what_own_data_has_applied() {
     let service = Service::on_disk(config());
@@ -136,12 +172,7 @@ fn a_rescue_keeps_what_own_data_has_applied() {
     *host.disk.flushed.lock() = host.disk.committed.lock().clone(); // the database has synced by itself
     host.write(2);
     host.cut_power();
-    // The commit index is not synced, so a power cut can leave an earlier one.
-    let mut hard_state = host.log.state().expect("readable").hard_state;
-    hard_state.commit = commit;
-    host.log
-        .append(&LogBatch { hard_state: Some(hard_state), ..LogBatch::default() })
-        .expect("written");
+    revert_commit_index(&mut host, commit);
     boot(&mut host.log, &host.snapshots, &Boot::Restart)
         .expect("a restart keeps the record of own data");
 
