@@ -29,6 +29,7 @@ situations! {
     BareHead "heads without content"
     LongBatch "batches of several entries"
     CommitsLost "power cuts that undid commits of own data"
+    Blackout "power cuts of all members while a follower needed a snapshot"
     DataAhead "starts with own data beyond the log's commit index"
     DataRefused "starts refused for lost or older data"
     DataRebuilt "starts that rebuilt lost or older data"

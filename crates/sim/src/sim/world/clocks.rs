@@ -137,6 +137,7 @@ impl<M: StateMachine> World<'_, M> {
             self.join_missing(pid.0);
         }
         self.await_tick(pid);
+        self.cut_power_before_snapshot(pid.0);
     }
 
     /// A member does nothing for up to ten election timeouts. Then it goes on with its old belief of who leads, and

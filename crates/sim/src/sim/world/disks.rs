@@ -9,6 +9,7 @@ use oarlock_wal::testing::{Fault as DiskFault, Op, Unsynced};
 use super::World;
 use super::event::{ProcessId, SimEvent};
 use crate::sim::case::Fault;
+use crate::sim::report::coverage::Situation;
 
 /// Bytes that a full disk has left at most: less than a segment of the log.
 const MOST_ROOM: u64 = 50_000;
@@ -110,6 +111,11 @@ impl<M: StateMachine> World<'_, M> {
         let left = self.surviving_bytes(random);
         let changes = random.coin().then(|| random.below(12));
         let delay = random.within(10..3_000);
+        self.lose_power(id, left, changes, delay);
+    }
+
+    /// A running member loses power after some more `changes` of its disk, or else now, for `delay` milliseconds.
+    fn lose_power(&mut self, id: u64, left: Unsynced, changes: Option<u64>, delay: u64) {
         let Some(member) = self.cluster.members.get_mut(&id).filter(|member| member.node.is_some())
         else {
             return;
@@ -132,6 +138,28 @@ impl<M: StateMachine> World<'_, M> {
         let mut random = Random::new(self.disks.random.next());
         if random.coin() && self.faults.contains(&Fault::Crash) {
             self.cut_power(id, &mut random);
+        }
+    }
+
+    /// Cuts all power if the leader `id` has applied beyond its durable commit index, while a follower needs a
+    /// snapshot. These two return first, so the leader may have to take it before it can commit anything (O37).
+    pub(super) fn cut_power_before_snapshot(&mut self, id: u64) {
+        let Some(blackouts) = &mut self.blackouts else { return };
+        let mut random = Random::new(blackouts.next());
+        let Some(leader) = self.cluster.node(id).filter(|node| node.leads()) else { return };
+        let (status, durable) = (leader.core.status(), &self.cluster.members[&id].model.durable);
+        let behind = status.peers.iter().find(|peer| peer.next < status.first_index);
+        if let Some(behind) = behind
+            && status.applied > durable.extent().hard_state.commit
+            && self.faults.contains(&Fault::Crash)
+        {
+            self.env.features.coverage.count(Situation::Blackout);
+            self.cluster.members[&id].host.data.sync(); // a database may sync at any time
+            for member in self.cluster.ids() {
+                let delays = if [id, behind.id].contains(&member) { 10..500 } else { 2_000..6_000 };
+                let left = self.surviving_bytes(&mut random);
+                self.lose_power(member, left, None, random.within(delays));
+            }
         }
     }
 

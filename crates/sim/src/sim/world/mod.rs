@@ -81,6 +81,8 @@ struct World<'a, M: StateMachine> {
     appliers: Random,
     /// How long reads of the log take.
     readers: Random,
+    /// Draws the power cuts of all members, in a quarter of the runs with own data.
+    blackouts: Option<Random>,
     queue: Queue<SimEvent>,
     /// The highest id that was given to a member.
     highest_id: u64,
@@ -117,6 +119,8 @@ impl<'a, M: StateMachine> World<'a, M> {
         }
         let subscribers = setup.subscribers.as_ref().map(|make| make(case.seed));
         let services = setup.services.as_ref().map(|make| make(case.seed));
+        let mut blackouts = seed.named("power");
+        let has_blackouts = setup.open_data.is_some() && blackouts.one_in(4);
         Self {
             setup,
             config: config.snapshot_count(snapshot_every),
@@ -139,6 +143,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             operator: Operator::new(seed.named("operator")),
             appliers: seed.named("appliers"),
             readers: seed.named("readers"),
+            blackouts: has_blackouts.then_some(blackouts),
             queue: Queue::new(),
             outcome: Outcome::default(),
             wrote: BTreeSet::new(),
