@@ -212,7 +212,10 @@ mod tests {
     fn a_failed_lookup_founds_nothing() {
         let (plain, secure) = ("_etcd-server._tcp.db", "_etcd-server-ssl._tcp.db");
         let own: Answer = Ok(&[("localhost", 1)]);
-        let closed = UdpSocket::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port");
+        // A socket that is connected to itself hears nobody else, and keeps its port from the name servers.
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let closed = socket.local_addr().expect("bound");
+        socket.connect(closed).expect("connected");
         for (server, expected) in [
             (name_server(vec![(plain, own), (secure, Err(SERVFAIL))]), "cannot look up"),
             (closed, "cannot look up"),

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use oarlock_transport::{Envelope, Identity, Lane, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 
+use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
 use crate::common::{CLUSTER, Recorder, envelope, eventually, stopped, tcp_member, url};
 
@@ -45,14 +46,14 @@ fn the_receivers_limits_hold_for_the_sender() {
 /// IPv6.
 #[test]
 fn names_and_ipv6_addresses_are_listened_on_and_dialled() {
-    for host in ["localhost", "[::1]"] {
-        let family = if host == "localhost" { "127.0.0.1:0" } else { "[::1]:0" };
-        let Ok(probe) = TcpListener::bind(family) else { continue };
-        let port = probe.local_addr().expect("bound").port();
-        drop(probe);
-        let urls = [format!("http://{host}:{port}")];
+    for (host, ip) in [("localhost", "127.0.0.1"), ("[::1]", "::1")] {
+        if TcpListener::bind((ip, 0)).is_err() {
+            continue;
+        }
+        let port = ReservedPort::on(ip);
+        let urls = [format!("http://{host}:{}", port.address.port())];
         let bound = TcpTransport::bind_urls(Identity::new(2, CLUSTER), &urls, TcpOptions::new());
-        let (_two, inbox) = started(bound.expect("the port was free just now"));
+        let (_two, inbox) = started(bound.expect("the port is reserved"));
         let (one, _) = tcp_member(1, TcpOptions::new());
         one.add_peer(2, &urls).expect("a good url");
         one.send(vec![envelope(2, Lane::Message, host)]);

@@ -16,6 +16,7 @@ use crate::common::{
     Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped, tcp_member, url,
     with_growing_timeout, without_timeouts,
 };
+use crate::tcp::member_at;
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
     let (one, _) = tcp_member(1, TcpOptions::new());
@@ -156,7 +157,10 @@ fn a_snapshot_is_counted_on_both_sides_while_it_is_in_flight() {
 
 #[test]
 fn a_receiver_that_is_gone_is_reported() {
-    let (one, two, second) = pair();
+    let port = ReservedPort::new();
+    let (one, _) = tcp_member(1, TcpOptions::new());
+    let (two, second) = member_at(2, port.address, TcpOptions::new());
+    one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 4 << 20);

@@ -20,7 +20,11 @@ fn options() -> TcpOptions {
     TcpOptions::new().backoff(Duration::from_millis(10), Duration::from_millis(50))
 }
 
-fn member_at(id: u64, address: SocketAddr, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
+pub(crate) fn member_at(
+    id: u64,
+    address: SocketAddr,
+    options: TcpOptions,
+) -> (TcpTransport, Arc<Recorder>) {
     let identity = Identity::new(id, CLUSTER).incarnation(9).urls(["http://me:1"]);
     let transport = TcpTransport::bind(identity, address, options).expect("a free port");
     let handler = Recorder::new();
@@ -43,10 +47,11 @@ fn connected(one: &TcpTransport, id: u64) {
 #[test]
 fn a_round_trip_takes_as_long_as_the_network_and_needs_an_answer() {
     const DELAY: Duration = Duration::from_millis(30);
-    let ((one, _), (two, handler)) = (member(1, options()), member(2, options()));
+    let port = ReservedPort::new();
+    let ((one, _), (two, handler)) = (member(1, options()), member_at(2, port.address, options()));
     *handler.members.lock() = Some(Bytes::new());
     assert_eq!(one.round_trip(2, BOUND), None, "it is no peer");
-    let proxy = Proxy::to(url(&two)["http://".len()..].parse().expect("an address"));
+    let proxy = Proxy::to(port.address);
     proxy.delay(DELAY);
     one.add_peer(2, &[proxy.url()]).expect("a good peer");
     let begun = Instant::now();
@@ -457,8 +462,8 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
 
     // A peer that makes a handshake and then neither reads nor sends.
     let (one, first) = member(1, options().idle_timeout(idle).handshake_timeout(BOUND));
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = silent.local_addr().expect("bound");
+    let port = ReservedPort::new();
+    let silent = TcpListener::bind(port.address).expect("a port");
     let welcome = std::thread::spawn(move || {
         let mut streams = Vec::new();
         for _ in 0..2 {
@@ -478,7 +483,7 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
         }
         streams
     });
-    one.add_peer(3, &[format!("http://{address}")]).expect("a good url");
+    one.add_peer(3, &[format!("http://{}", port.address)]).expect("a good url");
     let _streams = welcome.join().expect("two lanes came");
     eventually("both lanes", || one.stats().peers[&3].connects == 2);
     first.wait_unreachable(3);
@@ -488,7 +493,8 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
 #[test]
 fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     const QUEUED: usize = 200;
-    let (one, first) = member(1, without_timeouts(options()));
+    let port = ReservedPort::new();
+    let (one, first) = member_at(1, port.address, without_timeouts(options()));
     // A peer that accepts and never reads, one that does not exist, and one that works.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     one.add_peer(2, &[format!("http://{}", silent.local_addr().expect("bound"))])
@@ -505,9 +511,8 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
     assert!(matches!(one.start(Recorder::new()), Err(TcpError::Stopped)));
     one.send(vec![envelope(4, Lane::Message, "too late")]);
-    let address = one.local_addrs()[0];
     assert_threads_end(one, &first);
-    TcpListener::bind(address).expect("the port is free again");
+    TcpListener::bind(port.address).expect("the port is free again");
 }
 
 #[test]

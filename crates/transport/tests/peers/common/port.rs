@@ -17,12 +17,12 @@ impl ReservedPort {
     }
 
     pub(crate) fn on(host: &str) -> Self {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+        let any_port = SocketAddr::new(host.parse().expect("an address"), 0);
+        let socket =
+            Socket::new(Domain::for_address(any_port), Type::STREAM, None).expect("a socket");
         socket.set_reuse_address(true).expect("an option of every socket");
-        socket
-            .bind(&SocketAddr::new(host.parse().expect("an address"), 0).into())
-            .expect("a free port");
-        let address = socket.local_addr().expect("bound").as_socket().expect("of IPv4");
+        socket.bind(&any_port.into()).expect("a free port");
+        let address = socket.local_addr().expect("bound").as_socket().expect("of IP");
         Self { address, _socket: cfg!(target_os = "linux").then_some(socket) }
     }
 }

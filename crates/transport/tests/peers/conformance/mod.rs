@@ -10,7 +10,11 @@ use flawed::{Flaw, FlawedFixture};
 use oarlock_transport::testing::{TransportFixture, transport, transport_checks};
 use oarlock_transport::{Handler, Identity, TcpOptions, TcpTransport};
 
-struct Loopback;
+use crate::common::port::ReservedPort;
+
+/// Keeps the ports of stopped members, which their peers still dial.
+#[derive(Default)]
+struct Loopback(Vec<ReservedPort>);
 
 impl TransportFixture for Loopback {
     type Transport = TcpTransport;
@@ -22,7 +26,9 @@ impl TransportFixture for Loopback {
     ) -> (TcpTransport, Vec<String>) {
         let options =
             TcpOptions::new().backoff(Duration::from_millis(10), Duration::from_millis(50));
-        let transport = TcpTransport::bind(identity, "127.0.0.1:0", options).expect("a free port");
+        let port = ReservedPort::new();
+        let transport = TcpTransport::bind(identity, port.address, options).expect("a free port");
+        self.0.push(port);
         transport.start(handler).expect("started");
         let url = format!("http://{}", transport.local_addrs()[0]);
         (transport, vec![url])
@@ -31,7 +37,7 @@ impl TransportFixture for Loopback {
 
 #[test]
 fn tcp_conforms() {
-    transport(&mut Loopback);
+    transport(&mut Loopback::default());
 }
 
 /// Also shows that the wrapper of the next test breaks no promise by itself.
