@@ -299,7 +299,8 @@ pub enum Event {
     },
     /// The members changed. Update the transport's peers.
     MembersChanged,
-    /// A follower needs a snapshot, and the present ones do not help it. Take a new one.
+    /// A follower needs a snapshot, and the present ones do not help it. Take a new one. If the state machine keeps
+    /// its own data, call [`Core::commit_state_applied`](crate::Core::commit_state_applied) first.
     SnapshotWanted(SnapshotWish),
     /// This node's log has lost acknowledged entries, or has diverged. The node no longer takes part in the cluster.
     Quarantined(Quarantine),

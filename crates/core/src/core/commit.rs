@@ -91,17 +91,13 @@ impl Core {
         }
     }
 
-    /// Tells the core the state machine's [applied index](crate::StateMachine::applied_index) at the start. After a
-    /// power cut it can exceed the stored commit index, and a leader then needs it to take a snapshot for a follower.
-    /// `NodeBuilder` makes this call; make it yourself if you create the core.
-    pub const fn set_state_applied(&mut self, index: u64) {
-        self.state_applied = index;
-    }
-
-    /// On a leader, commits the entries that the state machine contains, since no snapshot can be taken before (O37).
-    /// Only a leader's log is certain to have the committed entries, even if it was restored apart from the data.
-    pub(super) fn commit_state_applied(&mut self) {
-        let (raft, index) = (&mut self.raw.raft, self.state_applied);
+    /// On a leader, commits the entries up to `index`, the state machine's
+    /// [applied index](crate::StateMachine::applied_index) at the start. Call it for each
+    /// [`Event::SnapshotWanted`](crate::Event::SnapshotWanted): after a power cut, own data can be ahead of the stored
+    /// commit index, and no snapshot can be taken until that has caught up.
+    pub fn commit_state_applied(&mut self, index: u64) {
+        let raft = &mut self.raw.raft;
+        // Only a leader's log is certain to have the committed entries, if it was restored apart from the data (O37).
         let is_ahead = raft.state == StateRole::Leader && index > raft.raft_log.committed;
         // Data from before the start cannot contain an entry of this term. Beyond the log, raft-rs reports term 0.
         if is_ahead && raft.raft_log.term(index).is_ok_and(|term| (1..raft.term).contains(&term)) {

@@ -160,8 +160,6 @@ pub struct Core {
     rescue_epoch: u64,
     quarantined: Option<Quarantine>,
     commit_at_start: u64,
-    /// The index up to which the state machine contained every command at the start.
-    state_applied: u64,
     /// `None` unless the driver has asked to [compare logs](Self::compare_logs).
     summaries: Option<Box<divergence::Summaries>>,
 
@@ -275,7 +273,6 @@ impl Core {
             quarantined: None,
             summaries: None,
             commit_at_start: recovered.hard_state.commit,
-            state_applied: 0,
             ticks: ticks::Ticks::new(seed),
             support: support::Support::default(),
             activity: activity::Activity::default(),
@@ -348,11 +345,10 @@ impl Core {
         self.backpressure = backpressure;
     }
 
-    /// The next [`Event`]; `None` if there is none at the moment. Taking a request for a snapshot can cause effects.
+    /// The next [`Event`]; `None` if there is none at the moment.
     #[must_use = "an event is returned once"]
     pub fn poll_event(&mut self) -> Option<Event> {
         if let Some(wish) = self.next_snapshot_wish() {
-            self.commit_state_applied();
             self.events.push_back(Event::SnapshotWanted(wish));
         }
         self.events.pop_front()

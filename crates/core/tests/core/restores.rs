@@ -38,15 +38,11 @@ fn own_data_commits_no_entry_of_the_leaders_term_and_none_beyond_its_log() {
     for ahead in [1, 2] {
         let mut sim = sending_a_copy();
         let commit = sim.core(1).vitals().commit;
-        sim.core(1).handle_snapshot_sent(3, false);
-        assert!(sim.core(1).handle_snapshot_damaged(commit));
-        sim.cut = vec![2];
+        sim.cut = vec![2, 3];
         sim.propose(1, "on no majority");
-        sim.core(1).set_state_applied(commit + ahead);
-        sim.tick(1);
-        for _ in 0..3 {
-            sim.deliver_and_write();
-        }
+        sim.deliver_and_write();
+        sim.core(1).commit_state_applied(commit + ahead);
+        sim.deliver_and_write();
         assert_eq!(sim.core(1).vitals().commit, commit, "O37: it is on no majority");
     }
 }

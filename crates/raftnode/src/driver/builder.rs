@@ -517,7 +517,6 @@ impl NodeParts {
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Assembled<R>, StartError> {
         let Self { shared, recovered, queries, applied } = self;
-        core.set_state_applied(applied);
         // A host recognizes older copies by its own record of starts, once for all its groups.
         if !shared.is_hosted {
             core.compare_logs(&recovered);
@@ -555,8 +554,15 @@ impl NodeParts {
         let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));
         let threads = Threads { writer, reader, apply, apply_done, stop, _watcher: watcher };
         let table = Arc::clone(&waiters);
-        let node =
-            Node::new(core, Arc::clone(&shared), table, transport, threads, recovered.contacts);
+        let node = Node::new(
+            core,
+            Arc::clone(&shared),
+            table,
+            transport,
+            threads,
+            recovered.contacts,
+            applied,
+        );
         Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue))
     }
 }

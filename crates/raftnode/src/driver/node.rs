@@ -116,6 +116,7 @@ impl Node {
         transport: Arc<dyn Transport>,
         threads: Threads,
         contacts: Vec<Member>,
+        state_applied: u64,
     ) -> Self {
         let now = shared.now();
         let interval = shared.config.heartbeat_interval;
@@ -144,7 +145,7 @@ impl Node {
             flow: busy::Flow::default(),
             disks: stalls::DiskWatch::default(),
             apply_watch: ApplyWatch::new(now),
-            compaction: compaction::Compaction::new(&shared, &core),
+            compaction: compaction::Compaction::new(&shared, &core, state_applied),
             comparisons: comparison::Comparisons::new(&shared),
             publisher: Publisher::new(now),
             core,

@@ -117,7 +117,6 @@ impl<P: Process> Node<P> {
         let mut core =
             Core::new(&config, recovered, recovered.view(store.reader(), options.cache_bytes)?)?;
         core.compare_logs(recovered);
-        core.set_state_applied(data_index.unwrap_or(0));
         if recovered.is_bare() && core.offered_snapshot().is_some() {
             cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
         }
@@ -182,8 +181,9 @@ impl<P: Process> Node<P> {
             }
             Event::SnapshotWanted(wish) => {
                 self.recipients.wanted_by(wish.to);
-                // A run would hardly ever hang, because all members return at its end.
                 let data_index = self.applier.as_ref().map_or(0, Applier::state_applied);
+                self.core.commit_state_applied(data_index);
+                // A run would hardly ever hang, because all members return at its end.
                 if self.leads() && data_index > self.core.vitals().commit {
                     cx.witness
                         .violation(format!("a snapshot of {} waits for a commit (O37)", self.id));

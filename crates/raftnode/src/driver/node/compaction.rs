@@ -26,14 +26,22 @@ pub(super) struct Compaction {
     is_due: bool,
     /// Followers that need a newer snapshot than the present ones.
     requests: SnapshotRequests,
+    /// The index up to which the state machine contained every command at the start.
+    state_applied: u64,
     /// Set while the disk is nearly full.
     full_disk: Option<FullDiskCompaction>,
 }
 
 impl Compaction {
-    pub(super) fn new(shared: &NodeState, core: &Core) -> Self {
+    pub(super) fn new(shared: &NodeState, core: &Core, state_applied: u64) -> Self {
         let compactor = Compactor::new(shared.config.clone(), core, shared.keeps_own_data);
-        Self { compactor, is_due: false, requests: SnapshotRequests::default(), full_disk: None }
+        Self {
+            compactor,
+            is_due: false,
+            requests: SnapshotRequests::default(),
+            state_applied,
+            full_disk: None,
+        }
     }
 
     pub(super) const fn request(&mut self) {
@@ -70,6 +78,7 @@ impl Node {
 
     /// Requests a new snapshot for a follower that cannot use any existing one.
     pub(super) fn want_snapshot_for(&mut self, follower: u64) {
+        self.core.commit_state_applied(self.compaction.state_applied);
         if self.shared.runtime.may_take_snapshot_for(follower)
             && self.compaction.requests.request(follower, self.shared.now())
         {
