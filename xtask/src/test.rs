@@ -208,7 +208,7 @@ fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
         steps.skip("protoc 3.x", NAME);
         return Vec::new();
     }
-    let tests = ["--no-run", "--lib", "--test=storage", "--test=core"];
+    let tests = ["--no-run", "--lib", "--test=storage", "--test=core", "--test=allocations"];
     let mut programs = steps.build(NAME, cargo_test(root, &PROST).args(tests));
     for program in programs.iter_mut() {
         program.name += WITH_PROST;

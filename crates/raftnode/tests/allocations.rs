@@ -92,9 +92,10 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
 
 /// The one allocation is the slot for the answer. Buffers and queues are shared, and add little for each proposal.
 #[test]
-#[cfg_attr(feature = "prost-codec", ignore = "with this codec, raft-rs copies every payload")]
 fn a_small_proposal_takes_one_allocation_and_its_share_of_a_few() {
     const MANY: usize = 2000;
+    // With prost, an entry's payload is a `Vec`, which is copied where the other codec shares it.
+    const PAYLOAD_COPIES: f64 = if cfg!(feature = "prost-codec") { 5.0 } else { 0.0 };
     let gate = Arc::new(Gate::default());
     let node = alone(&gate);
     node.propose("first").wait().expect("applied");
@@ -113,6 +114,6 @@ fn a_small_proposal_takes_one_allocation_and_its_share_of_a_few() {
 
     held_up.wait().expect("applied");
     let taken = (change.allocations + change.reallocations) as f64 / MANY as f64;
-    assert!(taken < 1.25, "{taken} allocations for a proposal");
+    assert!(taken < 1.25 + PAYLOAD_COPIES, "{taken} allocations for a proposal");
     assert!(taken >= 1.0, "{taken} allocations for a proposal: does anybody count?");
 }
