@@ -22,6 +22,18 @@ pub struct Origin {
     /// Present if there is a split. An earlier release drops it.
     #[prost(message, optional, tag = "4")]
     pub lineage: Option<Lineage>,
+    /// The terms of the split and of the lineage's splits, in that order. An earlier release drops them, so there may
+    /// be fewer terms than splits.
+    #[prost(message, repeated, tag = "5")]
+    pub terms: Vec<SplitTerm>,
+}
+
+impl Origin {
+    /// The splits that have made the group and its nearest ancestors, as far as their terms are known.
+    pub fn splits_with_terms(&self) -> impl Iterator<Item = (Split, SplitTerm)> {
+        let earlier = self.lineage.iter().flat_map(|lineage| &lineage.splits).take(MAX_LINEAGE);
+        self.split.iter().chain(earlier).copied().zip(self.terms.iter().copied())
+    }
 }
 
 /// The parent's entry that has forked a group.
@@ -33,6 +45,24 @@ pub struct Split {
     pub cluster: u64,
     #[prost(uint64, tag = "3")]
     pub index: u64,
+}
+
+/// The term of a split's entry. It is no part of [`Split`], which must compare equal on hosts of all releases.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct SplitTerm {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The id of the parent's history at that entry; 0 for none.
+    #[prost(fixed64, tag = "2")]
+    pub history: u64,
+}
+
+impl SplitTerm {
+    /// The [terms](Origin::terms) of this split's child, whose `parent` has this origin.
+    pub fn with_ancestors(self, parent: Option<&Origin>) -> Vec<Self> {
+        let earlier = parent.into_iter().flat_map(|origin| &origin.terms).take(MAX_LINEAGE);
+        [self].into_iter().chain(earlier.copied()).collect()
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -65,5 +95,46 @@ impl Lineage {
         };
         let splits = [earlier].into_iter().chain(&above.splits).take(MAX_LINEAGE).copied();
         Self { root: above.root, depth: above.depth.saturating_add(1), splits: splits.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The origin of a grandchild, byte for byte, as `docs/internals/formats/host.md` gives the fields.
+    const GRANDCHILD: &[u8] = b"\x0a\x04\x08\x02\x18\x02\
+        \x22\x08\x10\x02\x1a\x04\x08\x01\x18\x01\
+        \x2a\x0b\x08\x02\x11history.\x2a\x0b\x08\x01\x11history.";
+
+    /// The origin of the child of group `id`, which splits at that index and in that term.
+    fn child_of(parent: Origin, id: u64) -> Origin {
+        let split = Split { parent: id, cluster: 0, index: id };
+        let term = SplitTerm { term: id, history: u64::from_le_bytes(*b"history.") };
+        Origin {
+            split: Some(split),
+            lineage: Some(Lineage::below(split, Some(&parent))),
+            terms: term.with_ancestors(Some(&parent)),
+            ..parent
+        }
+    }
+
+    fn entries(origin: &Origin) -> Vec<(u64, u64)> {
+        origin.splits_with_terms().map(|(split, term)| (split.index, term.term)).collect()
+    }
+
+    #[test]
+    fn version_1_of_the_terms_is_read_and_written_unchanged() {
+        assert_eq!((1..=2).fold(Origin::default(), child_of).encode_to_vec(), GRANDCHILD);
+        assert_eq!(entries(&Origin::decode(GRANDCHILD).expect("an origin")), [(2, 2), (1, 1)]);
+    }
+
+    #[test]
+    fn terms_stay_with_their_splits_in_a_long_chain_and_after_an_earlier_release() {
+        let mut origin = (1..=40).fold(Origin::default(), child_of);
+        assert_eq!(entries(&origin), Vec::from_iter((24..=40).rev().map(|id| (id, id))));
+        assert_eq!(origin.terms.len(), 1 + MAX_LINEAGE);
+        origin.terms.clear();
+        assert_eq!(entries(&child_of(origin, 41)), [(41, 41)]);
     }
 }

@@ -188,7 +188,7 @@ impl Journal {
             if origin.is_renamed || !is_gone(group) {
                 return true;
             }
-            (origin.creation, origin.lineage) = (None, None);
+            *origin = Origin { split: origin.split, ..Origin::default() };
             let is_deleted = self
                 .deleted
                 .range((group, cluster, 0)..=(group, cluster, u64::MAX))
@@ -388,6 +388,7 @@ mod tests {
             creation,
             is_renamed: true,
             lineage: Some(Lineage { root: parent, depth: 1, splits: Vec::new() }),
+            terms: Vec::new(),
         };
         assert_eq!((journal.origin(2, child), journal.children(1)), (Some(&origin), vec![2]));
         assert!(journal.has_booted(child) && !journal.has_booted(parent));

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use oarlock_wire::Payload;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{Progress, ProgressState, ReadState, StateRole};
+use raft::{INVALID_ID, Progress, ProgressState, ReadState, StateRole};
 
 use super::Core;
 use crate::Config;
@@ -102,6 +102,18 @@ impl Core {
         // Data from before the start cannot contain an entry of this term. Beyond the log, raft-rs reports term 0.
         if is_ahead && raft.raft_log.term(index).is_ok_and(|term| (1..raft.term).contains(&term)) {
             raft.raft_log.commit_to(index);
+        }
+    }
+
+    /// Learns from outside the cluster that the entry at `index`, of `term`, is committed. Only a member without a
+    /// leader needs that. It ends its campaign, because the entries may change the voters.
+    #[doc(hidden)]
+    pub fn handle_committed(&mut self, index: u64, term: u64) {
+        let is_leaderless = self.is_driven() && self.raw.raft.leader_id == INVALID_ID;
+        // Beyond the log, raft-rs reports term 0.
+        if is_leaderless && term > 0 && self.raw.raft.raft_log.maybe_commit(index, term) {
+            let raft = &mut self.raw.raft;
+            raft.become_follower(raft.term, INVALID_ID);
         }
     }
 

@@ -302,6 +302,7 @@ impl<M: Machines> Claim<M> {
                 self.start(group, Ok(booted)).map(drop)
             }
             None => {
+                self.groups.tell_leavers_of_splits(&cluster, &origin);
                 self.groups.defer(self.id, from, member);
                 Ok(())
             }

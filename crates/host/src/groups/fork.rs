@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use oarlock_grouplog::GroupStore;
 use oarlock_host_core::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
-use oarlock_host_core::origin::{Origin, Split};
+use oarlock_host_core::origin::{Origin, Split, SplitTerm};
 use oarlock_raftnode::bootstrap::found_from_state;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
@@ -83,12 +83,24 @@ impl<M: Machines> Groups<M> {
         self.engine.scheduler.mode.with_ids(random_id) | HANDED_OUT
     }
 
+    /// The term of a split that its parent is applying. It comes from the log, because a program can pass any term to
+    /// [`Group::fork`].
+    fn term_of(&self, split: Split) -> Option<SplitTerm> {
+        let (node, log) = match &self.table.read().get(&split.parent)?.state {
+            State::Started { node, log, .. } => (node.clone(), Arc::clone(log)),
+            State::Down(_) | State::Removing(_) => return None,
+        };
+        let history = node.cluster().history().map_or(0, |history| history.id);
+        Some(SplitTerm { term: log.term(split.index).ok()?, history })
+    }
+
     /// The id and the origin of the child with this cluster id.
     fn name_child(&self, split: Split, named: u64, cluster: u64) -> (u64, Origin) {
+        let term = self.term_of(split);
         let journal = self.engine.guard.record.journal();
         let renamed = Some(renamed_id(cluster)).filter(|id| journal.origin(*id, cluster).is_some());
-        let creation =
-            journal.origin(split.parent, split.cluster).and_then(|origin| origin.creation.clone());
+        let parent = journal.origin(split.parent, split.cluster);
+        let creation = parent.and_then(|origin| origin.creation.clone());
         // With one or two founders, the split's commit needed all of them, so no founder remains to be invited.
         let creation = creation.filter(|creation| creation.founders.len() > 2);
         let origin = Origin {
@@ -96,6 +108,7 @@ impl<M: Machines> Groups<M> {
             creation,
             is_renamed: renamed.is_some(),
             lineage: Some(journal.lineage(split)),
+            terms: term.map(|term| term.with_ancestors(parent)).unwrap_or_default(),
         };
         (renamed.unwrap_or(named), origin)
     }

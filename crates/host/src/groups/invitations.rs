@@ -28,6 +28,11 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
     child.vitals().commit > Group::FORK_INDEX
 }
 
+/// Whether the child of an invitation has had a leader. Its members publish their births as soon as it has one.
+pub(super) fn has_had_leader(child: &Cluster) -> bool {
+    child.members().any(|member| child.birth(member.id).is_some())
+}
+
 impl<M: Machines> Groups<M> {
     pub(crate) fn create_everywhere(
         self: &Arc<Self>,
@@ -204,8 +209,7 @@ impl<M: Machines> Claim<M> {
             });
             return Ok(true);
         }
-        let has_won = cluster.members().any(|member| cluster.birth(member.id).is_some());
-        let Some(rival) = self.groups.try_claim(rival).filter(|_| has_won) else {
+        let Some(rival) = self.groups.try_claim(rival).filter(|_| has_had_leader(cluster)) else {
             return Ok(true);
         };
         rival.resume_fork()?;

@@ -4,6 +4,9 @@
 //! its children have committed an entry, which takes a majority with their data. So the parent keeps a majority for as
 //! long as it needs one, and a parent without a majority has no split left to complete.
 //!
+//! A member that was away may find that the others have left, so that no leader tells it which of its entries are
+//! committed. An invitation to a descendant then names a committed entry: the split.
+//!
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
 //! are not listed. A removed member that fails to start stays for as long as it fails.
 
@@ -11,9 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oarlock_host_core::members::host_of;
-use oarlock_raftnode::NodeHandle;
+use oarlock_host_core::origin::{Origin, SplitTerm};
+use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::Transport;
+use oarlock_raftnode::{LogReader, NodeHandle};
 
+use super::invitations::has_had_leader;
 use super::table::{Claim, Entry, Groups, State};
 use crate::journal::Kind;
 use crate::machines::Output;
@@ -47,12 +53,15 @@ pub(super) struct Leaver {
     /// The peers whose last answer was `Gone`, and those whose last answer was `NotNeeded`.
     gone: BTreeSet<u64>,
     unconcerned: BTreeSet<u64>,
+    /// The index and the term of the latest split that an invitation has named.
+    split: Option<(u64, u64)>,
 }
 
 /// A member that was started. Its node may have ended since.
 struct Started<R> {
     node: NodeHandle<R>,
     replica: Arc<Replica>,
+    log: Arc<dyn LogReader>,
     last_index: u64,
 }
 
@@ -124,7 +133,7 @@ impl<M: Machines> Groups<M> {
             }
             State::Down(_) | State::Removing(_) => return None,
         };
-        Some(Started { node, replica, last_index: log.last_index() })
+        Some(Started { node, replica, last_index: log.last_index(), log })
     }
 
     /// Whether a local child has yet to commit an entry. Until it has, its data may exist on this host alone.
@@ -134,15 +143,47 @@ impl<M: Machines> Groups<M> {
         nodes.any(|node| node.end().is_none() && node.vitals().commit <= Group::FORK_INDEX)
     }
 
+    /// Tells the leaving ancestors of an invited group that their splits are committed.
+    pub(super) fn tell_leavers_of_splits(&self, invited: &Cluster, origin: &Origin) {
+        if !has_had_leader(invited) {
+            return; // its data may be on one host alone, and another may need this member's vote to split
+        }
+        for (split, SplitTerm { term, history }) in origin.splits_with_terms() {
+            let is_parent = |own: &Started<_>| {
+                own.replica.endpoint.cluster_id() == split.cluster
+                    && [0, history].contains(&own.history())
+            };
+            let Some(own) = self.started_member(split.parent).filter(is_parent) else { continue };
+            match self.leavers.write().members.get_mut(&split.parent) {
+                Some(leaver) => leaver.split = leaver.split.max(Some((split.index, term))),
+                None => continue,
+            }
+            // The earlier entries of the split's term are committed with it.
+            own.replica.report_committed(split.index.min(own.last_index), term);
+        }
+    }
+
+    /// The index up to which a member has to apply its log before it leaves.
+    ///
+    /// If its log lacks a committed split, a majority has reached that split without this member, and none of the
+    /// member's later entries is committed. It then waits only for the commits that it knows.
+    fn index_to_apply(&self, own: &Started<Output<M>>) -> u64 {
+        let id = own.replica.group.id;
+        let split = self.leavers.read().members.get(&id).and_then(|leaver| leaver.split);
+        let is_superseded = split.is_some_and(|(index, term)| {
+            own.log.term(index.min(own.last_index)).is_ok_and(|logged| logged != term)
+        });
+        if is_superseded { own.node.vitals().commit.min(own.last_index) } else { own.last_index }
+    }
+
     fn may_leave(&self, id: u64) -> bool {
         let Some(leaver) = self.leavers.read().members.get(&id).cloned() else { return false };
         // A member that is down or paused may have a split to apply. A member that has ended is judged by its applied
         // index.
-        let Some(Started { node, last_index, .. }) =
-            self.started_member(id).filter(|_| !self.is_paused(id))
-        else {
+        let Some(own) = self.started_member(id).filter(|_| !self.is_paused(id)) else {
             return false;
         };
+        let (to_apply, node) = (self.index_to_apply(&own), &own.node);
         let (vitals, cluster) = (node.vitals(), node.cluster());
         let is_gone = |member: u64| {
             member != node.id()
@@ -150,13 +191,10 @@ impl<M: Machines> Groups<M> {
         };
         let voters_left = cluster.voters().filter(|voter| !is_gone(voter.id)).count();
         if leaver.visits > 0 && 2 * voters_left <= cluster.voters().count() {
-            return vitals.applied >= vitals.commit.min(last_index);
+            return vitals.applied >= vitals.commit.min(own.last_index);
         }
-        let awaited = if leaver.visits < BUSY_VISITS {
-            last_index
-        } else {
-            last_index.min(leaver.last_index)
-        };
+        let awaited =
+            if leaver.visits < BUSY_VISITS { to_apply } else { to_apply.min(leaver.last_index) };
         let is_unconcerned =
             |member| member == node.id() || is_gone(member) || leaver.unconcerned.contains(&member);
         let is_released = leaver.quiet_visits >= QUIET_VISITS
@@ -192,11 +230,13 @@ impl<M: Machines> Groups<M> {
     fn ask_peers(self: &Arc<Self>, group: u64) {
         let own = self.started_member(group);
         let vitals = own.as_ref().map(|own| own.node.vitals()).unwrap_or_default();
+        let to_apply = own.as_ref().map_or(0, |own| self.index_to_apply(own));
         let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
-            // After a restart, the member knows its peers only once it has applied its log.
-            let knows_peers = vitals.applied >= vitals.commit.min(leaver.last_index);
+            // Silence counts only once the member has applied its log. Before that, it may not know its peers, and the
+            // peer whose return lets it apply the log has yet to be asked.
+            let has_applied = vitals.applied >= to_apply.min(leaver.last_index);
             leaver.quiet_visits =
-                if knows_peers { leaver.quiet_visits.saturating_add(1) } else { 0 };
+                if has_applied { leaver.quiet_visits.saturating_add(1) } else { 0 };
             leaver.visits = leaver.visits.saturating_add(1);
             leaver.visits
         });
@@ -245,7 +285,7 @@ impl<M: Machines> Groups<M> {
             && own.as_ref().is_some_and(|own| ![0, note.history].contains(&own.history()));
         let leaves_too = note.subject == Subject::LeavingDeleted || is_leaving;
         let needs = |own: Started<_>| {
-            leaves_too && own.node.vitals().applied < own.last_index
+            leaves_too && own.node.vitals().applied < self.index_to_apply(&own)
                 || self.has_uncommitted_child(note.group)
         };
         let subject = match (is_leaving || self.can_apply(note.group)) && own.is_none_or(needs) {

@@ -243,6 +243,12 @@ impl Replica {
         self.wake(Work::Pass);
     }
 
+    pub(crate) fn report_committed(&self, index: u64, term: u64) {
+        if let Some(node) = self.node.get() {
+            node.report_committed(index, term);
+        }
+    }
+
     fn liveness(self: &Arc<Self>, standing: &Standing<'_>) -> Liveness {
         let mut liveness = self.endpoint.support(standing);
         liveness.must_campaign =

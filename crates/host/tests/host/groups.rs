@@ -330,7 +330,15 @@ fn one_call_deletes_a_parent_also_on_a_host_that_was_away_while_the_caller_is_lo
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
-    drop(hosts.pop());
+    // Under load, host 3 usually stops with entries that it does not know to be committed (H13).
+    let (away, parent) = (hosts.pop(), hosts[0].group(1).expect("it runs"));
+    let stopping = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(50));
+        drop(away);
+    });
+    while !stopping.is_finished() {
+        let _ = parent.propose(vec![0; 8]).wait();
+    }
     wait_until("it splits", || {
         let _ = leader(&hosts, 1).propose(split(2)).wait();
         hosts[0].group(1).expect("it runs").read_index().wait().is_ok() && hosts[0].group(2).is_ok()

@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 /// The label of the first history of each group.
 pub(crate) const ORIGINAL: u64 = 0;
 
-/// A command with this number forks the group with this id.
+/// A command with one of these two numbers forks the group with that id.
 pub(crate) const CHILD: u64 = u64::MAX;
+pub(crate) const SECOND_CHILD: u64 = u64::MAX - 1;
 
 /// A group, and the label of one of its histories.
 pub(crate) type Labelled = (u64, u64);
@@ -43,12 +44,14 @@ pub(crate) struct Tallies {
     label: u64,
     /// By group. The labels outlive restarts.
     states: Arc<Mutex<BTreeMap<u64, Tally>>>,
+    /// The groups that have applied a split in this directory.
+    parents: Arc<Mutex<BTreeSet<u64>>>,
     ledger: Arc<Mutex<Ledger>>,
 }
 
 impl Tallies {
     pub(crate) fn new(label: u64, ledger: &Arc<Mutex<Ledger>>) -> Self {
-        Self { label, states: Arc::default(), ledger: Arc::clone(ledger) }
+        Self { label, states: Arc::default(), parents: Arc::default(), ledger: Arc::clone(ledger) }
     }
 
     pub(crate) fn state(&self, group: u64) -> Option<Tally> {
@@ -82,6 +85,12 @@ impl Machines for Tallies {
         Ok(Machine(self.clone(), group))
     }
 
+    /// The second child overlaps every other group that has yet to split.
+    fn accept(&self, group: Group, _: &[u8]) -> bool {
+        let overlaps = |id: &u64| *id != SECOND_CHILD && !self.parents.lock().contains(id);
+        group.id != SECOND_CHILD || !self.states.lock().keys().any(overlaps)
+    }
+
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
         // A later history may be below level 5, and then believes any removal.
         let is_original =
@@ -111,12 +120,13 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
         let (Self(tallies, group), [label, command]) = (self, decode(&mut &entry.data[..])?);
-        if command == CHILD {
+        if matches!(command, CHILD | SECOND_CHILD) {
             let make = |child| {
                 tallies.set(&child, Tally { label, len: 0 });
                 tallies.open(child)
             };
-            return Ok(group.fork(entry, CHILD, make)?.into());
+            tallies.parents.lock().insert(group.id);
+            return Ok(group.fork(entry, command, make)?.into());
         }
         let len = tallies.state(group.id).ok_or("it has no state")?.len;
         tallies.set(group, Tally { label, len: len + 1 });

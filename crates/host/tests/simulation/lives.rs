@@ -11,9 +11,9 @@ use crate::Seen;
 use crate::fleet::{Fleet, PATIENCE, STEP};
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
-const PARENT: u64 = 1;
+pub(crate) const PARENT: u64 = 1;
 
-fn founded(hosts: &[u32], seed: u64) -> Fleet {
+pub(crate) fn founded(hosts: &[u32], seed: u64) -> Fleet {
     let mut fleet = Fleet::new(hosts.len() as u32, seed);
     fleet.start(hosts);
     fleet.found(PARENT, hosts);
@@ -23,7 +23,7 @@ fn founded(hosts: &[u32], seed: u64) -> Fleet {
 }
 
 #[track_caller]
-fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
+pub(crate) fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
     for _ in 0..PATIENCE / 20 {
         let written = fleet.node(host, group).map(|it| it.propose(encode(ORIGINAL, 7)));
         for _ in 0..20 {
@@ -39,7 +39,7 @@ fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
 }
 
 /// Holds the state machines of the followers of a parent that will be deleted. Returns the leader's host and theirs.
-fn hold_followers(fleet: &mut Fleet, hosts: &[u32]) -> (u32, Vec<u32>) {
+pub(crate) fn hold_followers(fleet: &mut Fleet, hosts: &[u32]) -> (u32, Vec<u32>) {
     fleet.ledger.lock().deleted.insert(PARENT);
     let leader = fleet.leader(hosts, PARENT).expect("it is led");
     let first = host_of(leader.id());

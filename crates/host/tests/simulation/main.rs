@@ -2,6 +2,7 @@
 //!
 //! `OARLOCK_SEEDS` is a number of seeds, or a range such as `100..200`. `OARLOCK_LOG=1` shows what the hosts log.
 
+mod absences;
 mod admission;
 mod busy;
 mod checks;

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::disk::hosted::HostedWriter;
 use super::inbox::EventLoop;
+use super::inbox::input::Control;
 use super::node::HostedLoop;
 use super::runtime::Work;
 use super::state::NodeState;
@@ -79,6 +80,13 @@ impl Hosted {
     /// does. For a change of the members it also runs a pass.
     pub fn apply(&self) {
         self.0.run(&self.0.apply, |turn| turn());
+    }
+
+    /// Tells the node that the entry at `index`, of `term`, is committed in its history. The node commits it if it has
+    /// that entry and no leader.
+    #[doc(hidden)]
+    pub fn report_committed(&self, index: u64, term: u64) {
+        self.0.shared.inbox.control(Control::Committed { index, term });
     }
 
     /// Whether the last pass has left the node without ticks: see

@@ -55,6 +55,8 @@ pub(crate) enum Control {
     SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
     /// The hello of `peer`, which is in `term`, was admitted.
     Hello { peer: u64, term: u64, hello: Box<HelloExtension>, summary: Option<Box<LogSummary>> },
+    /// The host has learned that this entry is committed (H13).
+    Committed { index: u64, term: u64 },
     /// The cluster has applied proposals of a run that this data directory does not know.
     LowIncarnation { needed: u64 },
     /// The fingerprint of this node's state at the entry `index` was computed (O30).

@@ -106,6 +106,7 @@ impl Node {
             Control::Hello { peer, term, hello, summary } => {
                 self.core.handle_hello(peer, term, &hello, summary.map(|summary| *summary));
             }
+            Control::Committed { index, term } => self.core.handle_committed(index, term),
             Control::LowIncarnation { needed } => {
                 if self.core.is_driven() {
                     self.submit(WriteJob::Incarnation(needed))?; // so that no proposal id is used twice (O22)
