@@ -186,9 +186,9 @@ impl<M: Machines> Host<M> {
     ///
     /// The node first applies the entries in its log, and keeps running until the child of any split exists on a
     /// majority. That usually takes up to two seconds. If its last entries are not committed, it waits until its group
-    /// has a majority again, or until most voters are gone or on hosts that were [removed](Self::remove_host). Until
-    /// the node stops, handles that you have kept still work, and **their proposals can be acknowledged**: drop them
-    /// before this call.
+    /// has a majority again, or until most voters are gone or on hosts that were [removed](Self::remove_host). It
+    /// skips those entries if it learns that the group has split without it. Until the node stops, handles that you
+    /// have kept still work, and **their proposals can be acknowledged**: drop them before this call.
     ///
     /// If the member fails meanwhile and still has entries to apply, it keeps its data. [`restart`](Self::restart) it,
     /// or call this again to discard its data. A member that is paused waits for [`rename_child`](Self::rename_child).

@@ -97,7 +97,7 @@ impl Core {
     /// commit index, and no snapshot can be taken until that has caught up.
     pub fn commit_state_applied(&mut self, index: u64) {
         let raft = &mut self.raw.raft;
-        // Only a leader's log is certain to have the committed entries, if it was restored apart from the data (O37).
+        // A log may be restored apart from the data, so only a leader's is certain to have the committed entries (O37).
         let is_ahead = raft.state == StateRole::Leader && index > raft.raft_log.committed;
         // Data from before the start cannot contain an entry of this term. Beyond the log, raft-rs reports term 0.
         if is_ahead && raft.raft_log.term(index).is_ok_and(|term| (1..raft.term).contains(&term)) {

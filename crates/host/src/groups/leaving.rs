@@ -5,7 +5,7 @@
 //! long as it needs one, and a parent without a majority has no split left to complete.
 //!
 //! A member that was away may find that the others have left, so that no leader tells it which of its entries are
-//! committed. An invitation to a descendant then names a committed entry: the split.
+//! committed. If its host defers a descendant for it, the invitation names a committed entry: the split.
 //!
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
 //! are not listed. A removed member that fails to start stays for as long as it fails.
@@ -165,8 +165,9 @@ impl<M: Machines> Groups<M> {
 
     /// The index up to which a member has to apply its log before it leaves.
     ///
-    /// If its log lacks a committed split, a majority has reached that split without this member, and none of the
-    /// member's later entries is committed. It then waits only for the commits that it knows.
+    /// If its log lacks a committed split, a majority has reached that split without this member. None of the
+    /// member's entries from that index on is committed, and the majority has passed the earlier commits. So the member
+    /// waits only for the commits that it knows.
     fn index_to_apply(&self, own: &Started<Output<M>>) -> u64 {
         let id = own.replica.group.id;
         let split = self.leavers.read().members.get(&id).and_then(|leaver| leaver.split);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
-use oarlock_host::{Error, HostBuilder, host_of};
+use oarlock_host::{Error, Group, HostBuilder, host_of};
 
 use crate::support::{
     PATIENCE, Quirk, Sites, add_voter, append, config, leader, log_options, split, wait_for,
@@ -342,6 +342,9 @@ fn one_call_deletes_a_parent_also_on_a_host_that_was_away_while_the_caller_is_lo
     wait_until("it splits", || {
         let _ = leader(&hosts, 1).propose(split(2)).wait();
         hosts[0].group(1).expect("it runs").read_index().wait().is_ok() && hosts[0].group(2).is_ok()
+    });
+    wait_until("the child has its leader's first entry, and two births", || {
+        hosts[1].group(2).is_ok_and(|child| child.vitals().applied >= Group::FORK_INDEX + 3)
     });
     hosts[0].remove_everywhere(1, PATIENCE).wait().expect("two hosts run");
     assert!(hosts.iter().all(|host| host.group(1).is_err()));
