@@ -13,10 +13,10 @@ pub fn unpack(from: &Path, to: &Path) -> Outcome {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let path = entry?.path();
-        let to = to.join(path.file_stem().expect("a name"));
         if path.is_dir() {
-            unpack(&path, &to)?;
+            unpack(&path, &to.join(path.file_name().expect("a name")))?;
         } else if !path.ends_with(".gitkeep") {
+            let to = to.join(path.file_stem().expect("a name"));
             io::copy(&mut GzDecoder::new(fs::File::open(&path)?), &mut fs::File::create(to)?)?;
         }
     }

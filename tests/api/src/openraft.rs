@@ -1,9 +1,13 @@
 //! The released items of `oarlock-openraft`. The generator cannot tell the two versions of openraft apart.
 
-use oarlock_openraft::Error;
-use oarlock_wal::{Options, Stats};
+use oarlock_openraft::{Encoding, Error, Json, MessagePack, Options as StoreOptions, SnapshotBytes};
+use oarlock_wal::{Options, Stats, Vfs};
+use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::Debug;
+use std::io::{self, Cursor};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::{any, is};
 
@@ -16,13 +20,51 @@ hold! {
     fn f() { Error::Hole { index: 1_u64, next: 1_u64 }; }
     fn f() { Error::SnapshotNotInstalled { index: 1_u64 }; }
     fn f() { Error::Thread(any::<std::io::Error>()); }
+    fn f() { Error::LogMissing { dir: any::<PathBuf>() }; }
+    fn f() { Error::LogStale { dir: any::<PathBuf>(), index: 1_u64 }; }
+    fn f() { Error::LogExists { dir: any::<PathBuf>() }; }
+    fn f() { Error::ImportUnfinished { dir: any::<PathBuf>() }; }
+    fn f() { Error::SourceBehind { index: 1_u64 }; }
+    fn f() { Error::Committed { index: 1_u64 }; }
+    fn f() { Error::Compacted { first: 1_u64 }; }
+    fn f() { Error::WrongEncoding { stored: any::<String>(), given: any::<&'static str>() }; }
+    fn f() { Error::Encoding { name: any::<&'static str>(), reason: any::<String>() }; }
+    fn f() { Error::Source(any::<String>()); }
+    fn f() { Error::StateMachine(any::<Box<dyn std::error::Error + Send + Sync>>()); }
+    fn f() { Error::Snapshot { dir: any::<PathBuf>(), source: any::<io::Error>() }; }
+
+    fn f() { is::<StoreOptions<MessagePack>>(StoreOptions::new()); }
+    fn f() where StoreOptions: Clone + Debug + Default + Send + Sync + Unpin {}
+    fn f<E: Encoding>(options: StoreOptions<E>) { is::<StoreOptions<E>>(options.log(any::<Options>())); }
+    fn f<E: Encoding, O: Encoding>(options: StoreOptions<E>) { is::<StoreOptions<O>>(options.encoding::<O>()); }
+    fn f<E: Encoding>(options: StoreOptions<E>) { is::<StoreOptions<E>>(options.simulated(any::<Arc<dyn Vfs>>())); }
+
+    fn f() { is::<(Json, MessagePack)>((Json, MessagePack)); }
+    fn f() where (Json, MessagePack): Copy + Debug + Default + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
+    fn f() where Json: Encoding<Error = serde_json::Error>, MessagePack: Encoding<Error = io::Error> {}
+    fn f<E: Encoding, T: Serialize>(value: &T) { is::<Option<Vec<u8>>>(E::encode_compact::<T>(value)); }
+    fn f<E: Encoding>(error: E::Error) -> Box<dyn std::error::Error + Send + Sync> { Box::new(error) }
+    fn f() {
+        struct Own;
+        impl Encoding for Own {
+            const NAME: &'static str = "";
+            type Error = io::Error;
+            fn encode<T: Serialize>(_: &T) -> Result<Vec<u8>, io::Error> { any() }
+            fn decode<T: DeserializeOwned>(_: &[u8]) -> Result<T, io::Error> { any() }
+        }
+        impl SnapshotBytes for Own {
+            fn into_bytes(self) -> io::Result<Vec<u8>> { any() }
+            fn from_bytes(_: Vec<u8>) -> io::Result<Self> { any() }
+        }
+    }
+    fn f() where Vec<u8>: SnapshotBytes, Cursor<Vec<u8>>: SnapshotBytes {}
 }
 
 #[cfg(feature = "openraft-v0_10")]
 mod v0_10 {
     use super::*;
-    use oarlock_openraft::v0_10::LogStore;
-    use openraft::storage::RaftLogStorage;
+    use oarlock_openraft::v0_10::{DiskSnapshotBuilder, DiskSnapshots, LogStore};
+    use openraft::storage::{RaftLogStorage, RaftStateMachine};
     use openraft::{RaftLogReader, RaftTypeConfig};
 
     hold! {
@@ -36,13 +78,33 @@ mod v0_10 {
         fn f<C: RaftTypeConfig>(log: LogStore<C>) -> impl RaftLogStorage<C, LogReader = LogStore<C>> { log }
         fn f<C: RaftTypeConfig>(log: LogStore<C>) -> impl RaftLogReader<C> + Clone + Debug + Send + Sync + Unpin { log }
         fn f() where std::io::Error: From<Error> {}
+        fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf> + Send, machine: M)
+            -> impl Future<Output = Result<(LogStore<C>, M), Error>> + Send
+        { LogStore::<C>::create::<E, M>(any::<&'static StoreOptions<E>>(), dir, machine) }
+        fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf> + Send, machine: M)
+            -> impl Future<Output = Result<(LogStore<C>, M), Error>> + Send
+        { LogStore::<C>::open_existing::<E, M>(any::<&'static StoreOptions<E>>(), dir, machine) }
+        async fn f<C: RaftTypeConfig, E: Encoding>(
+            dir: impl Into<PathBuf>, source: &mut impl RaftLogStorage<C>, machine: &mut impl RaftStateMachine<C>,
+        ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
+        fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
+        fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
+            -> impl Debug + Send + Sync + Unpin
+        { it }
+        async fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf>, machine: M)
+            -> Result<DiskSnapshots<M>, Error> where M::SnapshotData: SnapshotBytes
+        { DiskSnapshots::<M>::open::<C, E>(any::<&StoreOptions<E>>(), dir, machine).await }
+        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(machine: DiskSnapshots<M>)
+            -> impl RaftStateMachine<C, SnapshotBuilder = DiskSnapshotBuilder<M::SnapshotBuilder>>
+            where M::SnapshotData: SnapshotBytes
+        { machine }
     }
 }
 
 #[cfg(feature = "openraft-v0_9")]
 mod v0_9 {
     use super::*;
-    use oarlock_openraft::v0_9::{LogStore, Watched};
+    use oarlock_openraft::v0_9::{DiskSnapshotBuilder, DiskSnapshots, LogStore, Watched};
     use openraft_0_9::storage::{RaftLogStorage, RaftStateMachine};
     use openraft_0_9::{AnyError, RaftLogReader, RaftTypeConfig};
 
@@ -62,5 +124,25 @@ mod v0_9 {
         { machine }
         fn f<M: Debug + Send + Sync + Unpin>(machine: Watched<M>) -> impl Debug + Send + Sync + Unpin { machine }
         fn f() where AnyError: From<Error> {}
+        fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf> + Send, machine: M)
+            -> impl Future<Output = Result<(LogStore<C>, Watched<M>), Error>> + Send
+        { LogStore::<C>::create::<E, M>(any::<&'static StoreOptions<E>>(), dir, machine) }
+        fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf> + Send, machine: M)
+            -> impl Future<Output = Result<(LogStore<C>, Watched<M>), Error>> + Send
+        { LogStore::<C>::open_existing::<E, M>(any::<&'static StoreOptions<E>>(), dir, machine) }
+        async fn f<C: RaftTypeConfig, E: Encoding>(
+            dir: impl Into<PathBuf>, source: &mut impl RaftLogStorage<C>, machine: &mut impl RaftStateMachine<C>,
+        ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
+        fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
+        fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
+            -> impl Debug + Send + Sync + Unpin
+        { it }
+        async fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf>, machine: M)
+            -> Result<DiskSnapshots<M>, Error> where C::SnapshotData: SnapshotBytes
+        { DiskSnapshots::<M>::open::<C, E>(any::<&StoreOptions<E>>(), dir, machine).await }
+        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(machine: DiskSnapshots<M>)
+            -> impl RaftStateMachine<C, SnapshotBuilder = DiskSnapshotBuilder<M::SnapshotBuilder>>
+            where C::SnapshotData: SnapshotBytes
+        { machine }
     }
 }

@@ -80,6 +80,7 @@ fn host_shards_reads_the_data_of_its_release() {
     check(binary, ports.clone(), "host-6f79430");
     check(binary, ports.clone(), "host-4c74778");
     check(binary, ports.clone(), "host-4d61b38");
+    check(binary, ports.clone(), "host-6b65bdc");
     if is_long() {
         run(binary, ports);
         run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
@@ -118,6 +119,12 @@ fn storage_adapters_read_the_data_of_their_release() {
     check(env!("CARGO_BIN_EXE_storage-adapters"), [], "storage-4d61b38");
 }
 
+/// Imports into each adapter, some of them unfinished, and openraft's log in MessagePack with its snapshots.
+#[test]
+fn storage_imports_read_the_data_of_their_release() {
+    check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-6b65bdc");
+}
+
 /// Three members and two backups, with commands and snapshots of two versions of the service.
 #[test]
 fn service_inventory_reads_the_data_of_its_release() {
@@ -125,6 +132,7 @@ fn service_inventory_reads_the_data_of_its_release() {
     check(binary, ports.clone(), "service-6f79430");
     check(binary, ports.clone(), "service-4c74778");
     check(binary, ports.clone(), "service-4d61b38");
+    check(binary, ports.clone(), "service-6b65bdc");
     if is_long() {
         run(binary, ports);
     }

@@ -47,14 +47,8 @@ const CRATES: &[(&str, &[Features])] = &[
 const ALL_OF_TRANSPORT: Features = &["testing", "tls", "certificates"];
 
 /// The crates and modules that promise no stable API. Their items are held only where another path leads to them.
-const UNSTABLE: &[&str] = &[
-    "oarlock_admission",
-    "oarlock_core::driver",
-    "oarlock_etcd_api",
-    "oarlock_etcd_config",
-    "oarlock_grpc",
-    "oarlock_host_core",
-];
+const UNSTABLE: &[&str] =
+    &["oarlock_core::driver", "oarlock_etcd_api", "oarlock_etcd_config", "oarlock_grpc"];
 
 /// Whether `code` names anything [`UNSTABLE`].
 fn is_unstable(code: &str) -> bool {

@@ -145,6 +145,11 @@ fn data_of_the_fifth_release_keeps_its_history_and_leases() {
     keeps_history_and_leases("4d61b38");
 }
 
+#[test]
+fn data_of_the_sixth_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("6b65bdc");
+}
+
 /// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
 #[test]
 fn a_transaction_that_ended_the_second_release_keeps_its_effect() {
