@@ -1,10 +1,11 @@
-//! `docs/internals/contracts` states the contracts, and `tests/contracts.toml` names the tests, scenarios, planted bugs
-//! and failpoints of each. This check keeps both true: they have the same numbers, every name exists, no contract lacks
-//! the evidence that its kind needs, and every failpoint is listed.
+//! `docs/internals/contracts` states the contracts, `tests/contracts.toml` names the tests, scenarios and failpoints of
+//! each, and a planted bug names the contracts that it breaks. This check keeps them true: they have the same numbers,
+//! every name exists, no contract lacks the evidence that its kind needs, and every failpoint is listed.
 
 use super::Report;
 use super::tidy::read;
-use crate::{planted, sh};
+use crate::planted::{self, Bug};
+use crate::sh;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,7 +27,6 @@ struct Evidence {
     tests: Vec<String>,
     scenarios: Vec<String>,
     no_scenario: String,
-    mutations: Vec<String>,
     failpoints_before: Vec<String>,
     failpoints_after: Vec<String>,
 }
@@ -44,7 +44,7 @@ pub(super) fn contracts(root: &Path) -> Report {
     let list = read(root, Path::new(LIST)).and_then(|text| parse(&text));
     let Some(contracts) = report.check(list) else { return report };
     let Some(files) = report.check(sh::tracked(root)) else { return report };
-    let bugs = report.check(planted::names(root)).unwrap_or_default();
+    let bugs = report.check(planted::read(root)).unwrap_or_default();
     let mut defined = Defined::default();
     let mut pages = Vec::new();
     for file in &files {
@@ -133,20 +133,26 @@ fn reference_faults(contracts: &Contracts, defined: &Defined) -> Vec<String> {
     faults
 }
 
-/// Named bugs that are not planted, contracts that no bug breaks, and bugs that break no contract and were not shipped.
-fn planted_bug_faults(contracts: &Contracts, bugs: &BTreeMap<String, bool>) -> Vec<String> {
+/// Bugs that name no contract and were not shipped, bugs that name an unknown one, and contracts that no bug breaks.
+fn planted_bug_faults(contracts: &Contracts, bugs: &[Bug]) -> Vec<String> {
     let mut faults = Vec::new();
-    for (name, is_shipped) in bugs {
-        if !is_shipped && !contracts.values().any(|it| it.mutations.contains(name)) {
-            faults.push(format!("{LIST}: no contract names the bug `{name}`: list or delete it"));
+    let mut broken = BTreeSet::new();
+    for bug in bugs {
+        let (name, named) = (&bug.name, bug.contracts());
+        if named.is_empty() && bug.shipped.is_none() {
+            faults
+                .push(format!("{BUGS}: begin the `why` of `{name}` with a contract, as in `O3: `"));
+        }
+        for contract in named {
+            if !contracts.contains_key(contract) {
+                faults.push(format!("{BUGS}: `{name}` names {contract}, which {LIST} lacks"));
+            }
+            broken.insert(contract);
         }
     }
-    for (contract, evidence) in contracts {
-        for name in evidence.mutations.iter().filter(|name| !bugs.contains_key(*name)) {
-            faults.push(format!("{LIST}: {contract}: no list in {BUGS} has `{name}`"));
-        }
-        if needs_planted_bug(contract) && evidence.mutations.is_empty() {
-            faults.push(format!("{LIST}: {contract} names no bug that breaks it"));
+    for contract in contracts.keys() {
+        if needs_planted_bug(contract) && !broken.contains(contract.as_str()) {
+            faults.push(format!("{BUGS}: no bug breaks {contract}"));
         }
     }
     faults
@@ -256,22 +262,30 @@ mod tests {
         assert!(parse("[O1]\ntest = ['kept']").is_err());
     }
 
+    fn bug(why: &str) -> Bug {
+        Bug { why: why.to_owned(), ..planted::sample("wal", "late") }
+    }
+
     #[test]
-    fn a_bug_that_nobody_planted_and_a_contract_without_one_are_seen() {
-        let contracts = list("[O1]\nmutations = ['late']\n[O2]\n[W1]");
+    fn a_bug_with_an_unknown_contract_and_a_contract_without_a_bug_are_seen() {
+        let contracts = list("[O1]\n[O2]\n[W1]");
+        assert_eq!(planted_bug_faults(&contracts, &[bug("O2, O1: both: at once")]), NONE);
         assert_eq!(
-            planted_bug_faults(&contracts, &[("late".into(), false)].into()),
-            ["tests/contracts.toml: O2 names no bug that breaks it"]
+            planted_bug_faults(&contracts, &[bug("O1, O3: unlike O2")]),
+            [
+                "tests/planted: `late` names O3, which tests/contracts.toml lacks",
+                "tests/planted: no bug breaks O2"
+            ]
         );
-        assert_eq!(planted_bug_faults(&contracts, &BTreeMap::new()).len(), 2);
     }
 
     #[test]
     fn a_bug_needs_a_contract_unless_others_shipped_it() {
-        let bugs = [("idle".into(), false), ("shipped".into(), true)].into();
+        let idle = bug("A reason: without a number.");
+        let shipped = Bug { shipped: Some(1), ..idle.clone() };
         assert_eq!(
-            planted_bug_faults(&list("[W1]"), &bugs),
-            ["tests/contracts.toml: no contract names the bug `idle`: list or delete it"]
+            planted_bug_faults(&list("[W1]"), &[idle, shipped]),
+            ["tests/planted: begin the `why` of `late` with a contract, as in `O3: `"]
         );
     }
 

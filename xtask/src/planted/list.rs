@@ -10,35 +10,43 @@ use std::time::Duration;
 const LISTS: &str = "tests/planted";
 
 /// A test that runs longer than this hangs.
-pub(super) const LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 
 /// The time in which a test must find a bug that other projects shipped, unless the list gives a shorter one.
 const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
 
 /// One bug, and the tests that must catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Bug {
+pub(crate) struct Bug {
     /// The directory of its list: the crate whose tests `build` means, unless that names a package.
-    pub(super) crate_name: String,
-    /// The file that lists it, below the root of the workspace.
-    pub(super) list: PathBuf,
-    pub(super) name: String,
-    /// The behaviour that the bug breaks.
-    pub(super) why: String,
-    pub(super) edits: Vec<Edit>,
+    pub(crate) crate_name: String,
+    pub(crate) name: String,
+    /// The numbers of the contracts that the bug breaks, a colon, and the rule.
+    pub(crate) why: String,
+    pub(crate) edits: Vec<Edit>,
     /// At least one test. For a bug that other projects shipped, the last test has the time limit.
-    pub(super) catches: Vec<Catch>,
+    pub(crate) catches: Vec<Catch>,
     /// Its number in the table of bugs that others shipped.
-    pub(super) shipped: Option<u32>,
+    pub(crate) shipped: Option<u32>,
 }
 
 impl Bug {
-    pub(super) fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.crate_name == name
     }
 
+    /// The numbers at the start of [`Self::why`], as in `O3, W6: `.
+    pub(crate) fn contracts(&self) -> Vec<&str> {
+        let is_number = |word: &&str| {
+            let digits = word.strip_prefix(|letter: char| letter.is_ascii_uppercase());
+            digits.is_some_and(|digits| digits.parse::<u32>().is_ok())
+        };
+        let (start, _) = self.why.split_once(": ").unwrap_or_default();
+        start.split(", ").take_while(is_number).collect()
+    }
+
     /// A bug that others shipped, with the one test that has to find it in time.
-    pub(super) fn as_shipped(&self) -> Option<Self> {
+    pub(crate) fn as_shipped(&self) -> Option<Self> {
         self.shipped?;
         let catches = self.catches.last().cloned().into_iter().collect();
         Some(Self { catches, ..self.clone() })
@@ -47,31 +55,31 @@ impl Bug {
 
 /// A test that must catch a bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Catch {
-    pub(super) target: Target,
-    pub(super) test: String,
+pub(crate) struct Catch {
+    pub(crate) target: Target,
+    pub(crate) test: String,
     /// A text that the test prints when this bug makes it fail.
-    pub(super) says: String,
+    pub(crate) says: String,
     /// The time that the test may take.
-    pub(super) within: Duration,
+    pub(crate) within: Duration,
 }
 
 /// The text that is replaced in one file, and what stands there instead while the bug is switched on.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Edit {
+pub(crate) struct Edit {
     /// Below the root of the workspace: `crates/<crate>/src/…`.
-    pub(super) file: PathBuf,
-    pub(super) find: String,
-    pub(super) replace: String,
+    pub(crate) file: PathBuf,
+    pub(crate) find: String,
+    pub(crate) replace: String,
 }
 
 /// A test binary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Target {
-    pub(super) package: String,
+pub(crate) struct Target {
+    pub(crate) package: String,
     /// The test target's name; `None` for the unit tests of the library.
-    pub(super) test: Option<String>,
+    pub(crate) test: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -111,7 +119,7 @@ struct Shipped {
 }
 
 /// Every list of the workspace at `root`, ordered by file.
-pub(super) fn read(root: &Path) -> Result<Vec<Bug>, String> {
+pub(crate) fn read(root: &Path) -> Result<Vec<Bug>, String> {
     let mut bugs = Vec::new();
     for directory in sorted(&root.join(LISTS))?.iter().filter(|path| path.is_dir()) {
         let crate_name = directory.file_name().unwrap_or_default().to_string_lossy();
@@ -120,8 +128,7 @@ pub(super) fn read(root: &Path) -> Result<Vec<Bug>, String> {
             let text = text.map_err(|error| format!("{}: {error}", file.display()))?;
             let found =
                 parse(&crate_name, &text).map_err(|why| format!("{}: {why}", file.display()))?;
-            let list = file.strip_prefix(root).unwrap_or(&file);
-            bugs.extend(found.into_iter().map(|bug| Bug { list: list.to_owned(), ..bug }));
+            bugs.extend(found);
         }
     }
     Ok(bugs)
@@ -172,16 +179,7 @@ impl Listed {
                 _ => return Err(format!("{name}: another test needs build, test and says")),
             }
         }
-        let list = Path::new(LISTS).join(crate_name);
-        Ok(Bug {
-            crate_name: crate_name.to_owned(),
-            list,
-            name,
-            why,
-            edits,
-            catches,
-            shipped: number,
-        })
+        Ok(Bug { crate_name: crate_name.to_owned(), name, why, edits, catches, shipped: number })
     }
 }
 
@@ -220,7 +218,7 @@ impl Target {
 }
 
 /// A fault for each name that several bugs share. Names must be unique, because the name switches a bug on.
-pub(super) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
+pub(crate) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
     let mut by_name: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for bug in bugs {
         by_name.entry(&bug.name).or_default().push(&bug.crate_name);
@@ -233,7 +231,7 @@ pub(super) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
 
 /// A bug for the tests of this module and its neighbours.
 #[cfg(test)]
-pub(super) fn sample(crate_name: &str, name: &str) -> Bug {
+pub(crate) fn sample(crate_name: &str, name: &str) -> Bug {
     let list = format!(
         "[[bug]]\nname = '{name}'\nwhy = 'W1'\nfile = 'crates/{crate_name}/src/a.rs'\nfind = 'x < 5'\n\
          replace = 'true'\nbuild = '--test log'\ntest = 'crash::keeps'\nsays = 'LOST'\n"

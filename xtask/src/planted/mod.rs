@@ -1,13 +1,11 @@
 //! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With
-//! `--changed [COMMIT]` only those whose files the latest commits changed, for at most ten minutes; with `--shipped`
-//! those that others shipped, which `docs/guarantees.md` lists, each within its time.
+//! `--shipped` only those that others shipped, which `docs/guarantees.md` lists, each within its time.
 //!
 //! A bug is an edit of a crate's source, listed below `tests/planted/<crate>`. All edits are made together in a copy of
 //! the workspace below `target/`, where each test binary is built once. The environment variable `OARLOCK_PLANTED`
 //! names the bug that is switched on while a test runs. Every test must pass without a bug. With its bug it must fail,
 //! and print the text that the list expects.
 
-mod changed;
 mod copy;
 mod edit;
 mod list;
@@ -16,21 +14,16 @@ mod trial;
 
 use crate::sh;
 use crate::steps::side_by_side;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use list::Bug;
-use trial::{Outcome, Trials};
+#[cfg(test)]
+pub(crate) use list::sample;
+pub(crate) use list::{Bug, read};
+use trial::Trials;
 
 /// Set while the copy is built, and names the bug that is switched on while a test runs.
 const SWITCH: &str = "OARLOCK_PLANTED";
-
-/// Asks for the bugs whose files have changed.
-const CHANGED: &str = "--changed";
-
-/// The time that `--changed` has, its build included.
-const CHANGED_LIMIT: Duration = Duration::from_secs(590);
 
 /// Asks for the bugs that others shipped alone.
 const SHIPPED: &str = "--shipped";
@@ -38,51 +31,32 @@ const SHIPPED: &str = "--shipped";
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let all = list::read(&root)?;
-    let (bugs, deadline) = match args {
-        [flag, since @ ..] if flag == CHANGED && since.len() <= 1 => {
-            let deadline = Instant::now() + CHANGED_LIMIT;
-            (changed::select(&root, &all, since.first().map(String::as_str))?, Some(deadline))
-        }
-        [flag] if flag == SHIPPED => (all.iter().filter_map(Bug::as_shipped).collect(), None),
-        args => (select(&all, args)?, None),
+    let bugs = match args {
+        [flag] if flag == SHIPPED => all.iter().filter_map(Bug::as_shipped).collect(),
+        args => select(&all, args)?,
     };
     println!("planted: {} of {} bugs are to be tried", bugs.len(), all.len());
-    if bugs.is_empty() {
-        return Ok(());
-    }
     // All edits are made, also those not selected, so that a run with another selection reuses the build.
     let files = edit::files(&root, &all.iter().collect::<Vec<_>>());
     let copy = sh::target_dir(&root).join("planted").join("workspace");
     copy::write(&root, &copy, &files.map_err(|faults| faults.join("\n"))?)?;
-    let trials = Trials::build(&root, &copy, &bugs, deadline)?;
+    let trials = Trials::build(&root, &copy, &bugs)?;
     let outcomes = side_by_side(&bugs, |bug| trials.try_bug(bug));
     conclude(&bugs, outcomes)
 }
 
-/// Prints which bugs there was no time for. An error if one escaped, or if there was time for none.
-fn conclude(bugs: &[Bug], outcomes: Vec<Outcome>) -> Result<(), String> {
-    let (mut faults, mut untried) = (Vec::new(), Vec::new());
+/// An error that names each bug which escaped.
+fn conclude(bugs: &[Bug], outcomes: Vec<Result<(), String>>) -> Result<(), String> {
+    let mut faults = Vec::new();
     for (bug, outcome) in bugs.iter().zip(outcomes) {
-        match outcome {
-            Outcome::Caught => {}
-            Outcome::OutOfTime => untried.push(bug.name.as_str()),
-            Outcome::Failed(why) => faults.push(format!("{} ({}): {why}", bug.name, bug.why)),
+        if let Err(why) = outcome {
+            faults.push(format!("{} ({}): {why}", bug.name, bug.why));
         }
-    }
-    if !untried.is_empty() {
-        println!(
-            "no time for {} bugs; to try them: cargo xtask planted {}",
-            untried.len(),
-            untried.join(" ")
-        );
-    }
-    if untried.len() == bugs.len() {
-        faults.push("the time was over before a single bug was tried".to_owned());
     }
     if !faults.is_empty() {
         return Err(faults.join("\n\n"));
     }
-    println!("{} planted bugs, each caught by its test", bugs.len() - untried.len());
+    println!("{} planted bugs, each caught by its test", bugs.len());
     Ok(())
 }
 
@@ -95,11 +69,6 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     faults.extend(edit::files(root, &edited).err().unwrap_or_default());
     faults.extend(shipped::check(root, &bugs));
     Ok(faults)
-}
-
-/// The names of all bugs, each with whether other projects shipped it.
-pub(crate) fn names(root: &Path) -> Result<BTreeMap<String, bool>, String> {
-    Ok(list::read(root)?.into_iter().map(|bug| (bug.name, bug.shipped.is_some())).collect())
 }
 
 /// The bugs that `args` ask for by crate or by name; all of them if there are no `args`.
@@ -117,12 +86,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bug_that_escapes_fails_the_run_and_one_that_is_left_out_does_not() {
+    fn a_bug_that_escapes_fails_the_run() {
         let bugs = [list::sample("wal", "a"), list::sample("wal", "b")];
-        conclude(&bugs, vec![Outcome::Caught, Outcome::OutOfTime]).expect("the night tries it");
-        conclude(&bugs, vec![Outcome::Caught, Outcome::Failed("passed".into())])
-            .expect_err("escaped");
-        conclude(&bugs, vec![Outcome::OutOfTime, Outcome::OutOfTime]).expect_err("none was tried");
+        conclude(&bugs, vec![Ok(()), Ok(())]).expect("both were caught");
+        let escaped = conclude(&bugs, vec![Ok(()), Err("passed".into())]);
+        assert_eq!(escaped, Err("b (W1): passed".to_owned()));
     }
 
     #[test]

@@ -12,35 +12,17 @@ use std::time::{Duration, Instant};
 /// The number of seeds for a test that searches random runs for a bug. The first failure or the time limit ends it.
 const SEEDS: &str = "1000000";
 
-/// The time that is left for bugs at least, however long a slow machine has taken to build them.
-const MIN_TRIAL_TIME: Duration = Duration::from_secs(120);
-
-/// What became of a bug.
-#[derive(Clone)]
-pub(super) enum Outcome {
-    Caught,
-    /// It escaped, or its test fails without it.
-    Failed(String),
-    OutOfTime,
-}
-
 /// The built copy, in which bugs are tried.
 pub(super) struct Trials<'a> {
     copy: &'a Path,
     built: Vec<Program>,
     /// The result of each test without a bug. Many bugs share a test.
-    baselines: BTreeMap<(&'a Target, &'a str), OnceLock<Result<(), Outcome>>>,
-    deadline: Option<Instant>,
+    baselines: BTreeMap<(&'a Target, &'a str), OnceLock<Result<(), String>>>,
 }
 
 impl<'a> Trials<'a> {
-    /// Builds the test binaries that are to catch `bugs`. Tests run until `deadline`, or for [`MIN_TRIAL_TIME`].
-    pub(super) fn build(
-        root: &Path,
-        copy: &'a Path,
-        bugs: &'a [Bug],
-        deadline: Option<Instant>,
-    ) -> Result<Self, String> {
+    /// Builds the test binaries that are to catch `bugs`.
+    pub(super) fn build(root: &Path, copy: &'a Path, bugs: &'a [Bug]) -> Result<Self, String> {
         let catches = || bugs.iter().flat_map(|bug| &bug.catches);
         let mut cargo = sh::cargo(copy);
         cargo.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
@@ -55,13 +37,12 @@ impl<'a> Trials<'a> {
         let built = programs::build(&mut cargo)
             .map_err(|why| format!("cannot build the workspace with its bugs:\n{why}"))?;
         println!("planted: built in {:.0} s", begin.elapsed().as_secs_f64());
-        let deadline = deadline.map(|end| end.max(Instant::now() + MIN_TRIAL_TIME));
         let baselines = catches().map(|catch| ((&catch.target, &*catch.test), OnceLock::new()));
-        Ok(Self { copy, built, baselines: baselines.collect(), deadline })
+        Ok(Self { copy, built, baselines: baselines.collect() })
     }
 
     /// Each test of `bug` must pass without it. With it, it must fail in time, and for the reason that is listed.
-    pub(super) fn try_bug(&self, bug: &'a Bug) -> Outcome {
+    pub(super) fn try_bug(&self, bug: &'a Bug) -> Result<(), String> {
         let try_catch = |catch: &'a Catch| {
             let baseline = &self.baselines[&(&catch.target, &*catch.test)];
             baseline.get_or_init(|| self.passes_without_bugs(catch)).clone()?;
@@ -71,20 +52,17 @@ impl<'a> Trials<'a> {
             let (name, test, took) = (&bug.name, &catch.test, begin.elapsed().as_secs_f64());
             let caught = if verdict.is_ok() { "caught" } else { "NOT CAUGHT" };
             println!("planted: {name}: {caught} by {test} ({took:.1} s)");
-            verdict.map_err(|why| Outcome::Failed(format!("{why}:\n{}", ran.output)))
+            verdict.map_err(|why| format!("{why}:\n{}", ran.output))
         };
-        bug.catches.iter().try_for_each(try_catch).err().unwrap_or(Outcome::Caught)
+        bug.catches.iter().try_for_each(try_catch)
     }
 
-    fn passes_without_bugs(&self, catch: &Catch) -> Result<(), Outcome> {
+    fn passes_without_bugs(&self, catch: &Catch) -> Result<(), String> {
         let TestRun { passed, output, .. } = self.execute(catch, None, list::LIMIT)?;
         if passed && output.contains(". 1 passed; ") {
             return Ok(());
         }
-        Err(Outcome::Failed(format!(
-            "without any bug, {} did not run and pass:\n{output}",
-            catch.test
-        )))
+        Err(format!("without any bug, {} did not run and pass:\n{output}", catch.test))
     }
 
     /// Runs the test of `catch` for no longer than `within`, with `bug` switched on.
@@ -93,14 +71,8 @@ impl<'a> Trials<'a> {
         catch: &Catch,
         bug: Option<&Bug>,
         within: Duration,
-    ) -> Result<TestRun, Outcome> {
-        let left =
-            self.deadline.map_or(within, |end| end.saturating_duration_since(Instant::now()));
-        if left.is_zero() {
-            return Err(Outcome::OutOfTime);
-        }
-        let mut command =
-            self.program(&catch.target).map_err(Outcome::Failed)?.command(&self.built);
+    ) -> Result<TestRun, String> {
+        let mut command = self.program(&catch.target)?.command(&self.built);
         command.args(["--exact", "--nocapture", &catch.test]);
         command.env_remove(SWITCH).env("RUST_BACKTRACE", "0").env(steps::FULL, "1");
         command.env("OARLOCK_SKIPS", self.copy.with_file_name("skipped.txt"));
@@ -110,13 +82,9 @@ impl<'a> Trials<'a> {
                 command.env("OARLOCK_SEEDS", SEEDS);
             }
         }
-        match sh::run_within(within.min(left), &mut command).map_err(Outcome::Failed)? {
-            (None, _) if left < within => Err(Outcome::OutOfTime),
-            (status, output) => {
-                let passed = status.is_some_and(|status| status.success());
-                Ok(TestRun { passed, hung: status.is_none(), output })
-            }
-        }
+        let (status, output) = sh::run_within(within, &mut command)?;
+        let passed = status.is_some_and(|status| status.success());
+        Ok(TestRun { passed, hung: status.is_none(), output })
     }
 
     fn program(&self, target: &Target) -> Result<&Program, String> {
