@@ -11,15 +11,25 @@ use std::path::Path;
 /// The most lines of code in a crate: what one reader can still hold in mind.
 const MAX_CRATE_LINES: usize = 11_000;
 
-/// The same for the server, which only connects the other crates. Its subcommands count too.
-const MAX_SERVER_LINES: usize = 3500;
+/// The same for the core, whose released paths keep `bootstrap` in it.
+const MAX_CORE_LINES: usize = 12_000;
+
+/// The same for the server, which only connects the other crates.
+const MAX_SERVER_LINES: usize = 2500;
+
+/// The module of the server's subcommands. They are programs of their own, and do not count.
+const SUBCOMMANDS: &str = "crates/server/src/tools";
 
 /// Also notes the count of each crate.
 pub(super) fn size(root: &Path) -> Report {
     let mut report = tidy::long_files(root);
     for krate in source::crates(root, Support::Skip, &mut report) {
         let (name, lines) = (&krate.name, lines_of_code(&krate));
-        let limit = if name == "server" { MAX_SERVER_LINES } else { MAX_CRATE_LINES };
+        let limit = match name.as_str() {
+            "core" => MAX_CORE_LINES,
+            "server" => MAX_SERVER_LINES,
+            _ => MAX_CRATE_LINES,
+        };
         report.notes.push(format!("{name:<16}{lines:>6} lines of code"));
         if lines > limit {
             report.fault(format!(
@@ -30,10 +40,10 @@ pub(super) fn size(root: &Path) -> Report {
     report
 }
 
-/// Without comments, blank lines, tests, their support and generated code.
+/// Without comments, blank lines, tests, their support, generated code and the server's subcommands.
 fn lines_of_code(krate: &Crate) -> usize {
     let mut lines = BTreeSet::new();
-    for module in &krate.modules {
+    for module in krate.modules.iter().filter(|module| !module.file.starts_with(SUBCOMMANDS)) {
         let mut count = |line| _ = lines.insert((module.file.as_os_str(), line));
         for item in module.all_items() {
             let attributes = item.attributes.iter().filter(|attribute| attribute.doc().is_none());
@@ -76,8 +86,8 @@ mod tests {
     }
 
     #[test]
-    fn one_line_too_many_is_seen_and_the_server_may_have_fewer() {
-        for (name, limit) in [("wal", MAX_CRATE_LINES), ("server", MAX_SERVER_LINES)] {
+    fn one_line_too_many_is_seen_by_the_limit_of_its_crate() {
+        for (name, limit) in [("wal", 11_000), ("core", 12_000), ("server", 2500)] {
             let hundred = "use a;\n".repeat(99);
             let mut lib = "use a;\n".repeat(limit % 100);
             let mut planted = Fixture::empty("size-limit");
@@ -92,6 +102,18 @@ mod tests {
             assert_eq!(faults.len(), 1, "{faults:?}");
             assert!(faults[0].starts_with(&format!("crates/{name}: {} lines", limit + 1)));
         }
+    }
+
+    #[test]
+    fn only_the_servers_subcommands_are_left_out() {
+        let files = [("lib.rs", "mod tools;"), ("tools/mod.rs", "fn f() {}")];
+        let planted =
+            Fixture::empty("size-tools").with_crate("server", &files).with_crate("wal", &files);
+        let notes = size(planted.root()).notes;
+        assert_eq!(
+            notes,
+            ["server               1 lines of code", "wal                  2 lines of code"]
+        );
     }
 
     #[test]
