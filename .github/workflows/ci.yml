@@ -13,20 +13,16 @@ concurrency:
 
 env:
   CARGO_TERM_COLOR: always
-  CARGO_INCREMENTAL: 0
 
 jobs:
   check:
     name: lint and test
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     env:
       OARLOCK_REQUIRE: all # a test that cannot find its tool fails here; on a developer's machine it is counted
-      OARLOCK_SINCE: ${{ github.event.pull_request.base.sha || github.event.before }}
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0 # the commits after OARLOCK_SINCE choose the planted bugs
       - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: rustfmt, clippy
@@ -34,6 +30,21 @@ jobs:
       - uses: taiki-e/install-action@cargo-deny
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: .ci/run
+
+  matrix:
+    name: single features, prost, generators and example projects
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      OARLOCK_REQUIRE: all
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+        with:
+          components: clippy
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: cargo xtask prove matrix
 
   book:
     name: the manual builds as a book
@@ -58,17 +69,21 @@ jobs:
           fetch-depth: 0 # the last release is the baseline
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
-      - uses: taiki-e/install-action@cargo-semver-checks
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks@0.51.0 # it must read the JSON that this toolchain's rustdoc writes
       - run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler
       - run: cargo xtask semver
 
   packages:
     name: the crates work from their tarballs
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
+        with:
+          components: clippy
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask release --dry-run
 

@@ -19,6 +19,7 @@ mod crash;
 mod fixture;
 mod fuzz;
 mod lint;
+mod matrix;
 mod planted;
 mod programs;
 mod projects;
@@ -41,13 +42,15 @@ const RELEASES: [&str; 6] = ["33947b4", "cebf256", "6f79430", "4c74778", "4d61b3
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  lint [check ...]   fmt, clippy and rustdoc over the feature matrix, boundaries, sizes, cargo-deny, tidiness
+  lint [check ...]   fmt, clippy and rustdoc on the workspace, boundaries, sizes, cargo-deny, tidiness
   test               the first tier: the log, membership, the transport, the node, the README's program, three servers
-  test --rest        the second tier: all other tests, the other seeds, raft-rs's prost codec, the example projects
+  test --rest        the second tier: all other tests of the workspace
   test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
-  prove [part ...]   what takes longer: planted features long schedules mistakes hosts states crashes upgrade programs
-                     requests etcd backups procedures patroni kubernetes prometheus delays
+  test MODULE::      the tests of the workspace whose names contain this text, such as `deploy::`
+  prove matrix       single features, raft-rs's prost codec, the generators and the example projects
+  prove [part ...]   what takes longer: matrix planted features long schedules mistakes hosts states crashes upgrade
+                     programs requests etcd backups procedures patroni kubernetes prometheus delays
   prove delays [--rounds N] [--seed S] [-- FILTER ...]
                      the tests with threads, or those that a filter names, while their threads are delayed at random
   crash [options]    kill -9 a real server under load, count what was lost
@@ -58,10 +61,9 @@ usage: cargo xtask <task>
   crash-states [options]
                      the log after every crash there can be and with every damage, on a simulated disk
                      --states N   --stride N   --seed S   --replay STATE
-  planted [crate ...] [bug ...] | --changed [COMMIT] | --shipped
-                     deliberate bugs: each must be caught by its named test. --changed: those whose files changed
-                     after COMMIT, or else in the last day of commits, for at most ten minutes;
-                     --shipped: those that others shipped, each within its time
+  planted [crate ...] [bug ...] | --shipped
+                     deliberate bugs: each must be caught by its named test. --shipped: those that others shipped,
+                     each within its time
   sim [options]      whole clusters in one thread each, with faults that each seed chooses; `sim --help` has the options
                      --seeds N   --seed S   --keep-going
   fuzz [target ...] [--seconds N]
@@ -70,7 +72,7 @@ usage: cargo xtask <task>
                      the log beside its peers, the node beside raft-rs and a plain loop, or the transport beside plain
                      TCP, and the physical limit; or the server beside etcd. Builds them first
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
-  release --dry-run  packs the crates, builds each from its tarball, and runs the examples against the tarballs
+  release --dry-run  runs `prove matrix`, builds each crate from its tarball, and runs the examples against those
   release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume
   semver             compares the public API with the latest release; needs cargo-semver-checks
   api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds

@@ -63,14 +63,23 @@ pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -
     programs
 }
 
-/// Runs a command of cargo on all projects. Returns its output if it fails.
-pub(crate) fn check(root: &Path, command: &str, args: &[&str]) -> Option<String> {
+/// Checks the layout of all projects.
+pub(crate) fn fmt(root: &Path) -> Result<(), String> {
+    check(root, &["fmt", "--check"])
+}
+
+/// Runs clippy on all projects. `--locked` also finds a lock file that a change to our crates has made stale.
+pub(crate) fn clippy(root: &Path) -> Result<(), String> {
+    let options = ["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
+    check(root, &[&["clippy"], buildable(), &options].concat())
+}
+
+/// Runs cargo in the projects' workspace. An error has its output.
+fn check(root: &Path, args: &[&str]) -> Result<(), String> {
     let dir = root.join(DIRECTORY);
     if !dir.is_dir() {
-        return None;
+        return Ok(());
     }
-    let mut cargo = sh::cargo_sharing_target(root, &dir);
-    let selected = if command == "fmt" { &[] } else { buildable() };
-    let failure = sh::capture(cargo.arg(command).args(selected).args(args)).err()?;
-    Some(format!("{DIRECTORY}: {failure}"))
+    let output = sh::capture(sh::cargo_sharing_target(root, &dir).args(args));
+    output.map(drop).map_err(|failure| format!("{DIRECTORY}: {failure}"))
 }

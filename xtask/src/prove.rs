@@ -1,10 +1,10 @@
 //! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
-//! that keeps a promise. CI runs them every night.
+//! that keeps a promise. CI runs `matrix` for every change, and the others every night.
 
 mod delays;
 
 use crate::steps::{FULL, Steps};
-use crate::{RELEASES, crash, planted, projects, sh, states, test, upgrade};
+use crate::{RELEASES, crash, matrix, planted, projects, sh, states, upgrade};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use std::time::Duration;
 type Part = (&'static str, fn(&Path, &mut Steps));
 
 const PARTS: &[Part] = &[
+    ("matrix", matrix::run),
     ("planted", every_bug_is_caught),
     ("features", other_features),
     ("long", long_forms),
@@ -99,7 +100,7 @@ fn other_features(root: &Path, steps: &mut Steps) {
     steps.run("raftnode, no failpoints", &mut cargo(&[PACKAGE, "--tests"]));
     steps.run("server, no failpoints", &mut cargo(&["--package=oarlock-server", "--tests"]));
     if sh::has_protoc() {
-        steps.run("raftnode, prost-codec", cargo(&test::PROST).arg("--test=node"));
+        steps.run("raftnode, prost-codec", cargo(&matrix::PROST).arg("--test=node"));
     } else {
         steps.skip("protoc 3.x", "raftnode, prost-codec");
     }
@@ -248,11 +249,13 @@ fn long_programs(root: &Path, steps: &mut Steps) {
 mod tests {
     use super::*;
 
-    /// `crashes` has a job of its own there, with more rounds.
+    /// `crashes` has a job of its own at night, with more rounds.
     #[test]
-    fn every_part_runs_at_night() {
+    fn every_part_runs_in_a_workflow() {
+        assert!(include_str!("../../.github/workflows/ci.yml").contains("xtask prove matrix"));
         let workflow = include_str!("../../.github/workflows/nightly.yml");
-        let names = PARTS.iter().map(|(name, _)| *name).filter(|name| *name != "crashes");
+        let names = PARTS.iter().map(|(name, _)| *name);
+        let names = names.filter(|name| !["matrix", "crashes"].contains(name));
         let matrix = format!("part: [{}]", names.collect::<Vec<_>>().join(", "));
         assert!(workflow.contains(&matrix), "nightly.yml lacks `{matrix}`");
     }

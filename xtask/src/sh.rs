@@ -9,10 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The features for tests, ours and our users': simulated disks and networks, and suites for implementers.
-pub(crate) const TESTING: &str =
-    "oarlock-wal/testing,oarlock-transport/testing,oarlock-raftnode/testing";
-
 /// The root of this workspace.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lives in the workspace").to_owned()
@@ -45,14 +41,16 @@ pub(crate) fn cargo(dir: &Path) -> Command {
 /// `cargo`, run in `dir`, which is outside the workspace at `root`, with that workspace's target directory.
 ///
 /// A dependency with the same version, features and profile is built once. Any other build gets other file names from
-/// cargo, and so does not replace the workspace's. The debug information is limited to line tables, to save disk space.
+/// cargo, and so does not replace the workspace's.
 pub(crate) fn cargo_sharing_target(root: &Path, dir: &Path) -> Command {
     let mut command = cargo(dir);
     command.env("CARGO_TARGET_DIR", target_dir(root));
-    if std::env::var_os("CARGO_PROFILE_DEV_DEBUG").is_none() {
-        command.env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only");
-    }
     command
+}
+
+/// Runs clippy on what `selection` chooses in the workspace at `root`. A warning is an error.
+pub(crate) fn clippy(root: &Path, selection: &[&str]) -> Result<(), String> {
+    run(cargo(root).args(["clippy", "--quiet"]).args(selection).args(["--", "-D", "warnings"]))
 }
 
 /// Whether a missing tool is a failure, as in CI, and no reason to skip a step.

@@ -1,12 +1,13 @@
-//! `cargo xtask test [--all | --rest | NAME]`. Each test runs once, and one that fails fails the run. The end says
-//! where the time went, and how much ran and what did not.
+//! `cargo xtask test [--all | --rest | NAME | MODULE::]`. Each test runs once, and one that fails fails the run. The
+//! end says where the time went, and how much ran and what did not.
 //!
 //! Without an argument it runs the first tier, `--rest` runs the second, and `--all` both. The tiers share one build.
 //! A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
 
 use crate::programs::{Kind, Program};
 use crate::steps::Steps;
-use crate::{projects, sh};
+use crate::{matrix, projects, sh};
+use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
 
@@ -35,28 +36,14 @@ const SMOKE: &str = "smoke";
 /// The README's program, an example of `oarlock-service`, which belongs to the first tier.
 const README_PROGRAM: &str = "two_members";
 
-/// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc 3.x.
-pub(crate) const PROST: [&str; 6] = [
-    "--package=oarlock-raftnode",
-    "--package=oarlock-logstore",
-    "--package=oarlock-wire",
-    "--package=oarlock-core",
-    "--no-default-features",
-    "--features=prost-codec,wal,testing",
-];
-
-/// Ends the names of the programs that were built with [`PROST`].
-const WITH_PROST: &str = " with prost-codec";
-
 const DOCTESTS: [&str; 4] = ["--doc", "--no-fail-fast", "--", "--quiet"];
 
 const LEFT_TO_REST: &str = "left to `cargo xtask test --rest`, which `--all` and `.ci/run` include: the tests of \
-                            the simulator, the service, the host and the server, the released programs, the \
-                            example projects, the prost codec, and the other seeds";
-const LEFT_TO_FIRST: &str = "left to `cargo xtask test`: the log, membership, the transport and the node with few \
-                             seeds, the README's program, and three servers under `kill -9`";
-const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: the long runs, and the tests with Kubernetes, \
-                             Patroni and Prometheus";
+                            the simulator, the service, the host and the server, and the released programs";
+const LEFT_TO_FIRST: &str = "left to `cargo xtask test`: the log, membership, the transport and the node, the \
+                             README's program, and three servers under `kill -9`";
+const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: single features, the prost codec and the example projects \
+                             (`matrix`), more seeds (`long`), and the tests with Kubernetes, Patroni and Prometheus";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
@@ -65,29 +52,31 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let left: &[&str] = match args[..] {
         [] => {
             let programs = build_first_tier(&root, &mut steps);
-            steps.run_with_few_seeds(&programs);
+            steps.run_side_by_side(&programs);
             &[LEFT_TO_REST, LEFT_TO_PROVE]
         }
         ["--rest"] => {
-            let programs = build_all(&root, &second_tier(), &mut steps);
-            steps.run_remaining(&programs, is_in_first_tier);
+            let mut programs = build_all(&root, &second_tier(), &mut steps);
+            programs.retain(|program| !has_run_in_first_tier(program));
+            steps.run_side_by_side(&programs);
             &[LEFT_TO_FIRST, LEFT_TO_PROVE]
         }
         ["--all"] => {
             let programs = build_all(&root, &workspace(), &mut steps);
-            steps.run_remaining(&programs, |_| false);
+            steps.run_side_by_side(&programs);
             &[LEFT_TO_PROVE]
+        }
+        [filter] if filter.contains("::") => {
+            let programs = build_workspace(&root, &mut steps);
+            steps.run_matching(&programs, &[filter], &[])?;
+            &[]
         }
         [name] if !name.starts_with('-') => {
             let programs = build_one(&root, name, &mut steps)?;
-            steps.run_side_by_side(&programs);
+            steps.run_with_all_seeds(&programs);
             &[]
         }
-        _ => {
-            let usage =
-                "usage: cargo xtask test [--all | --rest | NAME]; `cargo test` takes filters";
-            return Err(usage.to_owned());
-        }
+        _ => return Err("usage: cargo xtask test [--all | --rest | NAME | MODULE::]".to_owned()),
     };
     steps.conclude_leaving(left)
 }
@@ -110,49 +99,34 @@ fn workspace() -> Vec<String> {
     vec!["--workspace".to_owned()]
 }
 
-fn is_in_first_tier(program: &Program) -> bool {
+fn has_run_in_first_tier(program: &Program) -> bool {
     let is_selected = FIRST_TIER.iter().any(|name| program.package.ends_with(name));
     let is_readme = program.kind == Kind::Example && program.name == README_PROGRAM;
-    is_readme || is_selected && !program.name.ends_with(WITH_PROST)
+    is_readme || is_selected && program.kind != Kind::Binary
 }
 
 /// Builds the first tier, and runs the examples in its documentation.
 fn build_first_tier(root: &Path, steps: &mut Steps) -> Vec<Program> {
-    let mut programs = build("first tier", || lean_cargo(root, "test", &first_tier()), steps);
-    let mut others = lean_cargo(root, "build", &workspace());
-    others.args(["--bin=oarlock", "--example", README_PROGRAM]);
+    let mut programs = build("first tier", || cargo_test(root, &first_tier()), steps);
+    let mut others = sh::cargo(root);
+    others.args(["build", "--workspace", "--bin=oarlock", "--example", README_PROGRAM]);
     programs.extend(steps.build("the server and the README's program", &mut others));
     programs
 }
 
 /// Builds the tests, examples and binaries of the workspace.
 pub(crate) fn build_workspace(root: &Path, steps: &mut Steps) -> Vec<Program> {
-    steps.build("workspace", lean_cargo(root, "test", &workspace()).arg("--no-run"))
+    steps.build("workspace", cargo_test(root, &workspace()).arg("--no-run"))
 }
 
-/// Builds both tiers, and runs the examples in the documentation of the example projects and of `documented`.
+/// Builds both tiers, and runs the examples in the documentation of the packages `documented`.
 fn build_all(root: &Path, documented: &[String], steps: &mut Steps) -> Vec<Program> {
-    let mut programs = build_workspace(root, steps);
-    steps.run("documentation: workspace", lean_cargo(root, "test", documented).args(DOCTESTS));
-    programs.extend(build_with_prost(root, steps));
-    programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
+    let programs = build_workspace(root, steps);
+    steps.run("documentation: workspace", cargo_test(root, documented).args(DOCTESTS));
     programs
 }
 
-/// A `command` of cargo for `packages`. Unless the environment asks for them, it has neither incremental caches nor
-/// line tables: with so many test binaries, both cost time and disk space.
-fn lean_cargo(root: &Path, command: &str, packages: &[String]) -> Command {
-    let mut cargo = sh::cargo(root);
-    cargo.arg(command).args(packages);
-    for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
-        if std::env::var_os(name).is_none() {
-            cargo.env(name, "0");
-        }
-    }
-    cargo
-}
-
-fn cargo_test(root: &Path, args: &[&str]) -> Command {
+fn cargo_test(root: &Path, args: &[impl AsRef<OsStr>]) -> Command {
     let mut cargo = sh::cargo(root);
     cargo.arg("test").args(args);
     cargo
@@ -182,7 +156,7 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
     }
     let mut programs = build(name, || cargo_test(root, &args), steps);
     match name {
-        "raftnode" => programs.extend(build_with_prost(root, steps)),
+        "raftnode" => programs.extend(matrix::build_with_prost(root, steps)),
         "tests" | SMOKE => {
             let servers = ["build", "--package=oarlock-server", "--features=failpoints"];
             programs.extend(steps.build("servers", sh::cargo(root).args(servers)));
@@ -201,21 +175,6 @@ fn build(name: &str, cargo: impl Fn() -> Command, steps: &mut Steps) -> Vec<Prog
     programs
 }
 
-/// The tests that convert, store and step entries and messages. `cargo xtask prove features` runs those with threads.
-fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
-    const NAME: &str = "raftnode with prost-codec";
-    if !sh::has_protoc() {
-        steps.skip("protoc 3.x", NAME);
-        return Vec::new();
-    }
-    let tests = ["--no-run", "--lib", "--test=storage", "--test=core", "--test=allocations"];
-    let mut programs = steps.build(NAME, cargo_test(root, &PROST).args(tests));
-    for program in programs.iter_mut() {
-        program.name += WITH_PROST;
-    }
-    programs
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,11 +183,11 @@ mod tests {
     fn the_second_tier_skips_only_what_the_first_has_run() {
         let is_first = |package: &str, name: &str, kind| {
             let (name, package) = (name.to_owned(), sh::root().join(package));
-            is_in_first_tier(&Program { name, path: "unused".into(), package, kind })
+            has_run_in_first_tier(&Program { name, path: "unused".into(), package, kind })
         };
         assert!(is_first("crates/core", "core", Kind::Tests));
         assert!(is_first("crates/service", README_PROGRAM, Kind::Example));
-        assert!(!is_first("crates/core", &format!("core{WITH_PROST}"), Kind::Tests));
+        assert!(!is_first("crates/core", "helper", Kind::Binary), "later tests may start it");
         assert!(!is_first("crates/service", "service", Kind::Tests));
         assert!(!is_first("crates/sim", "sim", Kind::Tests));
     }

@@ -1,123 +1,25 @@
-//! The checks that rustfmt, clippy, rustdoc and the code generator make, over a matrix of features.
+//! The checks that rustfmt, clippy and rustdoc make on the workspace, with the features of its tests.
 
 use super::Report;
 use crate::{projects, sh};
 use std::path::Path;
 
-/// One configuration of the workspace that must build without a warning.
-struct Lane<'a> {
-    name: &'a str,
-    args: &'a [&'a str],
-}
-
-/// No `--all-features`: raft-rs's two codecs exclude each other. The workspace's lane has the features of the tests.
-const MATRIX: &[Lane<'_>] = &[
-    Lane { name: "workspace", args: &["--workspace", "--all-targets"] },
-    Lane { name: "xtask, generators", args: &["-p", "xtask", "--features", "api,codegen"] },
-];
-
-/// Features of `tests/api`. Each set builds a crate as a user does, so that no other crate switches features on. Clippy
-/// lints that crate too, and the package demands the API that the release had with these features. Two crates share a
-/// set only if neither depends on the other.
-const ALONE: &[&str] = &[
-    "wal",
-    "membership,auth",
-    "kv",
-    "transport",
-    "wal-testing,transport-testing",
-    "transport-tls",
-    "transport-certificates",
-    "raftnode-protobuf-codec",
-    "raftnode-protobuf-codec,raftnode-wal",
-    "raftnode-protobuf-codec,raftnode-testing",
-    "raftnode-protobuf-codec,raftnode-tls",
-    "raftnode-protobuf-codec,raftnode-metrics",
-    "raftnode-protobuf-codec,raftnode-failpoints",
-    "grouplog-protobuf-codec,raft-storage-protobuf-codec",
-    "host,service",
-    "host-tls",
-    "host-metrics,service-metrics",
-    "service-testing,service-tls",
-    "server",
-];
-
-/// Checked only if a protoc 3.x is installed, which this codec needs to generate its code.
-const PROST_LANE: Lane<'_> = Lane {
-    name: "raftnode, prost-codec",
-    args: &[
-        "--package=oarlock-raftnode",
-        "--package=oarlock-logstore",
-        "--package=oarlock-wire",
-        "--package=oarlock-core",
-        "--package=oarlock-admission",
-        "--package=oarlock-sessions",
-        "--package=oarlock-sim",
-        "--package=oarlock-api",
-        "--all-targets",
-        "--no-default-features",
-        "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing,grouplog-prost-codec",
-        "--features=raft-storage-prost-codec",
-    ],
-};
-
 pub(super) fn fmt(root: &Path) -> Report {
     let mut report = Report::default();
     report.check(sh::capture(sh::cargo(root).args(["fmt", "--all", "--check"])));
-    report.faults.extend(projects::check(root, "fmt", &["--check"]));
+    report.check(projects::fmt(root));
     report
 }
 
+/// No `--all-features`: raft-rs's two codecs exclude each other. `cargo xtask prove matrix` has the other sets.
 pub(super) fn clippy(root: &Path) -> Report {
-    let mut report = Report::default();
-    for lane in MATRIX {
-        report.check(clippy_lane(root, lane));
-    }
-    for features in ALONE {
-        let args = ["--package=oarlock-api", "--no-default-features", "--features", features];
-        report.check(clippy_lane(root, &Lane { name: features, args: &args }));
-    }
-    if sh::has_protoc() {
-        report.check(clippy_lane(root, &PROST_LANE));
-    } else {
-        report.skip(format!("clippy lane `{}`: needs a protoc 3.x on PATH", PROST_LANE.name));
-    }
-    report
+    sh::clippy(root, &["--workspace", "--all-targets"]).err().into_iter().collect()
 }
 
-/// Clippy on the example projects. `--locked` also finds a lock file that a change to our crates has made stale.
-pub(super) fn clippy_of_projects(root: &Path) -> Report {
-    let args = ["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
-    projects::check(root, "clippy", &args).into_iter().collect()
-}
-
-fn clippy_lane(root: &Path, lane: &Lane<'_>) -> Result<(), String> {
-    println!("lint clippy: {}", lane.name);
-    sh::run(
-        sh::cargo(root).args(["clippy", "--quiet"]).args(lane.args).args(["--", "-D", "warnings"]),
-    )
-    .map_err(|error| format!("lane `{}`: {error}", lane.name))
-}
-
-/// Builds the documentation with the `testing` features, which docs.rs also switches on.
 pub(super) fn rustdoc(root: &Path) -> Report {
-    let mut report = Report::default();
-    report.check(rustdoc_with(root, &["--workspace", "--features", sh::TESTING]));
-    report
-}
-
-fn rustdoc_with(root: &Path, args: &[&str]) -> Result<(), String> {
     let mut command = sh::cargo(root);
-    command.env("RUSTDOCFLAGS", "-Dwarnings").args(["doc", "--quiet", "--no-deps"]).args(args);
-    sh::run(&mut command)
-}
-
-/// The generated code in the tree is what the generator would write today.
-pub(super) fn codegen(root: &Path) -> Report {
-    let mut report = Report::default();
-    let args =
-        ["run", "--quiet", "-p", "xtask", "--features", "codegen", "--", "codegen", "--check"];
-    report.check(sh::capture(sh::cargo(root).args(args)));
-    report
+    command.env("RUSTDOCFLAGS", "-Dwarnings").args(["doc", "--quiet", "--no-deps", "--workspace"]);
+    sh::run(&mut command).err().into_iter().collect()
 }
 
 #[cfg(test)]
@@ -125,15 +27,13 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
-    const PLAIN: Lane<'_> = Lane { name: "planted", args: &["--all-targets"] };
-
     #[test]
     fn clean_code_passes() {
         let planted =
             Fixture::package("clean", "//! Clean.\n\n/// Two.\npub fn two() -> u32 {\n    2\n}\n");
         assert_eq!(fmt(planted.root()).faults, Vec::<String>::new());
-        rustdoc_with(planted.root(), &[]).expect("nothing to say");
-        clippy_lane(planted.root(), &PLAIN).expect("nothing to say");
+        assert_eq!(rustdoc(planted.root()).faults, Vec::<String>::new());
+        assert_eq!(clippy(planted.root()).faults, Vec::<String>::new());
     }
 
     #[test]
@@ -148,7 +48,7 @@ mod tests {
             "warning",
             "//! W.\n\n/// One.\npub fn one() -> u32 {\n    return 1;\n}\n",
         );
-        clippy_lane(planted.root(), &PLAIN).expect_err("needless_return");
+        assert_eq!(clippy(planted.root()).faults.len(), 1, "needless_return");
     }
 
     #[test]
@@ -162,19 +62,13 @@ mod tests {
             .with("docs/examples/Cargo.lock", lock)
             .with("docs/examples/a/src/lib.rs", "pub fn one() -> u32 { return 1; }\n");
         assert_eq!(fmt(planted.root()).faults.len(), 1);
-        let faults = clippy_of_projects(planted.root()).faults;
-        assert!(matches!(&faults[..], [fault] if fault.contains("needless_return")), "{faults:?}");
+        let fault = projects::clippy(planted.root()).expect_err("a warning");
+        assert!(fault.contains("needless_return"), "{fault}");
     }
 
     #[test]
     fn broken_doc_links_are_seen() {
         let planted = Fixture::package("link", "//! See [`Nothing`].\n");
-        rustdoc_with(planted.root(), &[]).expect_err("broken link");
-    }
-
-    #[test]
-    fn a_generator_that_cannot_run_is_a_fault() {
-        let planted = Fixture::package("generator", "//! No xtask here.\n");
-        assert_eq!(codegen(planted.root()).faults.len(), 1);
+        assert_eq!(rustdoc(planted.root()).faults.len(), 1);
     }
 }

@@ -77,9 +77,7 @@ const CHECKS: &[Check] = &[
     ("tiers", tiers::tiers),
     ("deny", deny::deny),
     ("clippy", build::clippy),
-    ("projects", build::clippy_of_projects),
     ("rustdoc", build::rustdoc),
-    ("codegen", build::codegen),
 ];
 
 /// Runs all checks, or those named in `args`, and fails if any of them found a fault.

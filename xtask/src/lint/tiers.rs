@@ -1,4 +1,4 @@
-//! Both tiers of tests and plain `cargo test` give each crate the same features, so that none is built twice.
+//! `cargo run`, `cargo test` and both tiers of tests give each crate the same features, so that none is built twice.
 
 use super::Report;
 use crate::{sh, test};
@@ -27,7 +27,11 @@ pub(super) fn tiers(root: &Path) -> Report {
         sh::capture(cargo.args(["tree", "--prefix=none", "--format={p}|{f}"]).args(packages))
     };
     let Some(workspace) = report.check(tree(&["--workspace".to_owned()])) else { return report };
-    for packages in [test::first_tier(), test::second_tier(), Vec::new()] {
+    // `cargo run` selects these packages among others, and ignores dev-dependencies.
+    let run = ["--edges=no-dev", "--package=oarlock-smoke", "--package=oarlock-tests"];
+    for packages in
+        [test::first_tier(), test::second_tier(), Vec::new(), run.map(String::from).into()]
+    {
         if let Some(selected) = report.check(tree(&packages)) {
             report.faults.extend(differences(&selected, &workspace));
         }

@@ -8,14 +8,14 @@ mod publish;
 mod tarballs;
 
 use crate::steps::Steps;
-use crate::{projects, sh};
+use crate::{projects, prove, sh};
 use packages::Package;
 use std::path::Path;
 
 const USAGE: &str = "\
 usage: cargo xtask release --dry-run | --publish
 
-  --dry-run  tests the crates from their tarballs, and uploads nothing
+  --dry-run  runs `cargo xtask prove matrix`, tests the crates from their tarballs, and uploads nothing
   --publish  uploads the tagged commit's crates to crates.io; run it again to resume
 
 docs/releasing.md has the steps of a release.";
@@ -24,7 +24,10 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let registry = publish::Registry { name: "crates-io", cargo: &|| sh::cargo(&root) };
     match args {
-        [arg] if arg == "--dry-run" => dry_run(&root),
+        [arg] if arg == "--dry-run" => {
+            prove::run(&["matrix".to_owned()])?;
+            dry_run(&root)
+        }
         [arg] if arg == "--publish" => publish::workspace(&root, &registry, &publish::SystemClock),
         _ => Err(USAGE.to_owned()),
     }
@@ -40,7 +43,7 @@ fn dry_run(root: &Path) -> Result<(), String> {
     // Not `--locked`: cargo notes in the lock file which of our crates a project does not use. The versions stay.
     for project in projects::find(&unpacked)? {
         let programs = projects::build(root, &unpacked.join(project), &[], &mut steps);
-        steps.run_side_by_side(&programs);
+        steps.run_with_all_seeds(&programs);
     }
     steps.conclude()
 }
@@ -62,7 +65,7 @@ fn try_package(root: &Path, unpacked: &Path, package: &Package, steps: &mut Step
         let mut build = cargo(&["build", "--features", &features]);
         build.args(examples.iter().flat_map(|example| ["--example", example]));
         let programs = steps.build(&format!("{name}: {}", examples.join(", ")), &mut build);
-        steps.run_side_by_side(&programs);
+        steps.run_with_all_seeds(&programs);
     }
 }
 

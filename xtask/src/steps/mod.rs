@@ -2,7 +2,6 @@
 
 mod pool;
 mod progress;
-mod seeded;
 mod times;
 
 use crate::programs::{self, Program};
@@ -19,7 +18,9 @@ use std::time::Instant;
 use times::Times;
 
 pub(crate) use pool::side_by_side;
-pub(crate) use seeded::FULL;
+
+/// The variable that asks a costly test for all its usual seeds.
+pub(crate) const FULL: &str = "OARLOCK_FULL";
 
 /// The steps of one task, and their results.
 pub(crate) struct Steps {
@@ -28,8 +29,6 @@ pub(crate) struct Steps {
     tally: Tally,
     /// The steps that failed, and why.
     broken: Vec<String>,
-    /// The number of tests that ran in their short form, by test binary.
-    shortened: BTreeMap<String, usize>,
     times: Times,
 }
 
@@ -50,13 +49,7 @@ impl Steps {
 
     /// Steps that record skips in the file `skips`, which must not exist yet.
     pub(crate) fn at(skips: PathBuf) -> Self {
-        Self {
-            skips,
-            tally: Tally::default(),
-            broken: Vec::new(),
-            shortened: BTreeMap::new(),
-            times: Times::default(),
-        }
+        Self { skips, tally: Tally::default(), broken: Vec::new(), times: Times::default() }
     }
 
     /// Runs `command`, shows what it prints, and adds up the results of the tests in it.
@@ -93,35 +86,20 @@ impl Steps {
         })
     }
 
-    /// Runs each test of `programs` once with all its seeds, in a process of its own and beside others, and shows the
-    /// output of those that fail. An example counts as one test.
+    /// Runs each test of `programs` once, in a process of its own and beside others, and shows the output of those that
+    /// fail. An example counts as one test. The costly tests try only a few seeds.
     pub(crate) fn run_side_by_side(&mut self, programs: &[Program]) {
+        let tests = self.list(programs);
+        self.run_tests(tests, programs);
+    }
+
+    /// As [`Self::run_side_by_side`], but the costly tests try all their usual seeds.
+    pub(crate) fn run_with_all_seeds(&mut self, programs: &[Program]) {
+        let variables = [(FULL, OsString::from("1"))];
         let mut tests = self.list(programs);
         for test in tests.iter_mut().flatten() {
-            test.is_full = true;
+            test.variables = &variables;
         }
-        self.run_tests(tests, programs);
-    }
-
-    /// As [`Self::run_side_by_side`], but the costly tests try only a few seeds.
-    pub(crate) fn run_with_few_seeds(&mut self, programs: &[Program]) {
-        let tests = self.list(programs);
-        for test in tests.iter().flatten() {
-            if seeded::is_listed(seeded::TESTS, &test.to_string()) {
-                *self.shortened.entry(test.program.title()).or_default() += 1;
-            }
-        }
-        self.run_tests(tests, programs);
-    }
-
-    /// Runs the tests of the programs that have not run yet with a few seeds, and all costly tests of `programs` with
-    /// all their seeds. So both forms of each test run once.
-    pub(crate) fn run_remaining(
-        &mut self,
-        programs: &[Program],
-        has_run: impl Fn(&Program) -> bool,
-    ) {
-        let tests = self.remaining(seeded::TESTS, programs, has_run);
         self.run_tests(tests, programs);
     }
 
@@ -151,27 +129,6 @@ impl Steps {
         Ok(())
     }
 
-    fn remaining<'a>(
-        &mut self,
-        listed: &[&str],
-        programs: &'a [Program],
-        has_run: impl Fn(&Program) -> bool,
-    ) -> Vec<Vec<Test<'a>>> {
-        let mut tests = self.list(programs);
-        let names: Vec<_> = tests.iter().flatten().map(Test::to_string).collect();
-        self.broken.extend(seeded::stale(listed, &names));
-        for tests in &mut tests {
-            let mut full = tests.clone();
-            full.retain(|test| seeded::is_listed(listed, &test.to_string()));
-            for test in full.iter_mut() {
-                test.is_full = true;
-            }
-            tests.retain(|test| !has_run(test.program));
-            tests.splice(..0, full);
-        }
-        tests
-    }
-
     /// The tests of each program.
     fn list<'a>(&mut self, programs: &'a [Program]) -> Vec<Vec<Test<'a>>> {
         let mut tests = Vec::new();
@@ -196,14 +153,13 @@ impl Steps {
             })
         });
         for (test, (result, took)) in tests.iter().zip(results) {
-            let form = if test.is_full { ", all seeds" } else { "" };
-            self.times.test(test.program.title(), format!("{test}{form}"), took);
+            self.times.test(test.program.title(), test.to_string(), took);
             match result {
                 TestResult::Passed => self.tally.passed += 1,
                 TestResult::Ignored => self.tally.ignored += 1,
                 TestResult::Failed(why) => {
                     self.tally.failed += 1;
-                    self.broken.push(format!("{test}{form} ({why})"));
+                    self.broken.push(format!("{test} ({why})"));
                 }
             }
         }
@@ -248,12 +204,6 @@ impl Steps {
     pub(crate) fn conclude_leaving(&self, left: &[&str]) -> Result<(), String> {
         let file = fs::read_to_string(&self.skips).unwrap_or_default();
         print!("{}", self.times);
-        if !self.shortened.is_empty() {
-            println!("the tests that tried only a few of their seeds or rounds:");
-            for (binary, count) in &self.shortened {
-                println!("{count:>8}  {binary}");
-            }
-        }
         for line in left {
             println!("{line}");
         }
@@ -376,28 +326,18 @@ mod tests {
     }
 
     #[test]
-    fn each_test_runs_once_with_few_seeds_and_each_listed_one_again_with_all() {
+    fn each_test_runs_once_and_gets_all_seeds_only_on_request() {
         let script = r#"#!/bin/sh
 case "$*" in
-*--list*) printf 'plain: test\nseeded: test\n' ;;
+*--list*) printf 'seeded: test\n' ;;
 *) echo "$3 ${OARLOCK_FULL:-0}" >> ran; echo 'test result: ok. 1 passed; 0 failed' ;;
 esac"#;
         let (package, program) = test_binary("seeds", script);
-        let (seeded, gone) = (program.title() + ": seed", program.title() + ": gone");
-        let programs = [program];
-        for (has_run, expected) in [(false, "plain 0|seeded 0|seeded 1"), (true, "seeded 1")] {
-            let mut steps = Steps::at(package.root().join("skips"));
-            let tests = steps.remaining(&[&seeded, &gone], &programs, |_| has_run);
-            let faults = &steps.broken;
-            assert!(matches!(&faults[..], [fault] if fault.starts_with(&gone)), "{faults:?}");
-            steps.run_tests(tests, &programs);
-            let file = package.root().join("ran");
-            let ran = fs::read_to_string(&file).expect("a test ran");
-            fs::remove_file(&file).expect("it was just read");
-            let mut ran: Vec<_> = ran.lines().collect();
-            ran.sort_unstable();
-            assert_eq!(ran.join("|"), expected);
-        }
+        let (programs, mut steps) = ([program], Steps::at(package.root().join("skips")));
+        steps.run_side_by_side(&programs);
+        steps.run_with_all_seeds(&programs);
+        let ran = fs::read_to_string(package.root().join("ran")).expect("a test ran");
+        assert_eq!(ran, "seeded 0\nseeded 1\n");
     }
 
     #[test]
@@ -431,8 +371,8 @@ esac"#;
         steps.run_side_by_side(&[program]);
         assert_eq!(steps.tally, Tally { passed: 1, failed: 2, ignored: 1 });
         let error = steps.conclude().expect_err("two have failed");
-        assert!(error.contains("log: unsteady, all seeds (exit status: 4)"), "{error}");
-        assert!(error.contains("log: lost, all seeds (it did not run)"), "{error}");
+        assert!(error.contains("log: unsteady (exit status: 4)"), "{error}");
+        assert!(error.contains("log: lost (it did not run)"), "{error}");
     }
 
     #[test]

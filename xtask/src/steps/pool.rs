@@ -1,6 +1,6 @@
 //! Runs tests side by side, each in a process of its own: one that waits holds up no other, and each is timed.
 
-use super::{Tally, seeded};
+use super::{FULL, Tally};
 use crate::programs::{Kind, Program};
 use crate::sh;
 use std::ffi::OsString;
@@ -19,13 +19,10 @@ const LIMIT: Duration = Duration::from_secs(300);
 const MAX_PER_PROCESSOR: usize = 6;
 
 /// One test of a test binary, or an example.
-#[derive(Clone)]
 pub(super) struct Test<'a> {
     pub(super) program: &'a Program,
     /// `None` for an example.
     name: Option<String>,
-    /// Whether it is asked for all its seeds.
-    pub(super) is_full: bool,
     /// Additions to its environment.
     pub(super) variables: &'a [(&'a str, OsString)],
 }
@@ -58,16 +55,11 @@ pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
 pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
     match program.kind {
         Kind::Binary => Ok(Vec::new()),
-        Kind::Example => Ok(vec![Test { program, name: None, is_full: false, variables: &[] }]),
+        Kind::Example => Ok(vec![Test { program, name: None, variables: &[] }]),
         Kind::Tests => {
             let listing = sh::capture(program.command(&[]).args(["--list", "--format=terse"]))?;
             let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
-            let test = |name: &str| Test {
-                program,
-                name: Some(name.to_owned()),
-                is_full: false,
-                variables: &[],
-            };
+            let test = |name: &str| Test { program, name: Some(name.to_owned()), variables: &[] };
             Ok(names.map(test).collect())
         }
     }
@@ -79,11 +71,8 @@ impl Test<'_> {
     pub(super) fn run(&self, built: &[Program], skips: &Path) -> (TestResult, Duration) {
         let begin = Instant::now();
         let mut command = self.program.command(built);
-        command.env("OARLOCK_SKIPS", skips).env_remove(seeded::FULL);
+        command.env("OARLOCK_SKIPS", skips).env_remove(FULL);
         command.envs(self.variables.iter().cloned());
-        if self.is_full {
-            command.env(seeded::FULL, "1");
-        }
         if self.name.is_none() {
             // An example may keep its data in its working directory.
             let dir = self.program.path.with_extension("data");

@@ -160,7 +160,7 @@ fn an_invitation_to_one_child_releases_no_member_that_has_a_later_split() {
 /// Only the inviter has applied the split, and is then lost. The third host needs a vote to commit that entry.
 #[test]
 fn an_invitation_to_a_child_that_has_had_no_leader_releases_no_member() {
-    run_seeds(seeds(LIFE_SEEDS), lose_the_inviter, |_| false);
+    run_seeds(seeds(LIFE_SEEDS), lose_the_inviter);
 }
 
 fn lose_the_inviter(seed: u64) -> Seen {

@@ -48,13 +48,6 @@ fn seeds(usual: u64) -> Range<u64> {
     first.parse().expect("a seed")..end.parse().expect("a seed")
 }
 
-/// Whether a test is to try only a few seeds. It does unless a variable asks for more.
-fn is_short() -> bool {
-    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
-        .iter()
-        .all(|name| std::env::var_os(name).is_none())
-}
-
 struct Printer;
 
 impl log::Log for Printer {
@@ -70,12 +63,8 @@ impl log::Log for Printer {
     fn flush(&self) {}
 }
 
-/// Runs the seeds until `is_enough`, and returns how often each thing was seen.
-fn run_seeds(
-    seeds: impl Iterator<Item = u64>,
-    run: fn(u64) -> Seen,
-    is_enough: impl Fn(&Seen) -> bool,
-) -> Seen {
+/// Runs the seeds, and returns how often each thing was seen.
+fn run_seeds(seeds: impl Iterator<Item = u64>, run: fn(u64) -> Seen) -> Seen {
     if std::env::var_os("OARLOCK_LOG").is_some() && log::set_logger(&Printer).is_ok() {
         log::set_max_level(log::LevelFilter::Info);
     }
@@ -87,9 +76,6 @@ fn run_seeds(
         for (what, count) in run {
             *seen.entry(what).or_default() += count;
         }
-        if is_enough(&seen) {
-            break;
-        }
     }
     #[expect(clippy::print_stdout, reason = "for whoever runs many seeds")]
     {
@@ -98,16 +84,14 @@ fn run_seeds(
     seen
 }
 
-/// Runs the seeds, which must show all that is `expected`. The short form stops as soon as they have. It begins with
-/// the seeds `first`, which show the most; if they cease to, it only takes longer.
-fn assert_covers(usual: u64, first: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
-    let has = |seen: &Seen, what: &str| seen.get(what).is_some_and(|count| *count > 0);
-    let is_enough = |seen: &Seen| is_short() && expected.iter().all(|what| has(seen, what));
+/// Runs the seeds, which must show all that is `expected`. Unless `OARLOCK_SEEDS` chooses them, the seeds `rare` run
+/// too, which show what the usual ones lack.
+fn assert_covers(usual: u64, rare: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
     let is_chosen = std::env::var_os("OARLOCK_SEEDS").is_some();
-    let first = first.iter().copied().filter(|seed| is_short() || !is_chosen && *seed >= usual);
-    let seen = run_seeds(first.chain(seeds(usual)), run, is_enough);
+    let rare = rare.iter().copied().filter(|seed| !is_chosen && *seed >= usual);
+    let seen = run_seeds(rare.chain(seeds(usual)), run);
     for what in expected.iter().filter(|_| seeds(usual).count() as u64 >= usual) {
-        assert!(has(&seen, what), "no seed has {what}");
+        assert!(seen.get(what).is_some_and(|count| *count > 0), "no seed has {what}");
     }
 }
 
@@ -149,7 +133,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &[1, 11, 12, 20, 63, 115, 171], World::run, &expected);
+    assert_covers(FAULT_SEEDS, &[115, 171], World::run, &expected);
 }
 
 #[test]
@@ -179,7 +163,7 @@ fn a_child_whose_id_is_taken_serves_under_exactly_one_id() {
 
 #[test]
 fn a_seed_repeats_its_run() {
-    for seed in 0..if is_short() { 1 } else { 3 } {
+    for seed in 0..3 {
         assert_eq!(World::run(seed), World::run(seed), "seed {seed}");
         assert_eq!(mistakes::run(seed), mistakes::run(seed), "seed {seed}");
     }

@@ -53,13 +53,12 @@ fn rescues_keep_all_that_a_survivor_has_whatever_crashes() {
         "survivors that rejoined",
         "uncommitted entries kept",
     ];
-    crate::assert_covers(SEEDS, &[7, 11, 15], run, &expected);
+    crate::assert_covers(SEEDS, &[], run, &expected);
 }
 
 #[test]
 fn a_seed_repeats_its_disasters() {
-    let seeds = if crate::is_short() { 1 } else { 2 };
-    for seed in 0..seeds {
+    for seed in 0..2 {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }
