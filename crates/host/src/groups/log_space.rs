@@ -2,19 +2,22 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::iter::successors;
 use std::sync::Arc;
 
-use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::wal::NoRoom;
 use oarlock_raftnode::{LogError, NodeError, Space};
 
 use super::table::Groups;
 use super::upkeep::VISIT_INTERVAL;
+use crate::Machines;
 use crate::permits::Permits;
-use crate::{Error, Machines};
 
 /// The most groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
-/// A full disk triggers compactions only once in this many visits, because their snapshots may find no space either.
+/// A full disk triggers compactions and restarts only once in this many visits, because their snapshots may find no
+/// space either.
 const FULL_DISK_VISITS: u64 = 10;
 
 /// What one visit leaves for the next.
@@ -24,8 +27,10 @@ pub(super) struct LogSpace {
     lagging: BTreeMap<u64, u64>,
     /// The visits since the disk became nearly full; `None` while it has room.
     full_visits: Option<u64>,
-    /// The groups that are down because their log found no space; `None` before the first visit.
+    /// The groups that are down because a write found no space; `None` before the first visit.
     down: Option<BTreeSet<u64>>,
+    /// The visits that must pass before those groups are restarted again.
+    restart_pause: u64,
     /// The job that restarts those groups holds a permit, so that only one such job exists at a time.
     restarts: Permits,
 }
@@ -54,33 +59,39 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Restarts the groups whose log found no space. A burst can outrun the refusal of commands, and such a group still
-    /// has reads to answer and a log to compact. `ended` are the groups that may have ended since the last visit.
+    /// Restarts the groups that are down for lack of space, also removed ones, which may have a split to complete.
+    /// `ended` are the groups that may have ended since the last visit.
+    ///
+    /// A node whose log found no space is restarted at once: a burst can outrun the refusal of commands, and such a
+    /// group still has reads to answer and a log to compact. Any other would repeat its write, such as the snapshot of
+    /// a child. Only a try shows whether that fits, so those groups are tried at intervals, while the log has room.
     pub(super) fn restart_without_space(
         self: &Arc<Self>,
         space: &mut LogSpace,
         ended: &BTreeSet<u64>,
     ) {
+        space.restart_pause = space.restart_pause.saturating_sub(1);
+        let may_fit = space.full_visits.is_none() && space.restart_pause == 0;
         let down = space.down.get_or_insert_with(|| self.ids().into_iter().collect());
         down.extend(ended);
         let mut due = Vec::new();
-        down.retain(|id| match self.node(*id) {
-            Ok(node) => {
-                let end = node.end();
-                let error = end.as_ref().and_then(|end| end.error());
-                let is_down = matches!(error, Some(NodeError::Log(LogError::NoSpace { .. })));
-                due.extend(is_down.then_some(*id));
-                is_down
-            }
-            Err(Error::Down { source, .. }) if is_boot_without_space(&source) => {
-                due.extend(space.full_visits.is_none().then_some(*id));
-                true
-            }
-            Err(_) => false,
+        down.retain(|id| {
+            let (is_down, is_urgent) = match self.started_node(*id).map(|node| node.end()) {
+                Ok(end) => match end.as_ref().and_then(|end| end.error()) {
+                    Some(NodeError::Log(LogError::NoSpace { .. })) => (true, true),
+                    error => (error.is_some_and(|error| lacks_space(error)), false),
+                },
+                Err(error) => (lacks_space(&error), false),
+            };
+            due.extend((is_urgent || is_down && may_fit).then_some(*id));
+            is_down
         });
         if !due.is_empty()
             && let Some(permit) = space.restarts.try_acquire(1)
         {
+            if may_fit {
+                space.restart_pause = FULL_DISK_VISITS;
+            }
             let groups = Arc::clone(self);
             self.engine.jobs.long.push(Box::new(move || {
                 for id in due {
@@ -120,10 +131,25 @@ impl<M: Machines> Groups<M> {
     }
 }
 
-fn is_boot_without_space(error: &Error) -> bool {
-    match error {
-        Error::Boot { source, .. } => matches!(**source, BootError::Log(LogError::NoSpace { .. })),
-        Error::Record(source) => matches!(source, LogError::NoSpace { .. }),
-        _ => false,
+/// Whether a full disk or a quota is among the causes of `error`, which may come from the user's state machine.
+fn lacks_space(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
+        Some(wrapper) => wrapper.get_ref().map(|inner| inner as _), // its `source` skips that error
+        None => cause.source(),
+    });
+    causes.any(|cause| cause.downcast_ref().and_then(NoRoom::of).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_found_behind_a_state_machines_error() {
+        let failed = |source: io::Error| NodeError::Apply { index: 1, source: source.into() };
+        let quota = || io::Error::from(io::ErrorKind::QuotaExceeded);
+        assert!(lacks_space(&failed(quota())));
+        assert!(lacks_space(&failed(io::Error::other(quota()))));
+        assert!(!lacks_space(&failed(io::Error::other("no space left"))));
     }
 }

@@ -5,7 +5,7 @@ use oarlock_host::raftnode::{Busy, LogBatch, LogStore, Pending, ProposeError};
 use oarlock_host::{NodeHandle, host_of};
 
 use crate::fleet::{Fleet, PATIENCE, STEP};
-use crate::ledger::{ORIGINAL, encode};
+use crate::ledger::{CHILD, ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
 const SEGMENT: usize = 32 << 10;
@@ -149,6 +149,31 @@ fn a_group_whose_write_found_no_space_restarts_by_itself() {
     disks.until("it reads (H21)", |it| it.answer(it.node(1, 3).read_index()).is_ok());
     disks.limit(1, None);
     disks.until("it writes", |it| it.write(1, 3).is_ok());
+}
+
+#[test]
+fn a_parent_whose_fork_found_no_space_completes_its_split_when_there_is_room() {
+    let mut disks = Disks::new();
+    for host in HOSTS {
+        disks.limit(host, Some(0)); // the log still has a prepared segment
+    }
+    let parents = HOSTS.map(|host| disks.node(host, 1));
+    let _split = parents[0].propose(encode(ORIGINAL, CHILD));
+    disks.until("the forks fail", |_| parents.iter().all(|it| it.end().is_some()));
+    for _ in 0..500 {
+        disks.step(); // the first restarts fail too
+    }
+    for host in HOSTS {
+        assert!(disks.0.node(host, CHILD).is_none(), "the child had room");
+        disks.limit(host, None);
+    }
+    for host in HOSTS {
+        disks.until("it splits (H21)", |it| it.0.node(host, CHILD).is_some());
+    }
+    for group in [1, CHILD] {
+        disks.until("it takes writes (H21)", |it| it.write(1, group).is_ok());
+    }
+    disks.assert_all_run();
 }
 
 /// Fills host 3's log with at most `limit` small entries, adds a member there, and then frees the disk. Returns how
