@@ -142,7 +142,8 @@ pub enum Error {
     },
     /// The group already has a learner or a move in progress, and accepts only one new member at a time.
     #[error(
-        "group {group} has another move under way, or a learner: wait for it, or remove the learner"
+        "group {group} has another move under way, or a learner: wait for that, or remove the new member with \
+         `NodeHandle::change_members`"
     )]
     MoveUnderWay {
         /// The group.

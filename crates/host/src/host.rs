@@ -245,7 +245,8 @@ impl<M: Machines> Host<M> {
     ///
     /// Once the learner is added, the group completes the move by itself, whichever member leads and whichever host
     /// crashes, this one included. To wait for the move again, retry the call on a host that keeps its member. To
-    /// cancel the move, find the learner in [`NodeHandle::cluster`], and remove it with [`NodeHandle::change_members`].
+    /// cancel the move, find the new member in [`NodeHandle::cluster`], and remove it with
+    /// [`NodeHandle::change_members`]. Do that too if `to` is lost, even if its member votes by then.
     /// A child that is [forked](crate::Group::fork) meanwhile has a move of its own.
     ///
     /// # Errors

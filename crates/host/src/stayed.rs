@@ -18,9 +18,12 @@ pub enum Stayed {
     /// The calling host knows no leader of the group.
     #[error("it has no leader: check that a majority of its hosts runs")]
     NoLeader,
-    /// The group has a learner or another move, and accepts only one new member at a time. The learner may be this
-    /// member.
-    #[error("it has a learner, or another move under way: wait for that, or remove the learner")]
+    /// The group has a learner or another move, and accepts only one new member at a time. The new member may be this
+    /// one, and may already vote.
+    #[error(
+        "it has a learner, or another move under way: wait for that, or remove the new member with \
+         `NodeHandle::change_members`"
+    )]
     OtherChange,
     /// The call timed out before this member's move began.
     #[error("its move has not begun")]

@@ -25,6 +25,9 @@ pub(super) fn missing_voters<R: Send + 'static>(
     replica: &Replica,
 ) -> Vec<u32> {
     let (cluster, own) = (node.cluster(), node.id());
+    if cluster.voters().next().is_none() && node.vitals().leader == 0 {
+        return vec![host_of(own)]; // it is empty, so it knows no voters, and no leader will fill it
+    }
     let has_ended = node.end().is_some() || node.vitals().is_quarantined;
     let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
     let serves = |voter: u64| match &followers {

@@ -272,3 +272,35 @@ fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none(
     fleet.start(&[3]);
     fleet.until("none is short", |it| (1..=3).all(|host| short(it, host).is_empty()));
 }
+
+#[test]
+fn an_empty_member_without_a_leader_is_short_of_copies() {
+    let mut fleet = fleet_of(2, 1, 1..=1, 7);
+    let _added = fleet.host(1).add_member(1, 2).expect("it runs");
+    fleet.until("the new member starts", |it| it.node(2, 1).is_some());
+    fleet.stop(1);
+    fleet.steps(60);
+    assert_eq!(fleet.node(2, 1).expect("it runs").vitals().applied, 0, "its snapshot has come");
+    assert_eq!(fleet.host(2).status().short_of_copies, [1], "(H24)");
+    fleet.start(&[1]);
+    fleet.until("it is filled", |it| it.host(2).status().short_of_copies.is_empty());
+}
+
+#[test]
+fn the_advice_ends_a_move_whose_new_voter_is_lost() {
+    let mut fleet = fleet_of(5, 3, 1..=1, 7);
+    let node = fleet.node(1, 1).expect("it runs");
+    let _move = fleet.host(1).move_member(1, 3, 4, LONG);
+    fleet.until("the new member votes", |_| node.cluster().voters().count() == 4);
+    fleet.stop(4);
+    let call = fleet.host(1).move_member(1, 4, 5, LONG);
+    let refusal = finish(&mut fleet, call).expect_err("the first move is not over");
+    assert!(refusal.to_string().contains("remove the new member"), "{refusal}");
+
+    let lost = node.cluster().members().map(|it| it.id).find(|id| host_of(*id) == 4);
+    let removed = node.change_members(Change::Remove(lost.expect("it is listed")));
+    fleet.until("it is removed", |_| removed.is_ready());
+    removed.wait().expect("three of four voters run");
+    let call = fleet.host(1).move_member(1, 3, 5, LONG);
+    finish(&mut fleet, call).expect("no other move is under way");
+}
