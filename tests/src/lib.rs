@@ -96,7 +96,8 @@ pub use sharers::Sharers;
 
 mod upgrade;
 pub use upgrade::{
-    UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_library, upgrade_with_expired_ca,
+    UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_during_splits, upgrade_library,
+    upgrade_with_expired_ca,
 };
 
 mod users;

@@ -25,7 +25,7 @@ mod expired_ca;
 pub use expired_ca::upgrade_with_expired_ca;
 
 mod library;
-pub use library::upgrade_library;
+pub use library::{upgrade_during_splits, upgrade_library};
 
 mod secure;
 mod users;

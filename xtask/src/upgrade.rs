@@ -9,8 +9,22 @@ use std::process::{Command, Stdio};
 
 const USAGE: &str = "usage: cargo xtask upgrade [--from COMMIT] [--seed N]";
 
-/// The crates that have a member program in `tests/programs/upgrade`.
-const LIBRARIES: [&str; 2] = ["host", "service"];
+/// A member program in `tests/programs/upgrade`.
+struct Member {
+    name: &'static str,
+    /// The crate that it uses.
+    library: &'static str,
+    /// The first release against which it runs.
+    since: &'static str,
+    /// The flag that chooses its steps.
+    steps: &'static str,
+}
+
+const MEMBERS: [Member; 3] = [
+    Member { name: "host", library: "host", since: "6f79430", steps: "--library" },
+    Member { name: "service", library: "service", since: "6f79430", steps: "--library" },
+    Member { name: "splits", library: "host", since: "6b65bdc", steps: "--splits" },
+];
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let (mut commits, mut seed) = (RELEASES.to_vec(), None);
@@ -24,49 +38,55 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut build = sh::cargo(&root);
     build.args(["build", "--workspace", "--bin=oarlock", "--bin=upgrade"]);
-    sh::run(build.args(LIBRARIES.map(|library| format!("--bin=upgrade-{library}"))))?;
+    sh::run(build.args(MEMBERS.map(|member| format!("--bin=upgrade-{}", member.name))))?;
     let new = |name: &str| sh::target_dir(&root).join("debug").join(name);
     for commit in commits {
         println!("upgrade of the server from {commit}");
         let old = build_old(&root, commit, "dev")?;
         sh::run(Command::new(new("upgrade")).args([old, new("oarlock")]).args(seed))?;
-        for (library, old) in build_old_members(&root, commit)? {
-            println!("upgrade of the {library} from {commit}");
-            let programs = [old, new(&format!("upgrade-{library}"))];
-            sh::run(Command::new(new("upgrade")).arg("--library").args(programs))?;
+        for (Member { name, steps, .. }, old) in build_old_members(&root, commit)? {
+            println!("upgrade of the program `{name}` from {commit}");
+            let programs = [old, new(&format!("upgrade-{name}"))];
+            sh::run(Command::new(new("upgrade")).arg(steps).args(programs))?;
         }
     }
     Ok(())
 }
 
-/// Returns the member program of each of the [`LIBRARIES`] that `commit` has. The first call builds them.
-fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(&'static str, PathBuf)>, String> {
+/// Returns the binary of each of the [`MEMBERS`] that runs against `commit`. The first call builds them.
+fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(Member, PathBuf)>, String> {
     let sources = unpack(root, commit)?;
     let build = sh::target_dir(root).join("upgrade/build");
     let mut cargo = sh::cargo(&sources);
     // With the server selected, most dependencies have the features with which they are built already.
     cargo.env("CARGO_TARGET_DIR", &build).args(["build", "--locked", "--package=oarlock-server"]);
     let mut members = Vec::new();
-    for library in LIBRARIES.into_iter().filter(|it| sources.join("crates").join(it).is_dir()) {
+    for member in MEMBERS.into_iter().filter(|member| is_ancestor(root, member.since, commit)) {
         // As a binary of the old crate, the program needs no change to a manifest or to the lock file.
-        let name = format!("upgrade-{library}");
+        let (library, name) = (member.library, format!("upgrade-{}", member.name));
         let dir = sources.join(format!("crates/{library}/src/bin/{name}"));
         fs::create_dir_all(&dir).map_err(sh::io_error(&dir))?;
-        for (from, to) in [(library, "main.rs"), ("serve", "serve.rs")] {
+        for (from, to) in [(member.name, "main.rs"), ("serve", "serve.rs")] {
             let from = root.join(format!("tests/programs/upgrade/{from}.rs"));
             fs::copy(&from, dir.join(to)).map_err(sh::io_error(&from))?;
         }
         cargo.args([format!("--package=oarlock-{library}"), format!("--bin={name}")]);
-        members.push((library, sources.with_file_name(name)));
+        members.push((member, sources.with_file_name(name)));
     }
     if members.iter().any(|(_, binary)| !binary.is_file()) {
         sh::run(&mut cargo)?;
-        for (library, binary) in &members {
-            let built = build.join(format!("debug/upgrade-{library}"));
+        for (member, binary) in &members {
+            let built = build.join(format!("debug/upgrade-{}", member.name));
             fs::copy(&built, binary).map_err(sh::io_error(&built))?;
         }
     }
     Ok(members)
+}
+
+/// Whether `commit` is `ancestor`, or follows it.
+fn is_ancestor(root: &Path, ancestor: &str, commit: &str) -> bool {
+    let args = ["merge-base", "--is-ancestor", ancestor, commit];
+    sh::capture(Command::new("git").current_dir(root).args(args)).is_ok()
 }
 
 /// Returns the server binary of `commit`, in cargo's `profile`. The first call builds it.

@@ -18,6 +18,10 @@ pub(crate) trait Member: Sync {
     /// Reads each list linearizably, and joins them.
     fn list(&self) -> Outcome<Vec<u64>>;
     fn stop(&self) -> Outcome;
+    /// The ids of the oldest group whose data is still here, and of the latest group.
+    fn groups_seen(&self) -> Outcome<[u64; 2]> {
+        Err("this program splits no groups".into())
+    }
 }
 
 pub(crate) struct Arguments {
@@ -69,6 +73,8 @@ fn answer(member: &impl Member, request: &str) -> Outcome<String> {
     match verb {
         "append" => member.append(number.parse()?)?,
         "list" => words.extend(member.list()?.iter().map(u64::to_string)),
+        "oldest" => words.push(member.groups_seen()?[0].to_string()),
+        "latest" => words.push(member.groups_seen()?[1].to_string()),
         _ => {
             for node in member.nodes()? {
                 words.push(answer_of_node(&node, verb, number)?);

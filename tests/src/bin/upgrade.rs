@@ -7,14 +7,14 @@
 )]
 
 use oarlock_tests::{
-    Outcome, Scratch, UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_library,
-    upgrade_with_expired_ca,
+    Outcome, Scratch, UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_during_splits,
+    upgrade_library, upgrade_with_expired_ca,
 };
 use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str =
-    "upgrade OLD-SERVER NEW-SERVER [SEED] | upgrade --library OLD-PROGRAM NEW-PROGRAM";
+    "upgrade OLD-SERVER NEW-SERVER [SEED] | upgrade --library|--splits OLD-PROGRAM NEW-PROGRAM";
 
 fn main() -> ExitCode {
     match run(std::env::args().skip(1).collect()) {
@@ -45,6 +45,9 @@ fn run(args: Vec<String>) -> Result<(), String> {
     let upgraded = match args.as_slice() {
         [flag, from, to] if flag == "--library" => {
             upgrade_library(dir, from.as_ref(), to.as_ref(), &mut say)
+        }
+        [flag, from, to] if flag == "--splits" => {
+            upgrade_during_splits(dir, from.as_ref(), to.as_ref(), &mut say)
         }
         [from, to] => upgrade_server(dir, from, to, fastrand::u64(..)),
         [from, to, seed] => upgrade_server(dir, from, to, seed.parse().map_err(|_| USAGE)?),

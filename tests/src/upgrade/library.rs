@@ -57,6 +57,25 @@ pub fn upgrade_library(
     new: &Path,
     say: &mut dyn FnMut(&str),
 ) -> Outcome<UpgradeReport> {
+    run(dir, |upgrade| upgrade.steps(old, new, say))
+}
+
+/// As [`upgrade_library`], for hosts whose group splits and is deleted all the time. They are upgraded one by one, and
+/// then all go back.
+///
+/// # Errors
+/// As for [`upgrade_library`]; also if the splits cease, or a deleted group stays.
+pub fn upgrade_during_splits(
+    dir: &Path,
+    old: &Path,
+    new: &Path,
+    say: &mut dyn FnMut(&str),
+) -> Outcome<UpgradeReport> {
+    run(dir, |upgrade| upgrade.steps_during_splits(old, new, say))
+}
+
+/// Runs `steps` beside the writers, and reads all writes back.
+fn run(dir: &Path, steps: impl FnOnce(&mut Upgrade<'_>) -> Outcome) -> Outcome<UpgradeReport> {
     on_disk(dir)?;
     let ports = || Outcome::Ok([free_port()?, free_port()?, free_port()?]);
     let mut this = Upgrade {
@@ -68,7 +87,7 @@ pub fn upgrade_library(
         lost: BTreeSet::new(),
     };
     let writers: Vec<_> = (0..3 * WRITERS_PER_MEMBER).map(|it| this.writer(it % 3)).collect();
-    this.steps(old, new, say)?;
+    steps(&mut this)?;
     drop(writers);
     this.read_back()?;
 
@@ -107,6 +126,65 @@ impl Upgrade<'_> {
         self.expect_progress()?;
         say("all three were killed, and run again");
         Ok(())
+    }
+
+    fn steps_during_splits(
+        &mut self,
+        old: &Path,
+        new: &Path,
+        say: &mut dyn FnMut(&str),
+    ) -> Outcome {
+        let mut programs = [old; 3];
+        (0..3).try_for_each(|place| self.start(place, old))?;
+        self.expect_progress()?;
+        for (program, version) in [(new, "new"), (old, "old")] {
+            for place in 0..3 {
+                programs[place] = program;
+                self.restart(place, program)?;
+                self.expect_splits()?;
+                // Each host returns to deleted parents, among each mix of versions.
+                for (absent, program) in programs.into_iter().enumerate() {
+                    self.running.remove(&absent);
+                    self.expect_splits()?;
+                    self.start(absent, program)?;
+                    self.expect_progress()?;
+                }
+                let (member, latest) = (place + 1, self.expect_deletions()?);
+                say(&format!(
+                    "m{member} has the {version} version; the groups before {latest} are gone"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until each running member has seen two more splits.
+    fn expect_splits(&self) -> Outcome {
+        let goal = self.latest_group()? + 2;
+        self.running.keys().try_for_each(|place| self.wait_for_group(*place, "latest", goal))
+    }
+
+    /// Waits until no member has data of a group that has split before this call. Returns the first other group.
+    fn expect_deletions(&self) -> Outcome<u64> {
+        let latest = self.latest_group()?;
+        (0..3).try_for_each(|place| self.wait_for_group(place, "oldest", latest))?;
+        Ok(latest)
+    }
+
+    fn latest_group(&self) -> Outcome<u64> {
+        let mut latest = 0;
+        for &place in self.running.keys() {
+            latest = latest.max(self.ask_until_answered(place, "latest")?.parse()?);
+        }
+        Ok(latest)
+    }
+
+    /// Waits until a member's `oldest` or `latest` group is at least `goal`.
+    fn wait_for_group(&self, place: usize, which: &str, goal: u64) -> Outcome {
+        retry(&format!("the {which} group of m{} to be {goal}", place + 1), STEP_TIMEOUT, || {
+            let group: u64 = self.ask(place, which)?.parse()?;
+            ensure(group >= goal, || format!("it is {group}"))
+        })
     }
 
     fn writer(&self, place: usize) -> Background {
