@@ -61,7 +61,10 @@ fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(Member, PathBuf)>
     // With the server selected, most dependencies have the features with which they are built already.
     cargo.env("CARGO_TARGET_DIR", &build).args(["build", "--locked", "--package=oarlock-server"]);
     let mut members = Vec::new();
-    for member in MEMBERS.into_iter().filter(|member| is_ancestor(root, member.since, commit)) {
+    for member in MEMBERS {
+        if !is_ancestor(root, member.since, commit)? {
+            continue;
+        }
         // As a binary of the old crate, the program needs no change to a manifest or to the lock file.
         let (library, name) = (member.library, format!("upgrade-{}", member.name));
         let dir = sources.join(format!("crates/{library}/src/bin/{name}"));
@@ -84,9 +87,9 @@ fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(Member, PathBuf)>
 }
 
 /// Whether `commit` is `ancestor`, or follows it.
-fn is_ancestor(root: &Path, ancestor: &str, commit: &str) -> bool {
-    let args = ["merge-base", "--is-ancestor", ancestor, commit];
-    sh::capture(Command::new("git").current_dir(root).args(args)).is_ok()
+fn is_ancestor(root: &Path, ancestor: &str, commit: &str) -> Result<bool, String> {
+    let args = ["rev-list", "--max-count=1", ancestor, "--not", commit];
+    sh::capture(Command::new("git").current_dir(root).args(args)).map(|lacking| lacking.is_empty())
 }
 
 /// Returns the server binary of `commit`, in cargo's `profile`. The first call builds it.

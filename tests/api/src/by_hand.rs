@@ -16,3 +16,8 @@ hold! {
     fn f() -> impl Drop { any::<LogScope>().enter() }
     fn f() where LogScope: Copy + Debug + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
 }
+
+#[cfg(feature = "raftnode-wal")]
+hold! {
+    const F: oarlock_membership::Levels = oarlock_admission::setup::supported_levels(1_u32);
+}

@@ -21,6 +21,7 @@ const BY_HAND: &[&str] = &[
     "host_of",
     "random_id",
     "replay",
+    "supported_levels",
     "with_seeded_ids",
 ];
 

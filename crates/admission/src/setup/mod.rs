@@ -1,4 +1,4 @@
-//! The one sequence by which a member with a log on disk starts. This module promises no stable API.
+//! The one sequence by which a member with a log on disk starts.
 //!
 //! A program states its [`Intent`]. A [`Start`] inspects the directory, lets the pure function in `plan.rs` choose the
 //! next step, and carries that out, until the member can run or is refused. The [`JoinHandler`] of a running member
