@@ -4,7 +4,7 @@
 //! next step, and carries that out, until the member can run or is refused. The [`JoinHandler`] of a running member
 //! answers its questions. The server, `NodeSetup` and the simulation of mistakes all run this code.
 
-pub use oarlock_core::driver::admission::supported_levels;
+pub use oarlock_core::driver::handshake::supported_levels;
 
 mod intent;
 pub use intent::{Application, Goal, Intent, MemberList, Recheck, Rescue, RescueGuard};

@@ -3,8 +3,8 @@
 //!
 //! Time and I/O are arguments here. This module promises no stable API.
 
-pub mod admission;
 pub mod apply;
+pub mod handshake;
 pub mod heartbeats;
 pub mod levels;
 pub mod peer_discovery;

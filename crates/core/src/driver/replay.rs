@@ -5,8 +5,8 @@ use std::sync::Arc;
 use oarlock_logstore::{LogStore, SnapshotStore};
 use oarlock_membership::{Cluster, UncommittedTail};
 
-use super::admission::supported_levels;
 use super::apply::{Action, Applier, Machine, Step};
+use super::handshake::supported_levels;
 use super::snapshot::open_snapshot;
 use crate::bootstrap::{BootError, inspect};
 use crate::{Config, Core, NodeError, StartError, StateMachine};

@@ -11,8 +11,8 @@ use std::thread;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Recovered, record_own_data};
-use oarlock_core::driver::admission;
 use oarlock_core::driver::apply::{Applier, Machine, Step};
+use oarlock_core::driver::handshake;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_core::{
@@ -389,8 +389,8 @@ impl NodeBuilder {
         let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
         let allowed =
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
-        let reads = admission::supported_levels(self.machine_level);
-        let gate = admission::level_gate(reads, &allowed, &recovered)?;
+        let reads = handshake::supported_levels(self.machine_level);
+        let gate = handshake::level_gate(reads, &allowed, &recovered)?;
         // With a stale term, vote or incarnation, the node could vote twice, and answer new proposals with the results
         // of old ones.
         if !recovered.is_of(&store.state()?) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_core::Core;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::Acknowledged;
-use oarlock_core::driver::admission::{self, KnownPeer, LocalNode};
+use oarlock_core::driver::handshake::{self, KnownPeer, LocalNode};
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
 use oarlock_wire::levels::Gate;
@@ -98,12 +98,12 @@ impl Admission {
             }),
         };
         let (hello, extension) =
-            admission::check_hello(&peer.hello, known, |extension| match extension.start_nonce {
+            handshake::check_hello(&peer.hello, known, |extension| match extension.start_nonce {
                 0 => is_connected,
                 start => self.admitted.get(&peer.id) == Some(&start),
             })?;
         let is_member = core.cluster().member(peer.id).is_some();
-        admission::check_levels(peer, is_member, gate)?;
+        handshake::check_levels(peer, is_member, gate)?;
         if !self.is_first_release {
             core.handle_hello(peer.id, hello.term, &extension, LogSummary::of(&peer.hello));
         }

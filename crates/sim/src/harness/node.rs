@@ -7,7 +7,7 @@ use std::sync::Arc;
 use oarlock_core::bootstrap::{Recovered, forget_promises, record_own_data, record_verdict};
 use oarlock_core::driver::apply::{Applier, Machine};
 use oarlock_core::driver::snapshot::{Compactor, SnapshotSchedule};
-use oarlock_core::driver::{admission, levels};
+use oarlock_core::driver::{handshake, levels};
 use oarlock_core::{
     Config, Core, Event, Fetch, Held, ProposeError, Quarantine, Role, StateMachine, StepError,
     prune_messages,
@@ -105,7 +105,7 @@ impl<P: Process> Node<P> {
         cx: &mut Context<'_, P>,
     ) -> Result<Self, Error> {
         let Options { mut store, snapshots, machine, process, config, data_index, .. } = options;
-        let gate = admission::level_gate(options.reads, &config, recovered)?;
+        let gate = handshake::level_gate(options.reads, &config, recovered)?;
         if let Some(applied) = data_index {
             recovered.check_applied(applied)?;
         }

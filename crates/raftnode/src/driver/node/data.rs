@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use oarlock_core::driver::admission;
+use oarlock_core::driver::handshake;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
 use oarlock_transport::Refusal;
@@ -169,7 +169,7 @@ impl Node {
     /// a position to know (O19).
     fn on_refusal(&mut self, peer: u64, refusal: &Refusal) {
         if !self.ending.is_removed()
-            && admission::must_stop(refusal, peer, &self.core, &self.shared.config)
+            && handshake::must_stop(refusal, peer, &self.core, &self.shared.config)
         {
             let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
             log::log!(

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use oarlock_admission::Fitness;
-use oarlock_core::driver::{Acknowledged, admission};
+use oarlock_core::driver::{Acknowledged, handshake};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
 use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
@@ -56,7 +56,7 @@ impl PeerHandler {
     /// Whether a peer may connect to this node.
     fn check_peer(&self, peer: &PeerInfo) -> Result<HelloExtension, Refusal> {
         let (cluster, known) = self.shared.read(|published| {
-            let known = admission::KnownPeer {
+            let known = handshake::KnownPeer {
                 is_removed: published.removed.contains(&peer.id),
                 history: published.history,
                 birth: published.births.get(&peer.id).copied(),
@@ -76,14 +76,14 @@ impl PeerHandler {
             0 => transport.is_some_and(|transport| transport.active_since(peer.id).is_some()),
             start_nonce => self.shared.is_admitted(peer.id, start_nonce),
         };
-        let (hello, extension) = admission::check_hello(&peer.hello, known, may_have_grown)?;
-        admission::check_max_learners(&extension, &cluster)?;
+        let (hello, extension) = handshake::check_hello(&peer.hello, known, may_have_grown)?;
+        handshake::check_max_learners(&extension, &cluster)?;
         if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
             self.add_unlisted();
         }
         let is_member = cluster.member(peer.id).is_some();
-        admission::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
+        handshake::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
         // During its replay, this member knows few of its own peers.
         let is_unlisted = !is_member && self.shared.read(|it| !it.births.contains_key(&peer.id));
         if is_unlisted && extension.is_settled && extension.history == known.history.settled() {
@@ -164,7 +164,7 @@ impl Handler for PeerHandler {
         let shared = &self.shared;
         let levels = shared.gate.lock().own();
         shared.read(|published| {
-            let own = admission::LocalNode {
+            let own = handshake::LocalNode {
                 id: shared.id,
                 birth: shared.birth,
                 start_nonce: shared.start_nonce,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oarlock_core::StateMachine;
-use oarlock_core::driver::admission;
+use oarlock_core::driver::handshake;
 use oarlock_core::driver::peer_discovery::unknown_members;
 use oarlock_core::util::random::Random;
 use oarlock_membership::Cluster;
@@ -320,7 +320,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = self.cluster.node(id) else {
             return;
         };
-        if admission::must_stop(refusal, by, &node.core, &self.config) {
+        if handshake::must_stop(refusal, by, &node.core, &self.config) {
             self.env.trace.log(id, || format!("ends, because {by} says that it was removed"));
             if let Some(member) = self.cluster.members.get_mut(&id) {
                 member.kill();

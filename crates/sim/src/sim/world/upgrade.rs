@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_core::StateMachine;
-use oarlock_core::driver::admission;
+use oarlock_core::driver::handshake;
 use oarlock_core::util::random::Random;
 use oarlock_membership::Levels;
 use oarlock_transport::PeerInfo;
@@ -38,7 +38,7 @@ pub(super) struct Upgrades {
 impl Program {
     /// This version, with a state machine that reads up to `machine_level`.
     pub(super) const fn newest(machine_level: u32) -> Self {
-        Self { reads: admission::supported_levels(machine_level), cap: None }
+        Self { reads: handshake::supported_levels(machine_level), cap: None }
     }
 
     /// The first release knows neither levels, nor what peers remember of each other.
@@ -50,7 +50,7 @@ impl Program {
 impl Upgrades {
     /// `machine_level` is the highest that the user's state machine reads.
     pub(super) fn new(random: Random, machine_level: u32, are_mixed: bool) -> Self {
-        let leveled = (0..=machine_level).map(admission::supported_levels);
+        let leveled = (0..=machine_level).map(handshake::supported_levels);
         let versions = std::iter::once(Levels::ZERO).chain(leveled).collect();
         // Without a cap the library's level rises for the sake of the machine's only.
         let cap = are_mixed.then_some(Levels::ALL);

@@ -4,7 +4,7 @@ use std::iter::successors;
 use std::mem::take;
 
 use oarlock_core::bootstrap::Unwelcome;
-use oarlock_core::driver::admission::must_stop;
+use oarlock_core::driver::handshake::must_stop;
 use oarlock_sim::harness::{Packet, Transmission, is_accepted};
 use oarlock_transport::Refusal;
 use oarlock_wire::history::is_request;
