@@ -1,4 +1,4 @@
-//! The ready loop: from a raft-rs `Ready` to [`Effects`], with raft's duties in order, on one screen.
+//! Turns a raft-rs `Ready` into [`Effects`], which `driver::ready_loop` then carries out.
 //!
 //! # What may be in flight at once
 //!

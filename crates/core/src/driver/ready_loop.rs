@@ -1,4 +1,7 @@
-//! The order in which the stages of a Ready are carried out. A [`Driver`] supplies the I/O.
+//! The ready loop: carries out the stages of each Ready in order.
+//!
+//! [`Core::poll_effects`], in `core/ready.rs`, takes the Ready from raft-rs. A [`Driver`] supplies the I/O, as
+//! `ready_io.rs` does in `oarlock-raftnode`.
 //!
 //! The writer itself sends a response that accepts new entries, straight after their sync. It does so only while no
 //! snapshot, change of role, unapplied membership change or earlier message is pending. All other messages wait for the

@@ -479,7 +479,7 @@ struct NodeParts {
     applied: u64,
 }
 
-/// The ready loop, the callers' side, and the apply loop's queue.
+/// The node thread's state, the callers' side, and the apply loop's queue.
 type Assembled<R> = (Node, Running<R>, ApplyQueue<R>);
 
 impl NodeParts {

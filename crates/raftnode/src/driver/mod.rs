@@ -33,7 +33,7 @@
 //! 1. `runtime`, `requests` and `inbox`: values without threads;
 //! 2. `state`: what all threads share;
 //! 3. `snapshots`, `peers`, `disk` and `apply`: the threads around the node thread;
-//! 4. `node`: the ready loop; `handle`: the callers' side;
+//! 4. `node`: the node thread; `handle`: the callers' side;
 //! 5. `hosted`: the same parts for the caller's threads;
 //! 6. `builder`, which starts all of them.
 

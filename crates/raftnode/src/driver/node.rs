@@ -1,7 +1,7 @@
 //! The node thread: passes everything that arrives to the core, and carries out the effects.
 //!
-//! The stages of a Ready are in `ready_loop`, and the loop around them in `event_loop`. `control`, `data` and `events`
-//! handle the three kinds of input. Each group of fields has a type in the module that is named after it.
+//! `event_loop` waits for input, and `control`, `data` and `events` handle its three kinds. `ready_io` does the I/O of
+//! each Ready. Each group of fields has a type in the module that is named after it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,7 @@ mod levels;
 mod own_urls;
 mod peer_discovery;
 mod publish;
-mod ready_loop;
+mod ready_io;
 mod sleep;
 mod slowness;
 mod stalls;

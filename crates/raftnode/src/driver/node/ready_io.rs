@@ -1,4 +1,4 @@
-//! The ready loop on threads: where each stage of a Ready goes.
+//! The I/O of a Ready: passes each stage to the writer, the apply loop or the transport.
 //!
 //! [`oarlock_core::driver::ready_loop`] calls these methods in the order that Raft demands, for the simulator too.
 
