@@ -1,10 +1,19 @@
 //! Chooses each step of a start. All functions here are pure.
 //!
 //! [`start_node`], [`restart_node`] and [`restart_as_standalone_node`] are the counterparts of `startNode`,
-//! `restartNode` and `restartAsStandaloneNode` in etcd's `raft.go`. [`repair`] has none.
+//! `restartNode` and `restartAsStandaloneNode` in etcd's `raft.go`. [`repair`] has none. The three only choose a
+//! [`Boot`]. The code that reads and writes the log for it is in `oarlock-core`:
+//!
+//! * for [`start_node`], `found` and `join` in [`bootstrap/start.rs`][start], or
+//!   [`found_from_backup`](oarlock_core::bootstrap::found_from_backup);
+//! * for [`restart_node`], `restart` in [`bootstrap/start.rs`][start];
+//! * for [`restart_as_standalone_node`], `rescue` in [`bootstrap/standalone.rs`][standalone].
 //!
 //! A process may be killed between any two steps, or within one. The next start then begins without [`Progress`], so
 //! whatever it has to know is in the [`Directory`].
+//!
+//! [start]: https://github.com/oarlock-rs/oarlock/blob/main/crates/core/src/bootstrap/start.rs
+//! [standalone]: https://github.com/oarlock-rs/oarlock/blob/main/crates/core/src/bootstrap/standalone.rs
 
 use std::path::PathBuf;
 
