@@ -28,7 +28,8 @@ pub(crate) mod txn;
 /// backlog shrinks.
 const PURGED_BY_CHANGE: usize = 16;
 
-/// The most changes of one command that count for that, so that a large deletion does not hold the store any longer.
+/// At most this many changes of one command free compacted events, so that freeing adds little to the time for which a
+/// large deletion holds the store.
 const MAX_PURGING_CHANGES: u64 = 64;
 
 /// The changes of the compacted revision stay readable only if they replaced at most this many bytes. So a large
@@ -78,7 +79,8 @@ pub enum Reply {
     Txn(TxnResponse),
     /// The revision after a compaction, a grant, a revocation, a checkpoint or a change of users.
     Done(i64),
-    /// The latest revision after a change of an alarm, and the alarm that is raised or was cleared.
+    /// The response to raising or clearing an alarm: the store's revision, and that alarm. The alarm is `None` if the
+    /// command named no valid alarm, or cleared one that was not raised.
     Alarm(i64, Option<AlarmMember>),
 }
 

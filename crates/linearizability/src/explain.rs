@@ -122,7 +122,7 @@ fn find<M: SequentialModel>(
     Some(Contradiction { calls: answered, shortest, text })
 }
 
-/// Leaves out calls as long as the others still contradict each other.
+/// Removes calls from a contradiction for as long as the remaining calls still contradict each other.
 struct Reduction<'a, M: SequentialModel> {
     model: &'a M,
     history: &'a [Call<M::Operation, M::Answer>],
@@ -131,15 +131,15 @@ struct Reduction<'a, M: SequentialModel> {
     limits: &'a Limits,
     /// Whether a write whose refusal is left out may have happened after all.
     refusals: bool,
-    /// Whether each call that is left is known to be needed.
+    /// Whether the contradiction is known to be minimal, so that removing any remaining call would resolve it.
     shortest: bool,
 }
 
 impl<M: SequentialModel> Reduction<'_, M> {
-    /// Whether no order explains the answers of `kept`, whatever came of the other writes.
+    /// Whether no order explains the answers of `kept`, regardless of the outcomes of the other writes.
     ///
-    /// An answer that is forgotten leaves a call that may take effect at any later time, or never. What cannot be
-    /// explained without it does not depend on it.
+    /// The answers of all other calls are ignored, so those calls may take effect at any later time, or never. A
+    /// contradiction that remains does not depend on their answers.
     fn contradicts(&mut self, kept: &[usize]) -> bool {
         // Some attempts take much longer than others, so none gets the whole budget.
         let time = self.limits.time.saturating_sub(self.begun.elapsed()) / ATTEMPTS;
@@ -168,7 +168,7 @@ impl<M: SequentialModel> Reduction<'_, M> {
         matches!(end, End::Contradiction { .. })
     }
 
-    /// Leaves out one chunk after the other, in the end one call after the other.
+    /// Tries to remove chunks of calls, and halves the chunk size until it is one call.
     fn shorten(&mut self, calls: &mut Vec<usize>) {
         let mut chunk = calls.len().div_ceil(2);
         loop {

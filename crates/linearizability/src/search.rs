@@ -28,10 +28,11 @@ pub(super) enum End {
     OutOfMemory,
 }
 
-/// Where the search is: every answer before the one at `next` is explained.
+/// A node of the search, in which all answers before `answers[next]` are explained.
 ///
-/// A call that is in neither list may take effect later, and need not: it was overwritten at once. Of two
-/// configurations with the same place and state, the one with fewer calls in both lists can do all that the other can.
+/// An open write that is in neither `must` nor `used` is optional: it may take effect later, or count as overwritten at
+/// once. A configuration makes another with the same `next` and `state` redundant if both of its lists are subsets of
+/// the other's.
 #[derive(Clone, Debug)]
 struct Configuration {
     /// Index into `answers`.
@@ -42,8 +43,8 @@ struct Configuration {
     must: Vec<u32>,
     /// Calls that took effect, and cannot again: those still to be answered, and those that never are; sorted.
     used: Vec<u32>,
-    /// The state before the last call, if that had no use but this state: what leads to the same state from there is
-    /// not tried from here.
+    /// The state before the last call, if that call has no answer and removed no call from `must`. A call that gives
+    /// the same state from there as from here is skipped here.
     via: Option<u32>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct OrderSearch<'a, M: SequentialModel> {
     /// Calls without an answer, in the order in which they were made; for each answer how many of them came before it.
     unanswered: Vec<u32>,
     unanswered_before: Vec<usize>,
-    /// For each call, the calls without an answer that may be needed right before it, once somebody has asked.
+    /// For each call, the calls without an answer that may be needed right before it, computed on first use.
     helpers: Vec<Option<Rc<[u32]>>>,
     states: Vec<Rc<M::State>>,
     numbers: HashMap<Rc<M::State>, u32>,
@@ -217,8 +218,8 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         }
     }
 
-    /// The calls that can take effect here and may have to before the next answer, that one first. Each other has a use
-    /// for one of them: everything else can as well come later.
+    /// The writes that may have to take effect before the answer of `next`: that call itself, and the calls that affect
+    /// it directly or indirectly. All other calls can take effect later.
     fn needed(&mut self, from: &Configuration, next: u32) -> Vec<u32> {
         let mut needed = vec![next];
         let mut looked = 0;
@@ -257,8 +258,8 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         helpers
     }
 
-    /// Takes a configuration as far as it goes by itself, and notes it if it is worth a try. True if every answer is
-    /// explained.
+    /// Advances a configuration past the answers that it already explains, and queues it unless it is redundant.
+    /// Returns whether every answer is explained.
     fn arrive(&mut self, mut to: Configuration) -> bool {
         loop {
             let next = self.answers[to.next];

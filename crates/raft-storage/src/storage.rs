@@ -256,7 +256,8 @@ impl DiskStorage {
                 };
             }
         }
-        // Within one `Ready`, a leader may replace entries and the next one restore a part. The log then ends there.
+        // The log has all these records. With a new term, that may be because one leader replaced entries and the next
+        // leader restored some of them, within one `Ready`. Writing the last record again removes the entries after it.
         let end = &records[records.len() - 1..];
         Ok(if has_new_term && end[0].index > committed { end } else { &[] })
     }

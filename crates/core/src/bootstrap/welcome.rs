@@ -19,8 +19,8 @@ pub fn check_birth(
     }
 }
 
-/// Checks whether all other members have another limit of learners. Members that read less than library level 4 name
-/// theirs only in these answers.
+/// Checks whether all other members have another limit of learners. Members that cannot read library level 4 report
+/// their limit only in these answers.
 pub fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let other =
         |known: &Option<Cluster>| Some(known.as_ref()?.max_learners()).filter(|max| *max != ours);
@@ -77,10 +77,10 @@ pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), 
     Ok(())
 }
 
-/// Refuses to serve at the peer URLs of another member, if all answers say that they belong to that one.
+/// Fails if the peers that know this member all say that its configured peer URLs belong to another member.
 ///
-/// If one answer differs, that member may know more: after an update of both members, this one may have taken over the
-/// URLs of the other.
+/// One peer that disagrees is enough to pass, because its member list may be newer: an update of both members may have
+/// given these URLs to this member.
 fn check_peer_urls(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let ours = answers.iter().flatten().filter(|known| known.id() == own.cluster_id);
     let mut holder = None;

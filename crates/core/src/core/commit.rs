@@ -159,7 +159,7 @@ impl Core {
         if !is_new || self.raw.raft.state != StateRole::Leader {
             return;
         }
-        self.pace(); // counts the appends of the proposals
+        self.pace(); // flow control first counts the append messages that new proposals have caused
         let raft = &mut self.raw.raft;
         let is_told = |id: u64| {
             let mut appends =

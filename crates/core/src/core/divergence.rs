@@ -103,7 +103,7 @@ impl Core {
         self.find_disputes();
     }
 
-    /// Follows a Ready, after the log view has done so.
+    /// Updates the summary for a Ready. Call it after the log view has been updated.
     pub(super) fn summarize(
         &mut self,
         restore: Option<&Restore>,
@@ -148,7 +148,7 @@ impl Core {
             if led_term.is_some()
                 && disputes.get(id).is_some_and(|known| known.led_term == led_term)
             {
-                continue; // a leader only appends, which mends no conflict
+                continue; // a leader only appends, which cannot resolve a conflict
             }
             // Such a leader has every entry of its own and of earlier terms that is ever committed.
             let is_ahead = led_term >= Some(peer.term) && peer.summary.commit > last_index;
@@ -242,7 +242,8 @@ impl Core {
     /// connections, so that both sides send new hellos.
     #[doc(hidden)]
     pub fn poll_disputed_peer(&mut self) -> Option<u64> {
-        // A sole voter serves meanwhile, and its last hello may be from before it diverged.
+        // A sole voter reconnects sooner, because it keeps serving during the dispute, and the peer may have only a
+        // hello from before the logs diverged.
         let timeouts = if self.is_sole_voter() { 1 } else { HELLO_TIMEOUTS };
         let due = Some(timeouts * self.raw.raft.election_timeout());
         let disputes = &mut self.summaries.as_mut()?.disputes;

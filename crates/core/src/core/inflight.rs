@@ -44,7 +44,8 @@ use crate::effects::entry_bytes;
 pub(super) struct Inflight {
     max_messages: usize,
     max_bytes: u64,
-    /// The number of answered heartbeats after which a question counts as lost and is repeated: one election timeout.
+    /// An unanswered question (an empty append) is repeated once the follower has answered this many heartbeats, which
+    /// takes one election timeout.
     retry_heartbeats: u32,
     /// The term in which the messages counted here were sent; 0 while this node does not lead.
     term: u64,

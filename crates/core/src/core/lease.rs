@@ -54,7 +54,7 @@ pub(super) struct Lease {
     election_ticks: u32,
     /// The time, as last set by [`Core::set_time`].
     now: Duration,
-    /// The newest try of a round of reads, while its answers come in.
+    /// The latest attempt of a read round, while its answers arrive.
     asked: Option<LeaseRound>,
     /// The lease in force, if it has not run out.
     held: Option<LeaseConditions>,
@@ -74,7 +74,7 @@ pub(super) struct Lease {
 struct LeaseRound {
     context: Vec<u8>,
     conditions: LeaseConditions,
-    /// Voters whose answers promised enough.
+    /// The voters that have answered with a promise of the required length.
     answered: BTreeSet<u64>,
 }
 
@@ -246,7 +246,8 @@ impl Core {
         self.lease_answered(); // a sole voter needs no answers
     }
 
-    /// Starts a lease once a majority of the voters has promised enough in answer to the newest try.
+    /// Starts a lease once a majority of the voters has answered the latest attempt of a read round, each with a
+    /// promise that is at least as long as this leader requires.
     fn lease_answered(&mut self) {
         let Some(LeaseRound { conditions, answered, .. }) = &self.lease.asked else { return };
         let voters = self.configuration.voters();

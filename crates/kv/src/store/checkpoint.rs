@@ -14,7 +14,8 @@ pub struct Checkpoint {
     /// The lease clock in milliseconds. It never goes back.
     #[prost(uint64, tag = "1")]
     pub(crate) clock: u64,
-    /// The grants that the store had counted when `ends` were chosen. A later lease with the same id is not meant.
+    /// The store's count of grants when `ends` were chosen. The checkpoint does not apply to a lease that was granted
+    /// later under the same id.
     #[prost(uint64, tag = "2")]
     pub(crate) grants: u64,
     #[prost(message, repeated, tag = "3")]
@@ -40,8 +41,8 @@ impl fmt::Display for Checkpoint {
     }
 }
 
-/// The position of a store that a [`Lessor`](crate::Lessor) needs for a checkpoint: see
-/// [`Store::lease_clock`](crate::Store::lease_clock).
+/// A store's lease clock, and its count of granted leases. A [`Lessor`](crate::Lessor) needs both to make a checkpoint.
+/// [`Store::lease_clock`](crate::Store::lease_clock) returns them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseClock {
     pub(crate) millis: u64,

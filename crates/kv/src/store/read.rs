@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-/// Keys or changes that a reader looks at before it lets a writer pass: a fraction of a millisecond.
+/// The number of keys or changes that a read visits before it releases the store's lock. That takes a fraction of a
+/// millisecond.
 pub(crate) const PIECE: usize = 1000;
 
 /// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
@@ -232,7 +233,8 @@ impl Read {
         }
     }
 
-    /// Drops candidates of a sorted read, if it has twice its limit. Call it after each piece, without the lock.
+    /// Drops the keys beyond a sorted read's limit, once the read holds twice that limit plus [`SORT_SLACK`]. Call it
+    /// after each [`step`](Self::step), without the store's lock.
     pub(crate) fn trim(&mut self) {
         if let Some(limit) = self.limit()
             && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
@@ -263,7 +265,7 @@ impl Read {
         self.moment.revision
     }
 
-    /// The whole answer, from a table that nobody else uses.
+    /// Builds the whole answer in one call, without releasing the table between steps.
     pub(crate) fn run(mut self, table: &Table) -> RangeResponse {
         while !self.step(table, PIECE) {
             self.trim();

@@ -32,7 +32,7 @@ pub(crate) const TURN_BYTES: usize = 256 << 10;
 const BURST_GAP: Duration = Duration::from_micros(3);
 /// The longest wait for the end of a burst.
 const LINGER: Duration = Duration::from_micros(150);
-/// A burst of this many is taken at once.
+/// A burst of this many items is taken without waiting for its end.
 const FULL_BURST: usize = 384;
 
 #[derive(Debug)]
@@ -119,7 +119,7 @@ pub(crate) struct Bursts {
 }
 
 impl Bursts {
-    /// After this many single arrivals the next is expected to be single too.
+    /// No burst is expected once this many requests in a row have each arrived alone.
     const SINGLE_ARRIVALS_LIMIT: u32 = 8;
 
     const fn taken(&mut self, callers: usize) {

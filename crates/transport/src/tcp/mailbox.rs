@@ -262,7 +262,8 @@ impl Mailbox {
         self.state.lock().reverse.is_some()
     }
 
-    /// Whether a dialled connection replaces the reverse one, on which the calling thread has sent.
+    /// Whether this lane has both a reverse connection and a dialled one. The dialled connection then takes over, so
+    /// the end of the reverse connection does not mean that the peer is lost.
     pub(super) fn is_replaced(&self) -> bool {
         self.state.lock().is_replaced()
     }

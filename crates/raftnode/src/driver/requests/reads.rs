@@ -36,7 +36,9 @@ impl Reads {
         Self { max, next: 0, waiting: BTreeMap::new(), confirmed: BTreeMap::new(), leads_in: None }
     }
 
-    /// Adds a read and returns its token, unless too many wait. With `leads_in`, its answer is that term.
+    /// Adds a read and returns its token. If too many reads wait, fails the read with `Busy` and returns `None`.
+    ///
+    /// `leads_in` is set for a confirmation of leadership, whose caller gets that term instead of the read index.
     pub(crate) fn take(
         &mut self,
         resolver: Resolver<u64, ReadError>,
