@@ -1,5 +1,5 @@
 //! The upgrade of members whose CA has expired, which cebf256 did not notice (C9). The steps are those of
-//! docs/operate/secure.md, *Replace an unfit CA*.
+//! docs/operate/secure.md, *Replace an invalid CA certificate*.
 
 use super::Version;
 use crate::cluster::{Cluster, START_TIMEOUT};
