@@ -32,7 +32,7 @@ jobs:
       - run: .ci/run
 
   matrix:
-    name: single features, prost, generators and example projects
+    name: single features, prost, rustdoc, generators and example projects
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     env:

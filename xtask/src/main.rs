@@ -42,13 +42,13 @@ const RELEASES: [&str; 6] = ["33947b4", "cebf256", "6f79430", "4c74778", "4d61b3
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  lint [check ...]   fmt, clippy and rustdoc on the workspace, boundaries, sizes, cargo-deny, tidiness
+  lint [check ...]   fmt and clippy on the workspace, boundaries, sizes, cargo-deny, tidiness
   test               the first tier: the log, membership, the transport, the node, the README's program, three servers
   test --rest        the second tier: all other tests of the workspace
   test --all         both tiers
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   test MODULE::      the tests of the workspace whose names contain this text, such as `deploy::`
-  prove matrix       single features, raft-rs's prost codec, the generators and the example projects
+  prove matrix       single features, raft-rs's prost codec, rustdoc, the generators and the example projects
   prove [part ...]   what takes longer: matrix planted features long schedules mistakes hosts states crashes upgrade
                      programs requests etcd backups procedures patroni kubernetes prometheus delays
   prove delays [--rounds N] [--seed S] [-- FILTER ...]

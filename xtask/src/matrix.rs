@@ -1,5 +1,5 @@
 //! `cargo xtask prove matrix`: all that needs another build than the workspace's tests. These are single features,
-//! raft-rs's prost codec, the generators, and the example projects.
+//! raft-rs's prost codec, the API documentation, the generators, and the example projects.
 
 use crate::programs::Program;
 use crate::steps::Steps;
@@ -69,6 +69,7 @@ pub(crate) fn run(root: &Path, steps: &mut Steps) {
     } else {
         steps.skip("protoc 3.x", "clippy: prost-codec");
     }
+    steps.count("rustdoc", || rustdoc(root));
     let generators = ["--package=xtask", "--features=api,codegen"];
     steps.count("clippy: generators", || sh::clippy(root, &generators));
     steps.count("generated code", || check_generated_code(root));
@@ -77,6 +78,12 @@ pub(crate) fn run(root: &Path, steps: &mut Steps) {
     let mut programs = build_with_prost(root, steps);
     programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
     steps.run_side_by_side(&programs);
+}
+
+fn rustdoc(root: &Path) -> Result<(), String> {
+    let mut cargo = sh::cargo(root);
+    cargo.env("RUSTDOCFLAGS", "-Dwarnings").args(["doc", "--quiet", "--no-deps", "--workspace"]);
+    sh::run(&mut cargo)
 }
 
 /// Fails unless the generated code in the tree is what the generator would write today.
@@ -104,6 +111,13 @@ pub(crate) fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
 mod tests {
     use super::*;
     use crate::fixture::Fixture;
+
+    #[test]
+    fn broken_doc_links_are_seen() {
+        rustdoc(Fixture::package("linked", "//! See [`str`].\n").root()).expect("nothing to say");
+        rustdoc(Fixture::package("link", "//! See [`Nothing`].\n").root())
+            .expect_err("broken link");
+    }
 
     #[test]
     fn a_generator_that_cannot_run_is_a_fault() {

@@ -1,4 +1,4 @@
-//! The checks that rustfmt, clippy and rustdoc make on the workspace, with the features of its tests.
+//! The checks that rustfmt and clippy make on the workspace, with the features of its tests.
 
 use super::Report;
 use crate::{projects, sh};
@@ -16,12 +16,6 @@ pub(super) fn clippy(root: &Path) -> Report {
     sh::clippy(root, &["--workspace", "--all-targets"]).err().into_iter().collect()
 }
 
-pub(super) fn rustdoc(root: &Path) -> Report {
-    let mut command = sh::cargo(root);
-    command.env("RUSTDOCFLAGS", "-Dwarnings").args(["doc", "--quiet", "--no-deps", "--workspace"]);
-    sh::run(&mut command).err().into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -32,7 +26,6 @@ mod tests {
         let planted =
             Fixture::package("clean", "//! Clean.\n\n/// Two.\npub fn two() -> u32 {\n    2\n}\n");
         assert_eq!(fmt(planted.root()).faults, Vec::<String>::new());
-        assert_eq!(rustdoc(planted.root()).faults, Vec::<String>::new());
         assert_eq!(clippy(planted.root()).faults, Vec::<String>::new());
     }
 
@@ -64,11 +57,5 @@ mod tests {
         assert_eq!(fmt(planted.root()).faults.len(), 1);
         let fault = projects::clippy(planted.root()).expect_err("a warning");
         assert!(fault.contains("needless_return"), "{fault}");
-    }
-
-    #[test]
-    fn broken_doc_links_are_seen() {
-        let planted = Fixture::package("link", "//! See [`Nothing`].\n");
-        assert_eq!(rustdoc(planted.root()).faults.len(), 1);
     }
 }

@@ -21,6 +21,7 @@ mod tidy;
 mod tiers;
 
 use crate::sh;
+use crate::steps::side_by_side;
 use std::path::Path;
 use std::time::Instant;
 
@@ -56,8 +57,9 @@ impl FromIterator<String> for Report {
 
 type Check = (&'static str, fn(&Path) -> Report);
 
-/// Cheapest first; the names can be given to `cargo xtask lint` to run only some.
+/// Clippy begins first, and the others run beside it. The names can be given to `cargo xtask lint` to run only some.
 const CHECKS: &[Check] = &[
+    ("clippy", build::clippy),
     ("fmt", build::fmt),
     ("size", size::size),
     ("width", tidy::width),
@@ -76,8 +78,6 @@ const CHECKS: &[Check] = &[
     ("boundaries", boundaries::boundaries),
     ("tiers", tiers::tiers),
     ("deny", deny::deny),
-    ("clippy", build::clippy),
-    ("rustdoc", build::rustdoc),
 ];
 
 /// Runs all checks, or those named in `args`, and fails if any of them found a fault.
@@ -87,18 +87,12 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         return Err(format!("no check is called {unknown}; there are: {}", names.join(" ")));
     }
     let root = sh::root();
+    let is_chosen = |(name, _): &&Check| args.is_empty() || args.iter().any(|arg| arg == name);
+    let checks: Vec<_> = CHECKS.iter().filter(is_chosen).collect();
+    let reports = side_by_side(&checks, |check| run_check(check, &root));
     let mut failed = Vec::new();
     let mut skipped = Vec::new();
-    for (name, check) in
-        CHECKS.iter().filter(|(name, _)| args.is_empty() || args.iter().any(|arg| arg == name))
-    {
-        let begin = Instant::now();
-        let report = check(&root);
-        let verdict = if report.faults.is_empty() { "ok" } else { "FAILED" };
-        println!("lint {name}: {verdict} ({:.1} s)", begin.elapsed().as_secs_f64());
-        for line in report.notes.iter().chain(&report.faults) {
-            println!("  {}", line.trim_end().replace('\n', "\n  "));
-        }
+    for ((name, _), report) in checks.into_iter().zip(reports) {
         if !report.faults.is_empty() {
             failed.push(*name);
         }
@@ -116,4 +110,17 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     } else {
         Err(format!("lint failed: {}", failed.join(", ")))
     }
+}
+
+/// Runs one check, and prints its result in one piece.
+fn run_check((name, check): &Check, root: &Path) -> Report {
+    let begin = Instant::now();
+    let report = check(root);
+    let verdict = if report.faults.is_empty() { "ok" } else { "FAILED" };
+    let mut text = format!("lint {name}: {verdict} ({:.1} s)", begin.elapsed().as_secs_f64());
+    for line in report.notes.iter().chain(&report.faults) {
+        text += &format!("\n  {}", line.trim_end().replace('\n', "\n  "));
+    }
+    println!("{text}");
+    report
 }
