@@ -157,6 +157,7 @@ fn a_parent_whose_fork_found_no_space_completes_its_split_when_there_is_room() {
     for host in HOSTS {
         disks.limit(host, Some(0)); // the log still has a prepared segment
     }
+    disks.0.ledger.lock().deleted.insert(CHILD); // each fork that fails is undone
     let parents = HOSTS.map(|host| disks.node(host, 1));
     let _split = parents[0].propose(encode(ORIGINAL, CHILD));
     disks.until("the forks fail", |_| parents.iter().all(|it| it.end().is_some()));
