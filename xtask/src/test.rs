@@ -52,18 +52,18 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let left: &[&str] = match args[..] {
         [] => {
             let programs = build_first_tier(&root, &mut steps);
-            steps.run_side_by_side(&programs);
+            run_with_doctests(&root, &programs, &first_tier(), &mut steps);
             &[LEFT_TO_REST, LEFT_TO_PROVE]
         }
         ["--rest"] => {
-            let mut programs = build_all(&root, &second_tier(), &mut steps);
+            let mut programs = build_workspace(&root, &mut steps);
             programs.retain(|program| !has_run_in_first_tier(program));
-            steps.run_side_by_side(&programs);
+            run_with_doctests(&root, &programs, &second_tier(), &mut steps);
             &[LEFT_TO_FIRST, LEFT_TO_PROVE]
         }
         ["--all"] => {
-            let programs = build_all(&root, &workspace(), &mut steps);
-            steps.run_side_by_side(&programs);
+            let programs = build_workspace(&root, &mut steps);
+            run_with_doctests(&root, &programs, &workspace(), &mut steps);
             &[LEFT_TO_PROVE]
         }
         [filter] if filter.contains("::") => {
@@ -105,9 +105,9 @@ fn has_run_in_first_tier(program: &Program) -> bool {
     is_readme || is_selected && program.kind != Kind::Binary
 }
 
-/// Builds the first tier, and runs the examples in its documentation.
+/// Builds the tests of the first tier, and the programs that they need.
 fn build_first_tier(root: &Path, steps: &mut Steps) -> Vec<Program> {
-    let mut programs = build("first tier", || cargo_test(root, &first_tier()), steps);
+    let mut programs = steps.build("first tier", cargo_test(root, &first_tier()).arg("--no-run"));
     let mut others = sh::cargo(root);
     others.args(["build", "--workspace", "--bin=oarlock", "--example", README_PROGRAM]);
     programs.extend(steps.build("the server and the README's program", &mut others));
@@ -119,11 +119,11 @@ pub(crate) fn build_workspace(root: &Path, steps: &mut Steps) -> Vec<Program> {
     steps.build("workspace", cargo_test(root, &workspace()).arg("--no-run"))
 }
 
-/// Builds both tiers, and runs the examples in the documentation of the packages `documented`.
-fn build_all(root: &Path, documented: &[String], steps: &mut Steps) -> Vec<Program> {
-    let programs = build_workspace(root, steps);
-    steps.run("documentation: workspace", cargo_test(root, documented).args(DOCTESTS));
-    programs
+/// Runs `programs`, and beside them the examples in the documentation of `packages`, which use only one processor.
+fn run_with_doctests(root: &Path, programs: &[Program], packages: &[String], steps: &mut Steps) {
+    steps.run_beside("documentation", cargo_test(root, packages).args(DOCTESTS), |steps| {
+        steps.run_side_by_side(programs);
+    });
 }
 
 fn cargo_test(root: &Path, args: &[impl AsRef<OsStr>]) -> Command {

@@ -10,11 +10,11 @@ use pool::{Test, TestResult};
 use progress::Progress;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
+use std::{fs, thread};
 use times::Times;
 
 pub(crate) use pool::side_by_side;
@@ -67,6 +67,35 @@ impl Steps {
             child.wait()
         });
         self.times.step(name, begin.elapsed());
+        self.note_exit(name, outcome);
+    }
+
+    /// As [`Self::run`], but `command` runs while `others` do, and its output is shown after theirs.
+    pub(crate) fn run_beside(
+        &mut self,
+        name: &str,
+        command: &mut Command,
+        others: impl FnOnce(&mut Self),
+    ) {
+        command.env("OARLOCK_SKIPS", &self.skips);
+        let output = thread::scope(|scope| {
+            let running = scope.spawn(|| command.output());
+            others(self);
+            running.join().expect("it only waits")
+        });
+        println!("step: {name}");
+        if let Ok(output) = &output {
+            let [stdout, stderr] =
+                [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+            println!("{stderr}{stdout}");
+            for line in stdout.lines() {
+                self.tally.add(line);
+            }
+        }
+        self.note_exit(name, output.map(|output| output.status));
+    }
+
+    fn note_exit(&mut self, name: &str, outcome: io::Result<ExitStatus>) {
         match outcome {
             Ok(status) if status.success() => {}
             Ok(status) => self.broken.push(format!("{name} ({status})")),
@@ -338,6 +367,16 @@ esac"#;
         steps.run_with_all_seeds(&programs);
         let ran = fs::read_to_string(package.root().join("ran")).expect("a test ran");
         assert_eq!(ran, "seeded 0\nseeded 1\n");
+    }
+
+    #[test]
+    fn a_command_beside_others_is_counted_and_can_fail_the_run() {
+        let mut steps = Steps::at("unused".into());
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo 'test result: FAILED. 2 passed; 1 failed'; exit 1"]);
+        steps.run_beside("beside", &mut command, |steps| steps.count("other", || Ok(())));
+        assert_eq!(steps.tally, Tally { passed: 3, failed: 1, ignored: 0 });
+        assert_eq!(steps.broken, ["beside (exit status: 1)"]);
     }
 
     #[test]
