@@ -13,10 +13,9 @@ use oarlock_transport::{
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::port::ReservedPort;
 use crate::common::{
-    Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped, tcp_member, url,
-    with_growing_timeout, without_timeouts,
+    Event, Recorder, assert_threads_end, envelope, eventually, member_at, outcome, stopped,
+    tcp_member, url, with_growing_timeout, without_timeouts,
 };
-use crate::tcp::member_at;
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
     let (one, _) = tcp_member(1, TcpOptions::new());

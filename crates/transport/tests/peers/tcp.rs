@@ -1,14 +1,14 @@
 //! The guarantees of TCP transports, over real loopback sockets.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::port::ReservedPort;
 use crate::common::proxy::Proxy;
 use crate::common::{
-    BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, eventually, raw,
-    returns, stopped, url, with_growing_timeout, without_timeouts,
+    BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, eventually, member_at,
+    raw, returns, stopped, url, with_growing_timeout, without_timeouts,
 };
 use bytes::Bytes;
 use oarlock_transport::{
@@ -18,18 +18,6 @@ use oarlock_transport::{
 
 fn options() -> TcpOptions {
     TcpOptions::new().backoff(Duration::from_millis(10), Duration::from_millis(50))
-}
-
-pub(crate) fn member_at(
-    id: u64,
-    address: SocketAddr,
-    options: TcpOptions,
-) -> (TcpTransport, Arc<Recorder>) {
-    let identity = Identity::new(id, CLUSTER).incarnation(9).urls(["http://me:1"]);
-    let transport = TcpTransport::bind(identity, address, options).expect("a free port");
-    let handler = Recorder::new();
-    transport.start(handler.clone()).expect("started");
-    (transport, handler)
 }
 
 fn member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {

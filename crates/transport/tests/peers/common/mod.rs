@@ -6,6 +6,7 @@ pub(crate) mod proxy;
 pub(crate) mod raw;
 
 use std::io::Read;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -219,6 +220,18 @@ pub(crate) fn envelope(to: u64, lane: Lane, head: impl Into<Bytes>) -> Envelope 
 pub(crate) fn tcp_member(id: u64, options: TcpOptions) -> (TcpTransport, Arc<Recorder>) {
     let transport = TcpTransport::bind(Identity::new(id, CLUSTER), "127.0.0.1:0", options);
     let (transport, handler) = (transport.expect("a free port"), Recorder::new());
+    transport.start(handler.clone()).expect("started");
+    (transport, handler)
+}
+
+pub(crate) fn member_at(
+    id: u64,
+    address: SocketAddr,
+    options: TcpOptions,
+) -> (TcpTransport, Arc<Recorder>) {
+    let identity = Identity::new(id, CLUSTER).incarnation(9).urls(["http://me:1"]);
+    let transport = TcpTransport::bind(identity, address, options).expect("a free port");
+    let handler = Recorder::new();
     transport.start(handler.clone()).expect("started");
     (transport, handler)
 }
