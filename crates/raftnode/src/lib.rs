@@ -176,6 +176,8 @@ pub mod bootstrap {
 pub mod hosted {
     pub use oarlock_core::util::ids::{random_id, with_seeded_ids};
     pub use oarlock_logstore::log_scope::LogScope;
+    #[doc(hidden)]
+    pub use oarlock_wire::last_covered;
 
     pub use crate::driver::hosted::Hosted;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};

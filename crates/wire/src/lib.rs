@@ -15,7 +15,7 @@ pub use peer::{Framer, HelloExtension, into_envelope};
 mod proposal;
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};
 #[doc(hidden)]
-pub use proposal::{LogSummary, is_command, split_command};
+pub use proposal::{LogSummary, is_command, last_covered, split_command};
 
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};

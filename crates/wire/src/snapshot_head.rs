@@ -209,6 +209,13 @@ impl SnapshotHead {
         self.window.summary.as_deref().filter(|summary| summary.commit == self.mark.index)
     }
 
+    /// The index and the term of this snapshot's last entry in each recent term, in ascending order.
+    #[doc(hidden)]
+    pub fn term_ends(&self) -> impl Iterator<Item = (u64, u64)> {
+        let ended = self.summary().into_iter().flat_map(LogSummary::term_ends);
+        ended.chain([(self.mark.index, self.mark.term)])
+    }
+
     /// Replaces the [summary](Self::summary).
     #[doc(hidden)]
     #[must_use]

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use oarlock_wire::Payload;
+use oarlock_wire::{Payload, SnapshotHead, last_covered};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{INVALID_ID, Progress, ProgressState, ReadState, StateRole};
 
@@ -105,15 +105,35 @@ impl Core {
         }
     }
 
-    /// Learns from outside the cluster that the entry at `index`, of `term`, is committed. Only a member without a
-    /// leader needs that. It ends its campaign, because the entries may change the voters.
+    /// Learns from outside the cluster that the entry at `index`, of `term`, is committed. A member without a
+    /// leader ends its campaign, because the entries may change the voters.
     #[doc(hidden)]
     pub fn handle_committed(&mut self, index: u64, term: u64) {
-        let is_leaderless = self.is_driven() && self.raw.raft.leader_id == INVALID_ID;
         // Beyond the log, raft-rs reports term 0.
-        if is_leaderless && term > 0 && self.raw.raft.raft_log.maybe_commit(index, term) {
-            let raft = &mut self.raw.raft;
+        let is_new =
+            self.is_driven() && term > 0 && self.raw.raft.raft_log.maybe_commit(index, term);
+        let raft = &mut self.raw.raft;
+        if is_new && raft.leader_id == INVALID_ID {
             raft.become_follower(raft.term, INVALID_ID);
+        }
+    }
+
+    /// With `learners_trail_leader`, commits the entries of this log that the snapshot in `message` contains. They are
+    /// then applied and not skipped, because their side effects may be in no snapshot (H13).
+    pub(super) fn commit_before_snapshot(&mut self, message: &Message, has_same_history: bool) {
+        if !self.learners_trail_leader {
+            return;
+        }
+        let head = SnapshotHead::parse_announcement(message.get_snapshot().data.clone());
+        let Ok((head, _)) = head else { return };
+        let log = &self.raw.raft.raft_log;
+        // A log without the sender's history id differs from the entry with that id on.
+        let parting = head.cluster.history().filter(|_| !has_same_history);
+        let shared = parting.map_or(u64::MAX, |history| history.index.saturating_sub(1));
+        let uncommitted = log.committed + 1..=log.last_index().min(shared);
+        let covered = last_covered(head.term_ends(), uncommitted, |index| log.term(index).ok());
+        if let Some((index, term)) = covered {
+            self.handle_committed(index, term);
         }
     }
 

@@ -108,13 +108,18 @@ impl Core {
         let may_change_history = self.check_history(&mut message)?;
         self.check(from, &message, !may_change_history)?;
         self.keep_promise(&message)?;
+        self.commit_before_snapshot(&message, !may_change_history);
         let index = message.get_snapshot().get_metadata().index;
         if index <= self.raw.raft.raft_log.committed {
             // raft-rs answers with our commit index, so that the leader goes on from there.
             self.raw.step(message)?;
             return Err(StepError::Stale);
         }
-        if self.installing() || self.applied < self.pipeline.apply_cursor.committed() {
+        let to_apply = match self.learners_trail_leader {
+            true => self.raw.raft.raft_log.committed,
+            false => self.pipeline.apply_cursor.committed(),
+        };
+        if self.installing() || self.applied < to_apply {
             // raft-rs adopts the snapshot's configuration at once. Conf changes that are committed and not applied yet
             // would then be applied on top of it. The leader sends the snapshot again (O17).
             return Err(Refused::NotNow("entries before the snapshot are being applied").into());

@@ -192,7 +192,7 @@ pub struct Core {
     /// The last index whose commit a follower waits for; `u64::MAX` unless commit notices are deferred.
     awaited_commit: u64,
     /// See [`Config::learners_trail_leader`].
-    learners_trail_leader: bool,
+    pub(crate) learners_trail_leader: bool,
     /// Term, role and leader as last published by an effect.
     last_role: (u64, Role, u64),
     backpressure: Option<Busy>,

@@ -541,6 +541,7 @@ impl NodeParts {
 
         let stop = Arc::new(AtomicBool::new(false));
         let applier = Applier::new(&core, &recovered, applied, shared.gate.lock().own());
+        shared.publish_term_ends(&applier);
         let (jobs, pulled) = channel();
         let queue = ApplyQueue::new(
             pulled,

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use oarlock_core::Vitals;
+use oarlock_membership::History;
 use parking_lot::Mutex;
 
 use super::disk::hosted::HostedWriter;
@@ -83,10 +85,32 @@ impl Hosted {
     }
 
     /// Tells the node that the entry at `index`, of `term`, is committed in its history. The node commits it if it has
-    /// that entry and no leader.
+    /// that entry.
     #[doc(hidden)]
     pub fn report_committed(&self, index: u64, term: u64) {
         self.0.shared.inbox.control(Control::Committed { index, term });
+    }
+
+    /// As [`NodeHandle::vitals`](crate::NodeHandle::vitals).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn vitals(&self) -> Vitals {
+        self.0.shared.vitals()
+    }
+
+    /// The history that the node knows to be committed, also after it has ended.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(&self) -> Option<History> {
+        self.0.shared.read(|published| published.history.settled().or(published.cluster.history()))
+    }
+
+    /// The index and the term of the last applied entry of each recent term, in ascending order. The commands since
+    /// the last other entry may be missing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term_ends(&self) -> Vec<(u64, u64)> {
+        self.0.shared.read(|published| published.term_ends.to_vec())
     }
 
     /// Whether the last pass has left the node without ticks: see

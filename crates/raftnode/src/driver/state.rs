@@ -17,6 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_utils::CachePadded;
 use oarlock_core::bootstrap::Recovered;
+use oarlock_core::driver::apply::Applier;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
 use oarlock_core::util::hex::Hex;
@@ -142,6 +143,9 @@ pub(crate) struct Published {
     pub(crate) vitals: Vitals,
     /// The applied index of the last routine report, which the node thread may not have seen yet (O35).
     pub(crate) applied_by_loop: u64,
+    /// On a host, the index and the term of the last applied entry of each recent term. Commands do not update it, but
+    /// each term and each change of the members begins with an entry that does.
+    pub(crate) term_ends: Box<[(u64, u64)]>,
     /// The last index known to be durable on this member.
     pub(crate) durable: u64,
     /// Whether this node is the only member, leads, and has applied an entry of its term.
@@ -245,6 +249,7 @@ impl NodeState {
             published: Mutex::new(Published {
                 vitals,
                 applied_by_loop: 0,
+                term_ends: Box::default(),
                 durable: recovered.last_index,
                 leads_alone: false,
                 matched: BTreeMap::new(),
@@ -386,6 +391,13 @@ impl NodeState {
     /// The log level for events that deserve a warning on a single node, but are routine among a host's thousands.
     pub(crate) const fn warn_unless_hosted(&self) -> log::Level {
         if self.is_hosted { log::Level::Info } else { log::Level::Warn }
+    }
+
+    pub(crate) fn publish_term_ends(&self, applier: &Applier) {
+        if self.is_hosted {
+            let term_ends = applier.term_ends().collect();
+            self.publish(|published| published.term_ends = term_ends);
+        }
     }
 
     pub(crate) fn vitals(&self) -> Vitals {

@@ -7,7 +7,7 @@ pub(crate) use header::{is_attributes, is_levels};
 pub(crate) mod levels;
 
 mod summary;
-pub use summary::LogSummary;
+pub use summary::{LogSummary, last_covered};
 
 mod window;
 pub use window::{Verdict, Window, WindowError};

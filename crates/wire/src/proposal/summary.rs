@@ -3,6 +3,10 @@
 //! Members that go back to older copies of their directories hold an election before they write. So two logs part where
 //! a term begins. Either they disagree about where each term begins, or one term was led twice, and its first proposal
 //! differs. A summary records both. Comparing two summaries reads no entry, and works after compaction too.
+//!
+//! The summary of committed entries also tells another member which of its own entries are committed (H13).
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message;
@@ -48,6 +52,9 @@ pub struct LogSummary {
     /// In a hello: a number that changes with each start, and whenever summarized entries are replaced.
     #[prost(fixed64, tag = "3")]
     pub id: u64,
+    /// The term of the entry before the first of `starts`; 0 if that is unknown, or is the founding term.
+    #[prost(uint64, tag = "4")]
+    earlier_term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -70,8 +77,11 @@ impl LogSummary {
         for entry in entries {
             let (index, term) = (entry.index, entry.term);
             if term > previous_term.max(FOUNDING_TERM) {
-                if self.starts.len() >= MAX_TERMS {
-                    self.starts.remove(0);
+                if self.starts.is_empty() {
+                    self.earlier_term =
+                        if previous_term > FOUNDING_TERM { previous_term } else { 0 };
+                } else if self.starts.len() >= MAX_TERMS {
+                    self.earlier_term = self.starts.remove(0).term;
                 }
                 self.starts.push(TermStart { term, index, proposal: None });
             }
@@ -99,6 +109,14 @@ impl LogSummary {
     #[must_use]
     pub fn last_term(&self) -> Option<u64> {
         self.starts.last().map(|start| start.term)
+    }
+
+    /// The index and the term of the last entry of each term that has ended, in ascending order.
+    pub fn term_ends(&self) -> impl Iterator<Item = (u64, u64)> {
+        let terms =
+            [self.earlier_term].into_iter().chain(self.starts.iter().map(|start| start.term));
+        let ends = self.starts.iter().map(|next| next.index.saturating_sub(1));
+        ends.zip(terms).filter(|(_, term)| *term > 0)
     }
 
     /// The highest index that the summary names; 0 if it names none.
@@ -170,6 +188,32 @@ impl LogSummary {
         self.starts.len() <= MAX_TERMS
             && self.starts.is_sorted_by(|one, next| one.term < next.term && one.index < next.index)
     }
+}
+
+/// The index and the term of the last of a log's `entries` that another log is known to have too.
+///
+/// `term_ends` has the index and the term of some entries of the other log. An entry of the same term at the same or a
+/// lower index has the same author, so the logs match up to it. `term_at` returns `None` for a compacted entry.
+pub fn last_covered(
+    term_ends: impl IntoIterator<Item = (u64, u64)>,
+    entries: RangeInclusive<u64>,
+    term_at: impl Fn(u64) -> Option<u64>,
+) -> Option<(u64, u64)> {
+    let (first, last) = entries.into_inner();
+    let last_of_term = |(end, term): (u64, u64)| {
+        // A binary search for the first entry of a later term.
+        let (mut low, mut high) = (first, end.min(last).saturating_add(1));
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if term_at(middle) <= Some(term) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        (low > first && term_at(low - 1) == Some(term)).then(|| (low - 1, term))
+    };
+    term_ends.into_iter().filter_map(last_of_term).max()
 }
 
 fn find(starts: &[TermStart], term: u64) -> Option<&TermStart> {
@@ -249,5 +293,30 @@ mod tests {
         let long = summary(&terms.join(" "), 0, 396);
         assert_eq!(long.starts.len(), MAX_TERMS);
         assert!(!long.conflicts_with(&own));
+        assert_eq!(long.term_ends().next(), Some((268, 135)));
+    }
+
+    #[test]
+    fn a_summary_that_begins_within_a_term_knows_where_that_term_ends() {
+        let own = summary("2 2a 2b 4 7", 2, 5);
+        assert_eq!(Vec::from_iter(own.term_ends()), [(3, 2), (4, 4)]);
+        let bytes = b"\x0a\x04\x08\x04\x10\x04\x0a\x04\x08\x07\x10\x05\x10\x05\x20\x02";
+        assert_eq!(own.encode_to_vec(), bytes);
+    }
+
+    #[test]
+    fn only_entries_of_a_named_term_up_to_its_end_are_covered() {
+        let terms = [2, 2, 2, 3, 3, 5];
+        let term_at = |index: u64| terms.get(index as usize - 1).copied();
+        for (ends, first, covered) in [
+            (&[(2, 2)][..], 1, Some((2, 2))),
+            (&[(9, 2)], 1, Some((3, 2))),
+            (&[(3, 2), (4, 3), (9, 4)], 1, Some((4, 3))),
+            (&[(3, 2), (5, 3), (u64::MAX, 5)], 1, Some((6, 5))),
+            (&[(9, 4), (0, 2)], 1, None),
+            (&[(9, 2)], 4, None),
+        ] {
+            assert_eq!(last_covered(ends.to_vec(), first..=6, term_at), covered, "H13: {ends:?}");
+        }
     }
 }

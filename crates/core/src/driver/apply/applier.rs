@@ -22,8 +22,10 @@ pub struct Applier {
     /// The index up to which the state contained every command at the start.
     state_applied: u64,
     window: Window,
-    /// The summary of the entries that were taken, if the core compares logs.
+    /// The summary of the entries that were taken, if the core compares logs or `proves_commits` is set.
     summary: Option<Box<LogSummary>>,
+    /// Whether the receivers of snapshots learn from the summary which of their entries are committed (H13).
+    proves_commits: bool,
     members: MembersApplied,
     /// The highest levels that this member reads.
     readable: Levels,
@@ -95,11 +97,14 @@ impl Applier {
     #[must_use]
     pub fn new(core: &Core, recovered: &Recovered, state_applied: u64, readable: Levels) -> Self {
         let summary = recovered.head.as_ref().and_then(SnapshotHead::summary);
+        let proves_commits = core.learners_trail_leader;
         Self {
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
             state_applied,
             window: recovered.window.clone(),
-            summary: core.log_summary().map(|_| Box::new(summary.cloned().unwrap_or_default())),
+            summary: (proves_commits || core.log_summary().is_some())
+                .then(|| Box::new(summary.cloned().unwrap_or_default())),
+            proves_commits,
             members: core.members_applied(false),
             readable,
         }
@@ -115,6 +120,11 @@ impl Applier {
     #[must_use]
     pub const fn term(&self) -> u64 {
         self.applied.1
+    }
+
+    /// The index and the term of the last entry that was taken in each recent term, in ascending order.
+    pub fn term_ends(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.summary.iter().flat_map(|summary| summary.term_ends()).chain([self.applied])
     }
 
     /// The index up to which the state contained every command at the start.
@@ -286,8 +296,8 @@ impl Applier {
     pub fn head(&self) -> SnapshotHead {
         let (index, term) = self.applied;
         // Without a history id, no peer would compare the summary.
-        let mut summary =
-            self.members.cluster.history().and_then(|_| self.summary.as_deref().cloned());
+        let is_read = self.proves_commits || self.members.cluster.history().is_some();
+        let mut summary = self.summary.as_deref().filter(|_| is_read).cloned();
         if let Some(summary) = &mut summary {
             summary.commit = index;
         }

@@ -140,6 +140,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     }
 
     fn entry(&mut self, entry: Entry) -> Result<Option<Step>, End> {
+        self.shared.publish_term_ends(&self.applier); // first, because the entry may remove a member
         match self.applier.take(entry, |entry| ask_node(&self.shared, &self.stop, entry))? {
             Action::Skip | Action::Contained(_) => {}
             Action::Stale(id) => self.refuse_stale(id),
@@ -210,6 +211,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             Work::Restored { mark, head, announcement } if self.upcoming.is_empty() => {
                 fail_point!("raftAfterApplySnap", self.shared.id);
                 self.applier.restored(&mark, &head);
+                self.shared.publish_term_ends(&self.applier);
                 self.check_incarnation();
                 self.schedule.restored(mark.index, &announcement);
                 self.forget_comparison();
