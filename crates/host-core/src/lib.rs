@@ -12,6 +12,9 @@ pub use members::host_of;
 pub mod origin;
 
 #[doc(hidden)]
+pub mod proof;
+
+#[doc(hidden)]
 pub mod rescue;
 
 mod rescue_plan;

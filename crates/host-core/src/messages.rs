@@ -142,7 +142,7 @@ pub struct Report {
     /// The split that has made the group.
     #[prost(message, optional, tag = "12")]
     pub split: Option<Split>,
-    /// The member is removed, and stays with entries that it may not have applied. It takes no orders.
+    /// The member is removed, and stays until it has applied its committed entries. It takes no orders.
     #[prost(bool, tag = "13")]
     pub is_leaving: bool,
     /// The index of the split at which the member is paused, or 0.

@@ -5,6 +5,8 @@
 
 use prost::Message;
 
+use crate::proof::Proof;
+
 /// The most splits in a lineage. A range that always splits at its end has as many ancestors as there are groups.
 const MAX_LINEAGE: usize = 16;
 
@@ -58,6 +60,11 @@ pub struct SplitTerm {
 }
 
 impl SplitTerm {
+    /// The proof that the split at `index` is committed.
+    pub fn proof(self, index: u64) -> Proof {
+        Proof::new(self.history, [(index, self.term)])
+    }
+
     /// The [terms](Origin::terms) of this split's child, whose `parent` has this origin.
     pub fn with_ancestors(self, parent: Option<&Origin>) -> Vec<Self> {
         let earlier = parent.into_iter().flat_map(|origin| &origin.terms).take(MAX_LINEAGE);

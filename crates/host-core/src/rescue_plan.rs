@@ -39,8 +39,8 @@ pub struct GroupRescue {
 pub enum Obstacle {
     /// No survivor has ever received anything from a leader.
     #[error(
-        "its survivor on host {host} is empty: call `Host::remove` there, and restore the group from a backup, with \
-         a new id"
+        "its survivor on host {host} is empty: call `Host::remove` and `Host::discard_unapplied` there, and restore \
+         the group from a backup, with a new id"
     )]
     Empty {
         /// The host of the most advanced survivor.
@@ -49,8 +49,9 @@ pub enum Obstacle {
     /// No survivor is known to have a split, so the rescued group could own keys that a descendant owns too.
     #[error(
         "its survivor on host {host} may lack the split from which group {child} descends: back that survivor up \
-         with `NodeHandle::backup`, or keep the copy of its directory if it is held, and call `Host::remove` there; \
-         then delete the keys of other groups from a backup, and restore that with a new id"
+         with `NodeHandle::backup`, or keep the copy of its directory if it is held, and call `Host::remove` and \
+         `Host::discard_unapplied` there; then delete the keys of other groups from a backup, and restore that with a \
+         new id"
     )]
     LacksSplit {
         /// The host of the most advanced survivor.
@@ -76,7 +77,7 @@ pub enum Obstacle {
         /// The hosts of two survivors that belong to different groups.
         hosts: [u32; 2],
     },
-    /// A member that the group needs does not run.
+    /// A member that the group needs does not run, or a removed member has failed before it has applied its log.
     #[error(
         "its member on host {host} is down: fix the cause, call `Host::restart` there, and rescue again; \
          `Host::remove` destroys its data, which may be the only copy"
@@ -94,12 +95,11 @@ pub enum Obstacle {
         /// The survivor's host.
         host: u32,
     },
-    /// The most advanced survivor was removed by `Host::remove`, and may have a split left to apply.
+    /// A survivor was removed by `Host::remove` or a deletion, and waits for a majority. It may have the last copy of a
+    /// split's data, or keep another member from starting.
     #[error(
-        "its removed member on host {host} may have a split to apply: bring back a majority, or give the split up \
-         on that host: call `Host::remove` again and `Host::remove_host` for each lost host, wait until \
-         `HostStatus::removals` is 0, and call `Host::add_host` for them again, which fails for those that a rescue \
-         has recorded"
+        "its removed member on host {host} may have a split to apply: bring back a majority, or call \
+         `Host::discard_unapplied` there, which gives up that split and may destroy the last copy of its keys"
     )]
     Leaving {
         /// The member's host.

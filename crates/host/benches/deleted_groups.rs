@@ -45,9 +45,19 @@ fn argument(at: usize) -> Option<u64> {
     std::env::args().filter_map(|it| it.parse().ok()).nth(at)
 }
 
-fn start(dir: &Path) -> Result<Host<impl Machines + use<>>, Failure> {
-    let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    let builder = HostBuilder::new(1, dir).hosts([(1, format!("http://127.0.0.1:{port}"))]);
+/// The URLs of two hosts. A group needs a second member, or its removal leaves no proof of commit.
+fn urls() -> Result<[(u32, String); 2], Failure> {
+    let bind = || std::net::TcpListener::bind("127.0.0.1:0");
+    let (one, two) = (bind()?, bind()?);
+    Ok([(1, format!("http://{}", one.local_addr()?)), (2, format!("http://{}", two.local_addr()?))])
+}
+
+fn start(
+    id: u32,
+    dir: &Path,
+    urls: [(u32, String); 2],
+) -> Result<Host<impl Machines + use<>>, Failure> {
+    let builder = HostBuilder::new(id, dir.join(id.to_string())).hosts(urls);
     let segments = wal::Options::new().segment_size(argument(1).unwrap_or(64) << 20);
     let builder = builder.config(group_config().max_request_bytes(128 << 10)); // it has to fit a small segment
     Ok(builder.log(Options::new().wal(segments)).start(|_: Group| Tenant)?)
@@ -55,7 +65,8 @@ fn start(dir: &Path) -> Result<Host<impl Machines + use<>>, Failure> {
 
 /// Creates so many groups, and writes once to each.
 fn fill(dir: &Path, groups: u64, deletes: bool) -> Result<(), Failure> {
-    let host = start(dir)?;
+    let urls = urls()?;
+    let (host, other) = (start(1, dir, urls.clone())?, start(2, dir, urls)?);
     let await_removals = |most| {
         while deletes && matches!(host.status(), it if it.groups + it.removals > most) {
             std::thread::sleep(Duration::from_millis(100));
@@ -65,7 +76,9 @@ fn fill(dir: &Path, groups: u64, deletes: bool) -> Result<(), Failure> {
         let work = |caller: u64| {
             for group in (wave..=groups).take(WAVE).skip(caller as usize).step_by(CALLERS as usize)
             {
-                host.create_everywhere(group, [1])?.propose("a value").wait()?;
+                other.create_everywhere(group, [1, 2])?;
+                let node = host.create_everywhere(group, [1, 2])?;
+                while node.propose("a value").wait().is_err() && node.end().is_none() {}
                 drop(deletes.then(|| host.remove_everywhere(group, Duration::from_secs(600))));
             }
             Ok::<_, Failure>(())
@@ -91,13 +104,13 @@ fn main() -> Result<(), Failure> {
     let mut times = [Vec::new(), Vec::new()];
     for at in (0..2 * ROUNDS).map(|turn| turn % 2) {
         let began = Instant::now();
-        let _host = start(&dirs[at].0)?;
+        let _host = start(1, &dirs[at].0, urls()?)?;
         times[at].push(began.elapsed());
     }
     for ((dir, (kind, groups)), mut times) in dirs.into_iter().zip(times) {
         times.sort();
         let (least, median, most) = (times[0], times[ROUNDS / 2], times[ROUNDS - 1]);
-        let bytes = start(&dir)?.status().log.used_bytes;
+        let bytes = start(1, &dir, urls()?)?.status().log.used_bytes;
         println!(
             "{groups} {kind} groups: {median:.1?} ({least:.1?} to {most:.1?}), {bytes} bytes of log"
         );

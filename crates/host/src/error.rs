@@ -373,6 +373,12 @@ pub enum Error {
         /// The lost host.
         host: u32,
     },
+    /// The call is only for a member that was removed.
+    #[error("the member of group {group} on this host was not removed: call `Host::remove` first")]
+    NotRemoved {
+        /// The group.
+        group: u64,
+    },
 }
 
 /// Translates the library's remedy for a member that is down into calls of `Host` (M21).

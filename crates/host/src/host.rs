@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::groups::{Founding, Groups};
 use crate::machines::Output;
 use crate::threads::{Threads, run_within};
-use crate::{Error, GroupStatus, HostStatus, Machines};
+use crate::{Error, GroupStatus, HostStatus, Machines, RemovedMember};
 
 /// How long a shutdown waits for the log to close. A disk that hangs keeps it open beyond that.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,9 +19,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running host. Clones refer to the same host; dropping the last one [shuts it down](Self::shutdown). The handles
 /// of its groups do not keep it running.
 ///
-/// The methods that create, restart, rename or [`remove`](Self::remove) a group, or add or remove a host, wait for the
-/// disk. Do not call these methods, [`shutdown`](Self::shutdown) or [`wait_failure`](Self::wait_failure) on an async
-/// executor, because they block.
+/// The methods that create, restart, rename, [`remove`](Self::remove) or discard a group, or add or remove a host, wait
+/// for the disk. Do not call these methods, [`shutdown`](Self::shutdown) or [`wait_failure`](Self::wait_failure) on an
+/// async executor, because they block.
 pub struct Host<M: Machines>(Arc<Running<M>>);
 
 struct Running<M: Machines> {
@@ -87,6 +87,7 @@ impl<M: Machines> Host<M> {
     /// The other errors are:
     ///
     /// - [`Error::Removed`]: this host's member was removed or has moved away, and a founder's member never returns.
+    ///   The error also means that a group with this id was deleted, so that other founders may refuse the id.
     /// - [`Error::Down`]: the group exists, but did not start.
     /// - [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
     /// - [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.
@@ -184,14 +185,15 @@ impl<M: Machines> Host<M> {
     /// longer found here. In the background, the node then stops, and its log, snapshots and [data](Machines::destroy)
     /// are destroyed. This work continues after a restart.
     ///
-    /// The node first applies the entries in its log, and keeps running until the child of any split exists on a
-    /// majority. That usually takes up to two seconds. If its last entries are not committed, it waits until its group
-    /// has a majority again, or until most voters are gone or on hosts that were [removed](Self::remove_host). It
-    /// skips those entries if it learns that the group has split without it. Until the node stops, handles that you
-    /// have kept still work, and **their proposals can be acknowledged**: drop them before this call.
+    /// The member first applies its committed entries, because one of them may be a split. It learns from a majority
+    /// which those are, or from a member that has left before it. That usually takes up to two seconds. Without either,
+    /// the member waits, and [`removed_members`](Self::removed_members) lists it. Until the node stops, handles that
+    /// you have kept still work, and **their proposals can be acknowledged**: drop them before this call.
     ///
-    /// If the member fails meanwhile and still has entries to apply, it keeps its data. [`restart`](Self::restart) it,
-    /// or call this again to discard its data. A member that is paused waits for [`rename_child`](Self::rename_child).
+    /// If the member fails meanwhile, it keeps its data until you [`restart`](Self::restart) it. **For a member that
+    /// has failed or did not start, this call discards the data at once**, also if it is repeated, and a split that the
+    /// member has not applied is then lost on this host. A member that is paused waits for
+    /// [`rename_child`](Self::rename_child).
     ///
     /// The other members count this one as failed. To delete a group, use
     /// [`remove_everywhere`](Self::remove_everywhere). To shrink one, use [`NodeHandle::change_members`]: a member that
@@ -204,8 +206,29 @@ impl<M: Machines> Host<M> {
         self.0.groups.remove(group)
     }
 
-    /// Deletes a group that has a member on this host. Each of the group's hosts [`remove`](Self::remove)s its member.
-    /// Groups that were split off from it are not deleted.
+    /// The members that were [removed](Self::remove) or [deleted](Self::remove_everywhere) and still wait, in ascending
+    /// order of their groups. Most wait only for a moment. The call wakes no member, and waits for none.
+    #[must_use]
+    pub fn removed_members(&self) -> Vec<RemovedMember> {
+        self.0.groups.removed_members()
+    }
+
+    /// Ends the wait of a [removed member](Self::removed_members), and destroys its data. The decision is durable when
+    /// this returns.
+    ///
+    /// **The member gives up the entries that it has not applied.** If one of them is a split whose child is on no
+    /// other host, the child's acknowledged writes are lost. The member's vote is lost too, and another removed member
+    /// may need it to complete a split. So call this only if what the member [waits for](crate::Awaited) cannot happen.
+    ///
+    /// # Errors
+    /// [`Error::NotRemoved`]; as for [`remove`](Self::remove).
+    pub fn discard_unapplied(&self, group: u64) -> Result<(), Error> {
+        self.0.groups.discard_unapplied(group)
+    }
+
+    /// Deletes a group that has a member on this host. Each of the group's hosts [`remove`](Self::remove)s its member,
+    /// but one that has failed keeps its data until it is [restarted](Self::restart). Groups that were split off from
+    /// the group are not deleted. Do not create another group with the same id.
     ///
     /// The call resolves when this host, and each host of a member that is [linked](HostStatus::linked), has recorded
     /// the deletion durably. The call needs no majority, unless the member here knows no history id yet. A host that is
@@ -294,8 +317,11 @@ impl<M: Machines> Host<M> {
 
     /// Stops dialling another host, and no longer accepts its messages. Its members count as failed. A host that is
     /// [listed](crate::HostBuilder::hosts) is known again after the next start. If a group needs a
-    /// [rescue](Self::rescue), do not remove a lost host until the rescue has named it, unless an
-    /// [`Obstacle`](crate::Obstacle) advises that.
+    /// [rescue](Self::rescue), do not remove a lost host until the rescue has named it.
+    ///
+    /// A [removed member](Self::removed_members) stops waiting once its group can have no majority on the remaining
+    /// hosts. **It then gives up the entries that it has not applied**, as with
+    /// [`discard_unapplied`](Self::discard_unapplied).
     pub fn remove_host(&self, host: u32) {
         self.0.groups.engine.links.remove(host);
         self.0.groups.engine.guard.forget(host);

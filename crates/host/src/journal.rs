@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use oarlock_grouplog::{GroupStore, LogBatch, LogStore};
-use oarlock_host_core::origin::{Lineage, Origin, Split};
+use oarlock_host_core::origin::{Lineage, Origin, Split, SplitTerm};
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::SnapshotMark;
 use oarlock_raftnode::membership::History;
 use oarlock_raftnode::raft::eraftpb::Entry;
@@ -33,9 +35,12 @@ pub(crate) struct Fact {
     group: u64,
     #[prost(fixed64, tag = "2")]
     cluster: u64,
-    /// `None` for a kind of a later version, which is skipped.
+    /// `None` for a kind of a later version, which is skipped, and for a fact that has only a proof.
     #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     kind: Option<Kind>,
+    /// The encoded proof that a destroyed member has left behind (H13), or nothing.
+    #[prost(bytes = "bytes", tag = "13")]
+    proof: Bytes,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -48,7 +53,7 @@ pub(crate) enum Kind {
     /// A member other than a founder has booted here.
     #[prost(message, tag = "6")]
     Booted(()),
-    /// This member was removed, and stays until no split needs it.
+    /// This member was removed, and stays until it has applied its committed entries.
     #[prost(uint64, tag = "7")]
     Leaving(u64),
     /// The group was removed from all hosts, in the history with this id; 0 for none.
@@ -85,6 +90,10 @@ pub(crate) struct Pause {
 }
 
 impl Fact {
+    pub(crate) fn of_proof(group: u64, cluster: u64, proof: &Proof) -> Self {
+        Self { group, cluster, kind: None, proof: proof.encode_to_vec().into() }
+    }
+
     /// Whether this fact marks a member as leaving or paused. A version without a journal would mistake such a member
     /// for an ordinary one.
     pub(crate) const fn keeps_member(&self) -> bool {
@@ -94,7 +103,7 @@ impl Fact {
 
 impl Kind {
     pub(crate) const fn about(self, group: u64, cluster: u64) -> Fact {
-        Fact { group, cluster, kind: Some(self) }
+        Fact { group, cluster, kind: Some(self), proof: Bytes::new() }
     }
 }
 
@@ -105,8 +114,12 @@ pub(crate) struct Journal {
     inherited: BTreeMap<(u64, u64), u64>,
     origins: BTreeMap<(u64, u64), Origin>,
     booted: BTreeSet<(u64, u64)>,
-    /// Pairs of a parent's id and a child's id.
+    /// Pairs of a parent's id and a child's id, for peers of a release without proofs.
     children: BTreeSet<(u64, u64)>,
+    /// The index and the term of each group's last split that an origin names, by group and cluster id.
+    last_splits: BTreeMap<(u64, u64), (u64, SplitTerm)>,
+    /// By group and cluster id. The proofs stay encoded, because few of them are ever asked for.
+    proofs: BTreeMap<(u64, u64), Bytes>,
     /// The members that are leaving, and their cluster ids, by group.
     leaving: BTreeMap<u64, (u64, u64)>,
     /// The pauses that are not over, and their cluster ids, by group.
@@ -127,14 +140,20 @@ impl Journal {
     pub(crate) fn read(store: &GroupStore) -> Result<Self, Error> {
         let (reader, mut journal, mut deleted) = (store.reader(), Self::default(), Vec::new());
         let (mut next, end) = (reader.first_index(), reader.last_index() + 1);
+        let (mut proofs, mut lone_proofs) = (Vec::new(), 0);
         while next < end {
             let entries = reader.entries(next, end, READ_BYTES).map_err(Error::Journal)?;
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
-                let mut facts = Facts::decode(&entry.data[..]).map_err(|_| Error::Foreign)?.facts;
-                // Most facts are deletions, in ascending order. Building their set in one step is much faster than
-                // inserting each.
-                facts.retain(|fact| {
+                let data = Bytes::copy_from_slice(&entry.data); // its proofs share this buffer
+                let mut facts = Facts::decode(data).map_err(|_| Error::Foreign)?.facts;
+                // Most facts are deletions with their proofs, in ascending order. Building their collections in one
+                // step is much faster than inserting each.
+                facts.retain_mut(|fact| {
+                    if !fact.proof.is_empty() {
+                        proofs.push(((fact.group, fact.cluster), std::mem::take(&mut fact.proof)));
+                        lone_proofs += usize::from(fact.kind.is_none());
+                    }
                     let Some(Kind::Deleted(history)) = fact.kind else { return true };
                     deleted.push((fact.group, fact.cluster, history));
                     false
@@ -144,7 +163,8 @@ impl Journal {
         }
         journal.stored += deleted.len();
         journal.deleted = deleted.into_iter().collect();
-        journal.compacted = journal.len();
+        journal.proofs = proofs.into_iter().collect();
+        journal.compacted = journal.len() + lone_proofs.min(journal.proofs.len());
         Ok(journal)
     }
 
@@ -166,7 +186,7 @@ impl Journal {
         Ok(())
     }
 
-    /// The number of [`facts`](Self::facts).
+    /// The number of [`facts`](Self::facts), without those that have only a proof.
     fn len(&self) -> usize {
         let narrowed = self.undelivered.values().filter(|hosts| !hosts.is_empty()).count();
         let of_members = self.leaving.len() + self.discarded.len() + self.pauses.len();
@@ -197,6 +217,10 @@ impl Journal {
             origin.split.is_some() && !(is_deleted && self.booted.contains(&(cluster, group)))
         });
         self.children.retain(|(_, child)| !is_gone(*child));
+        self.last_splits.clear();
+        for origin in self.origins.values() {
+            note_splits(&mut self.last_splits, origin);
+        }
         self.compacted = self.stored; // a compaction that fails is not repeated at once
     }
 
@@ -222,14 +246,20 @@ impl Journal {
         for (&group, &(pause, cluster)) in &self.pauses {
             add(Kind::Pause(pause), group, cluster);
         }
-        for &(group, cluster, history) in &self.deleted {
-            add(Kind::Deleted(history), group, cluster);
-        }
         for (&(group, cluster), hosts) in &self.undelivered {
             add(Kind::Undelivered(true), group, cluster);
             if !hosts.is_empty() {
                 add(Kind::Unconfirmed(Hosts { ids: hosts.clone() }), group, cluster);
             }
+        }
+        // A proof shares the fact of its group's deletion (H27).
+        let mut proofs = self.proofs.clone();
+        for &(group, cluster, history) in &self.deleted {
+            let proof = proofs.remove(&(group, cluster)).unwrap_or_default();
+            facts.push(Fact { proof, ..Kind::Deleted(history).about(group, cluster) });
+        }
+        for ((group, cluster), proof) in proofs {
+            facts.push(Fact { group, cluster, kind: None, proof });
         }
         facts
     }
@@ -250,13 +280,17 @@ impl Journal {
 
     pub(crate) fn add(&mut self, facts: Vec<Fact>) {
         self.stored += facts.len();
-        for Fact { group, cluster, kind } in facts {
+        for Fact { group, cluster, kind, proof } in facts {
+            if !proof.is_empty() {
+                self.proofs.insert((group, cluster), proof);
+            }
             match kind {
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
                 Some(Kind::Origin(mut origin)) => {
                     // An earlier release has recorded only the split.
                     origin.lineage = origin.lineage.or_else(|| Some(self.lineage(origin.split?)));
                     self.children.extend(origin.split.map(|split| (split.parent, group)));
+                    note_splits(&mut self.last_splits, &origin);
                     self.origins.insert((cluster, group), *origin);
                 }
                 Some(Kind::Booted(())) => _ = self.booted.insert((cluster, group)),
@@ -331,8 +365,23 @@ impl Journal {
         self.booted.range((cluster, 0)..=(cluster, u64::MAX)).next().is_some()
     }
 
+    /// The proof of the group's last split from which a local member descends.
+    pub(crate) fn proof_of_split(&self, group: u64, cluster: u64) -> Option<Proof> {
+        self.last_splits.get(&(group, cluster)).map(|(index, term)| term.proof(*index))
+    }
+
     pub(crate) fn children(&self, parent: u64) -> Vec<u64> {
         self.children.range((parent, 0)..=(parent, u64::MAX)).map(|(_, child)| *child).collect()
+    }
+
+    /// The proof that the group's last member on this host has left behind.
+    pub(crate) fn proof(&self, group: u64, cluster: u64) -> Option<Proof> {
+        Proof::decode(&self.proofs.get(&(group, cluster))?[..]).ok()
+    }
+
+    /// Whether a group with this id was deleted, whatever its founders were.
+    pub(crate) fn has_deleted_id(&self, group: u64) -> bool {
+        self.deleted.range((group, 0, 0)..=(group, u64::MAX, u64::MAX)).next().is_some()
     }
 
     /// The group id, member id and cluster id of each leaving member.
@@ -349,6 +398,15 @@ impl Journal {
 
     pub(crate) fn is_deleted(&self, group: u64, cluster: u64, history: Option<History>) -> bool {
         self.deletions(group, cluster).any(|deleted| is_of_history(history, deleted))
+    }
+}
+
+fn note_splits(last_splits: &mut BTreeMap<(u64, u64), (u64, SplitTerm)>, origin: &Origin) {
+    for (Split { parent, cluster, index }, term) in origin.splits_with_terms() {
+        let last = last_splits.entry((parent, cluster)).or_insert((index, term));
+        if last.0 < index {
+            *last = (index, term);
+        }
     }
 }
 
@@ -419,5 +477,28 @@ mod tests {
             journal.add(vec![fact.clone()]);
             assert_eq!(journal.facts(), facts);
         }
+    }
+
+    /// The proof of a deleted group, and that of a member that has moved away.
+    const PROOFS: &[u8] = b"\x0a\x1a\x08\x01\x11parent..\x41history.\x6a\x04\x12\x02\x09\x02\
+        \x0a\x11\x08\x02\x11child...\x6a\x04\x12\x02\x09\x02";
+
+    #[test]
+    fn a_compaction_puts_a_proof_into_the_fact_of_its_deletion() {
+        let [parent, child, history] =
+            [*b"parent..", *b"child...", *b"history."].map(u64::from_le_bytes);
+        let (mut journal, proof) = (Journal::default(), Proof::new(0, [(9, 2)]));
+        journal.add(vec![
+            Kind::Deleted(history).about(1, parent),
+            Fact::of_proof(1, parent, &proof),
+            Fact::of_proof(2, child, &proof),
+        ]);
+        assert_eq!(Facts { facts: journal.facts() }.encode_to_vec(), PROOFS);
+        let mut again = Journal::default();
+        again.add(Facts::decode(PROOFS).expect("facts").facts);
+        assert_eq!(
+            [again.proof(1, parent), again.proof(2, child)],
+            [Some(proof.clone()), Some(proof)]
+        );
     }
 }

@@ -59,6 +59,9 @@ mod permits;
 mod queue;
 mod record;
 
+mod removed;
+pub use removed::{Awaited, RemovedMember};
+
 mod rescue;
 
 mod run;

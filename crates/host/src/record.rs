@@ -85,6 +85,9 @@ struct Stored {
     /// Whether the journal describes all that earlier starts have left. A release without a journal drops this field.
     #[prost(bool, tag = "13")]
     has_journal: bool,
+    /// The `peers` whose last hello said that they read proofs. A release without proofs drops this field.
+    #[prost(uint32, repeated, tag = "14")]
+    proof_readers: Vec<u32>,
     /// The hosts that a rescue has declared lost, ascending (H17).
     #[prost(uint32, repeated, tag = "20")]
     lost: Vec<u32>,
@@ -122,6 +125,14 @@ impl Stored {
             self.set_stage(Stage::Complete);
         }
         hello.stage() != Stage::Complete && !(is_same && self.stage() == Stage::Complete)
+    }
+
+    fn note_release(&mut self, peer: u32, hello: &Hello) {
+        match (self.proof_readers.binary_search(&peer), hello.reads_proofs) {
+            (Err(position), true) => self.proof_readers.insert(position, peer),
+            (Ok(position), false) => _ = self.proof_readers.remove(position),
+            _ => {}
+        }
     }
 
     fn add_lost(&mut self, hosts: &[u32]) {
@@ -187,6 +198,9 @@ pub(crate) struct Hello {
     /// Derived from the name of the last restart from copies.
     #[prost(fixed64, optional, tag = "7")]
     restore: Option<u64>,
+    /// Whether the sender reads proofs of commit (H13).
+    #[prost(bool, tag = "8")]
+    reads_proofs: bool,
 }
 
 impl Hello {
@@ -228,11 +242,12 @@ pub(crate) struct Checked {
     pub(crate) is_restoring: bool,
 }
 
-/// The journal and a copy of the lost hosts have locks of their own, so that their readers wait for no sync.
+/// The journal and the copied sets of hosts have locks of their own, so that their readers wait for no sync.
 pub(crate) struct Record {
     state: Mutex<(GroupStore, Stored)>,
     journal: RwLock<Journal>,
     lost: RwLock<BTreeSet<u32>>,
+    without_proofs: RwLock<BTreeSet<u32>>,
 }
 
 impl Record {
@@ -285,6 +300,7 @@ impl Record {
             state: Mutex::new((store, stored)),
             journal: RwLock::new(journal),
             lost: RwLock::default(),
+            without_proofs: RwLock::default(),
         };
         record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
             (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
@@ -311,6 +327,9 @@ impl Record {
             store.sync()?;
             *stored = next;
             *self.lost.write() = stored.lost.iter().copied().collect();
+            let met = stored.peers.keys().copied();
+            *self.without_proofs.write() =
+                met.filter(|host| !stored.proof_readers.contains(host)).collect();
         }
         Ok(result)
     }
@@ -402,6 +421,7 @@ impl Record {
             lost: lost.iter().rev().enumerate().filter(is_named).map(|(_, host)| *host).collect(),
             stage: *stage,
             restore: stored.restore_id(),
+            reads_proofs: true,
         };
         hello.encode_to_vec().into()
     }
@@ -423,6 +443,7 @@ impl Record {
             if own.and(theirs).is_ok() {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
+                stored.note_release(peer, hello);
             }
             let is_restoring = own.and(theirs).is_ok() && stored.hear_stage(hello);
             Checked { own, theirs: theirs.map(|()| hello.start.number), is_restoring }
@@ -445,6 +466,11 @@ impl Record {
 
     pub(crate) fn is_lost(&self, host: u32) -> bool {
         self.lost.read().contains(&host)
+    }
+
+    /// Whether the host ran a release without proofs of commit when this one last met it.
+    pub(crate) fn lacks_proofs(&self, host: u32) -> bool {
+        self.without_proofs.read().contains(&host)
     }
 
     pub(crate) fn stage(&self) -> Stage {

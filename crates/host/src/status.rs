@@ -17,7 +17,8 @@ pub struct HostStatus {
     pub leaderless: usize,
     /// The number of groups that are quiesced (asleep): they get no ticks, and send no heartbeats.
     pub asleep: usize,
-    /// The ids of the groups whose node has stopped or failed, or did not start.
+    /// The ids of the groups whose node has stopped or failed, or did not start, in ascending order. This includes
+    /// [removed members](crate::Host::removed_members), which can keep their descendants off this host.
     pub down: Vec<u64>,
     /// The ids of the groups that are down here or [miss a voter](GroupStatus::missing), in ascending order, whether or
     /// not they are quiesced. While this list is empty on all hosts, every voter of every group serves.
@@ -25,6 +26,7 @@ pub struct HostStatus {
     /// The other hosts that have answered this host's heartbeats within an election timeout.
     pub linked: Vec<u32>,
     /// The number of removed groups whose data is not destroyed yet.
+    /// [`Host::removed_members`](crate::Host::removed_members) says what they wait for.
     pub removals: usize,
     /// The memory that the [budgets](crate::HostBuilder::memory) count.
     pub memory: Memory,

@@ -1,5 +1,6 @@
 //! Decides the next step for each group, and remembers what one call has ordered.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::splits::Splits;
@@ -119,7 +120,7 @@ impl Judge {
         let leavers = Vec::from_iter(
             leavers.map(|leaver| (leaver.group, leaver.host(), leaver.obstacle_to_running())),
         );
-        survey.retain(|_, reports| self.set_leavers_aside(reports, &mut round));
+        survey.retain(|_, reports| self.set_leavers_aside(reports, hosts, &mut round));
         let obstacles = self.splits.obstacles(survey);
         for (&group, reports) in &*survey {
             let leads = |report: &&Report| {
@@ -189,26 +190,41 @@ impl Judge {
     /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. The answer is
     /// no if a leaving member has entries that the rest lacks, and cannot apply them: they may hold an acknowledged
     /// split (H18).
-    fn set_leavers_aside(&self, reports: &mut Vec<Report>, round: &mut Round) -> bool {
-        let is_blocking = |leaver: &&Report| {
+    fn set_leavers_aside(
+        &self,
+        reports: &mut Vec<Report>,
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) -> bool {
+        let may_have_last_copy = |leaver: &&Report| {
             let is_busy = leaver.condition() == Condition::Busy;
             let covers = |report: &Report| {
                 report.condition() == Condition::Leading && self.has_majority(report, reports)
                     || !is_busy && report.end() >= leaver.end()
             };
             leaver.is_leaving
-                && (leaver.is_held() || !self.has_majority(leaver, reports))
+                && !leaver.has_committed_log()
                 && !reports.iter().filter(|report| !report.is_leaving).any(covers)
         };
-        if let Some(leaver) = reports.iter().filter(is_blocking).max_by_key(|report| report.rank())
-        {
+        let mut leavers = Vec::from_iter(reports.iter().filter(may_have_last_copy));
+        leavers.sort_by_key(|leaver| Reverse(leaver.rank()));
+        for leaver in leavers {
             let (group, host) = (leaver.group, leaver.host());
+            // Voters that have left are no part of a majority. A member on an unknown host is no obstacle by itself.
+            if !self.knows_absent_members(leaver, reports, hosts, round).unwrap_or(true) {
+                return false;
+            }
+            let failure =
+                leaver.obstacle_to_running().or_else(|| self.needed_failure(leaver, reports));
+            if failure.is_none() && self.has_majority(leaver, reports) {
+                continue;
+            }
             if let Some(busy) = reports.iter().find(|report| report.condition() == Condition::Busy)
             {
                 round.busy.push((group, busy.host()));
                 round.unsettled.push(group);
             } else {
-                round.refused.push((group, Obstacle::Leaving { host }));
+                round.refused.push((group, failure.unwrap_or(Obstacle::Leaving { host })));
             }
             return false;
         }

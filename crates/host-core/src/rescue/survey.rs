@@ -32,12 +32,20 @@ impl Report {
         self.quorums.iter().any(|voters| voters.ids.contains(&member))
     }
 
+    /// Whether the member runs, and knows that all its entries are committed. It then applies them without help.
+    pub(super) fn has_committed_log(&self) -> bool {
+        matches!(self.condition(), Condition::Running | Condition::Leading)
+            && self.commit >= self.last_index
+    }
+
     /// Why the member does not run until an operator acts.
     pub(super) fn obstacle_to_running(&self) -> Option<Obstacle> {
         let host = self.host();
         match self.condition() {
+            _ if self.is_leaving && (self.is_held() || self.is_quarantined) => {
+                Some(Obstacle::Leaving { host })
+            }
             _ if self.is_quarantined => Some(Obstacle::Quarantined { host }),
-            _ if self.is_leaving && self.is_held() => Some(Obstacle::Leaving { host }),
             Condition::Unreadable => Some(Obstacle::Unreadable { host }),
             Condition::Down if self.paused_at != 0 => Some(Obstacle::Paused { host }),
             Condition::Down => Some(Obstacle::Down { host }),

@@ -138,6 +138,12 @@ impl<M: Machines> Groups<M> {
         founding: Founding,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let cluster = self.first_cluster(id, hosts)?;
+        // Another founder may have a tombstone from the deleted group, and would then never start (H15).
+        let is_deleted = self.engine.guard.record.journal().has_deleted_id(id);
+        let is_new = founding == Founding::Called && !self.table.read().contains_key(&id);
+        if is_deleted && is_new && hosts.len() > 1 && !self.runs_elsewhere(id, hosts, &cluster) {
+            return Err(Error::Removed { group: id });
+        }
         let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
         self.found(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
@@ -188,6 +194,14 @@ impl<M: Machines> Groups<M> {
         let group = GroupMember { id, member: own.into() };
         let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Whether one of the `hosts` says that it runs the group as this `cluster`.
+    fn runs_elsewhere(&self, group: u64, hosts: &BTreeSet<u32>, cluster: &Cluster) -> bool {
+        self.engine.scheduler.mode == Mode::Threads
+            && hosts
+                .iter()
+                .any(|host| self.engine.links.cluster_on(*host, group) == Some(cluster.id()))
     }
 
     /// Refuses a new group with a `lost` founder, unless the group already runs on another host. Such a group may need
@@ -253,7 +267,7 @@ impl<M: Machines> Claim<M> {
     /// Starts the member that another host has invited. Only a member that has never run begins empty (H4).
     pub(super) fn join(
         &self,
-        Invitation { from, member, members, descriptor, origin }: Invitation,
+        Invitation { from, member, members, descriptor, origin, proof, needs_vote }: Invitation,
     ) -> Result<(), Error> {
         self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
@@ -268,12 +282,17 @@ impl<M: Machines> Claim<M> {
         // Claim the cluster id too, so that a child cannot join under both of its group ids at once.
         let Some(_cluster) = self.groups.try_claim(cluster.id()) else { return Ok(()) };
         let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
-        if is_deleted || self.has_rival(&cluster, from)? {
+        // A member of a deleted group starts only to help another one commit a split, and is hidden at once (H13).
+        let may_vote = needs_vote && self.groups.engine.log.tombstone(self.id) < Some(member);
+        if is_deleted && !may_vote || self.has_rival(&cluster, from)? {
             return Ok(());
         }
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
+        if known.is_none() {
+            self.groups.tell_ancestors_of_splits(&origin);
+        }
         match known {
-            // Remove the earlier member now. The next invitation then starts its successor.
+            // Remove the earlier member first. The next invitation then starts its successor.
             Some(earlier)
                 if cluster.is_removed(earlier)
                     && self.is_of(&cluster)
@@ -281,7 +300,13 @@ impl<M: Machines> Claim<M> {
                     && !self.groups.is_paused(self.id)
                     && self.may_be_replaced() =>
             {
-                self.begin_removal()
+                if proof.is_none_or(|proof| self.has_caught_up(&proof)) {
+                    return self.begin_removal();
+                }
+                if self.groups.runs(self.id) {
+                    self.groups.defer(self.id, from, member);
+                }
+                Ok(())
             }
             Some(_) if self.cluster_id().is_some_and(|own| own != cluster.id()) => {
                 let (host, id) = (self.groups.engine.guard.host, self.id);
@@ -294,15 +319,25 @@ impl<M: Machines> Claim<M> {
             None if !self.awaits_split(&origin) && self.groups.accepts(group, &descriptor) => {
                 let booted = self.empty_log(member).and_then(|log| {
                     self.groups.add_origin(self.id, cluster.id(), &origin)?;
+                    if is_deleted {
+                        record.add_durably(vec![
+                            Kind::Leaving(member).about(self.id, cluster.id()),
+                        ])?;
+                    }
                     self.boot(log, &Boot::Join { id: member, cluster })
                 });
                 // `destroy` frees what `accept` has reserved. The group has no other data yet, so nothing is lost.
                 let booted =
                     booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
+                if is_deleted {
+                    self.hide(true);
+                    drop(self.start(group, Ok(booted))); // the table has the error
+                    return Ok(());
+                }
                 self.start(group, Ok(booted)).map(drop)
             }
             None => {
-                self.groups.tell_leavers_of_splits(&cluster, &origin);
+                self.groups.tell_of_split(group, cluster.id(), from);
                 self.groups.defer(self.id, from, member);
                 Ok(())
             }
@@ -443,7 +478,8 @@ impl<M: Machines> Claim<M> {
             host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))
         });
         let (commit, scheduler) = (recovered.hard_state.commit, Arc::clone(&engine.scheduler));
-        let replica = Replica::new(group, commit, scheduler, takes_snapshot, |owner| {
+        let log = store.reader();
+        let replica = Replica::new(group, commit, log, scheduler, takes_snapshot, |owner| {
             Endpoint::new(
                 group.id,
                 recovered.identity(),
@@ -453,7 +489,7 @@ impl<M: Machines> Claim<M> {
                 &engine.scheduler.clock,
             )
         });
-        let (endpoint, log) = (Arc::clone(&replica.endpoint), store.reader());
+        let endpoint = Arc::clone(&replica.endpoint);
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
                 .publish(name_of(group.id, engine.guard.host), Vec::new());
@@ -467,7 +503,7 @@ impl<M: Machines> Claim<M> {
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
         drop(earlier);
         // Publish the member before it applies its first entry, because a split looks its parent up in the table.
-        let state = State::Started { node, replica: Arc::clone(&replica), log };
+        let state = State::Started { node, replica: Arc::clone(&replica) };
         self.groups.set(group.id, Some(Entry { group, state }));
         replica.start(hosted, self.groups.has_reopened.load(Relaxed));
         Ok(())

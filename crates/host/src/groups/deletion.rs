@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_host_core::members::host_of;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::{Cluster, Member};
@@ -208,7 +209,7 @@ impl<M: Machines> Groups<M> {
     /// Sends a note, or handles it directly if it is addressed to this host.
     pub(super) fn deliver_note(self: &Arc<Self>, note: Note) {
         if host_of(note.to) == self.engine.guard.host {
-            self.take_note(note);
+            self.take_note(note, None);
         } else {
             self.engine.links.send_note(note);
         }
@@ -217,13 +218,16 @@ impl<M: Machines> Groups<M> {
     pub(super) fn take_notes(self: &Arc<Self>) {
         let notes = std::mem::take(&mut *self.engine.router.notes.lock());
         let _delay = (!notes.is_empty()).then(|| self.engine.links.delay_flush());
-        for note in notes {
-            self.take_note(note);
+        for (note, proof) in notes {
+            self.take_note(note, proof.as_deref());
         }
     }
 
-    fn take_note(self: &Arc<Self>, note: Note) {
+    fn take_note(self: &Arc<Self>, note: Note, proof: Option<&Proof>) {
         let Note { subject, group, cluster, .. } = note;
+        if let Some(proof) = proof {
+            self.hear_proof(group, cluster, proof);
+        }
         match subject {
             Subject::Query => {
                 let journal = self.engine.guard.record.journal();
@@ -232,6 +236,7 @@ impl<M: Machines> Groups<M> {
                 for history in histories {
                     self.deliver_note(Note { history, ..note.answer(Subject::Deleted) });
                 }
+                self.tell_of_destroyed_rival(note);
             }
             Subject::Delete | Subject::Deleted => self.queue_deletion(note),
             Subject::Confirmed => {
@@ -239,10 +244,10 @@ impl<M: Machines> Groups<M> {
                     order.confirmed.insert(host_of(note.from));
                 }
             }
-            Subject::Leaving => self.answer_leaver(note),
+            Subject::Leaving => self.answer_leaver(note, proof),
             Subject::LeavingDeleted => {
                 self.queue_deletion(note);
-                self.answer_leaver(note);
+                self.answer_leaver(note, proof);
             }
             Subject::Deferred => {
                 if let Some(replica) = self.replica(group) {
@@ -251,6 +256,7 @@ impl<M: Machines> Groups<M> {
             }
             Subject::RivalWon => self.yield_to_rival(note),
             Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
+            Subject::Committed => {}
         }
     }
 
@@ -294,7 +300,6 @@ impl<M: Machines> Groups<M> {
             .map(|claim| (claim.id, claim))
             .collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
-        let mut failed = BTreeMap::new();
         for note @ &Note { subject, group, cluster, history, .. } in notes {
             let Some(claim) = claims.get(&group) else { continue };
             let member = self
@@ -303,21 +308,20 @@ impl<M: Machines> Groups<M> {
                 .get(&group)
                 .map(|entry| (entry.group, matches!(entry.state, State::Removing(_))));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
+            let is_new = !record.journal().deletions(group, cluster).any(|known| known == history);
+            // The wait of a member that was removed earlier begins anew, because its group has continued since.
+            let must_wait = (is_new || !self.is_leaving(group)) && !leaving.contains_key(&group);
             match member {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
                 None if subject != Subject::Delete => continue,
-                Some((own, false)) if !self.is_leaving(group) && !leaving.contains_key(&group) => {
-                    // A held member may also have a split to apply, which a rescue reports (H18).
-                    if self.can_apply(group) || self.is_held(group) {
-                        facts.push(Kind::Leaving(own.member).about(group, cluster));
-                        leaving.insert(group, claim);
-                    } else {
-                        failed.insert(group, claim);
-                    }
+                Some((own, false)) if must_wait => {
+                    // A member that has failed or is held stays too, because it may have a split to apply (H13).
+                    facts.push(Kind::Leaving(own.member).about(group, cluster));
+                    leaving.insert(group, claim);
                 }
                 _ => {}
             }
-            if !record.journal().deletions(group, cluster).any(|known| known == history) {
+            if is_new {
                 facts.push(Kind::Deleted(history).about(group, cluster));
             }
             if subject == Subject::Delete
@@ -332,7 +336,6 @@ impl<M: Machines> Groups<M> {
         for claim in leaving.into_values() {
             claim.begin_leaving();
         }
-        self.discard(&Vec::from_iter(failed.into_values()))?;
         let _delay = self.engine.links.delay_flush();
         for note in recorded {
             self.deliver_note(note.answer(Subject::Confirmed));

@@ -86,12 +86,9 @@ impl<M: Machines> Groups<M> {
     /// The term of a split that its parent is applying. It comes from the log, because a program can pass any term to
     /// [`Group::fork`].
     fn term_of(&self, split: Split) -> Option<SplitTerm> {
-        let (node, log) = match &self.table.read().get(&split.parent)?.state {
-            State::Started { node, log, .. } => (node.clone(), Arc::clone(log)),
-            State::Down(_) | State::Removing(_) => return None,
-        };
+        let (node, replica) = self.started_member(split.parent)?;
         let history = node.cluster().history().map_or(0, |history| history.id);
-        Some(SplitTerm { term: log.term(split.index).ok()?, history })
+        Some(SplitTerm { term: replica.log.term(split.index).ok()?, history })
     }
 
     /// The id and the origin of the child with this cluster id.

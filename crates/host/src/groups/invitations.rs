@@ -29,7 +29,7 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
 }
 
 /// Whether the child of an invitation has had a leader. Its members publish their births as soon as it has one.
-pub(super) fn has_had_leader(child: &Cluster) -> bool {
+fn has_had_leader(child: &Cluster) -> bool {
     child.members().any(|member| child.birth(member.id).is_some())
 }
 
@@ -117,6 +117,19 @@ impl<M: Machines> Groups<M> {
             from: member,
             to: inviter,
         });
+    }
+
+    /// Answers the `query` of a child's member, if the child had a leader under its other id and is no longer here. Its
+    /// deletion names only that id, and only a member that has committed an entry leaves a proof behind (H14).
+    pub(super) fn tell_of_destroyed_rival(&self, query: Note) {
+        let journal = self.engine.guard.record.journal();
+        let rival = journal.ids_of(query.cluster).find(|id| *id != query.group);
+        let proof = rival.and_then(|rival| journal.proof(rival, query.cluster));
+        drop(journal);
+        if let Some(proof) = proof {
+            let answer = query.answer(Subject::RivalWon);
+            self.engine.links.send_note(Note { history: proof.history, ..answer });
+        }
     }
 
     /// Removes the local member of a child that has elected a leader under its other id (H14).

@@ -1,41 +1,38 @@
-//! Keeps a removed member running, hidden from the application, while a split needs it (H13).
+//! Keeps a removed member running, hidden from the application, until it has applied its committed entries (H13).
 //!
-//! A committed split is in the logs of a majority. Each of these members stays until it has applied its log, and until
-//! its children have committed an entry, which takes a majority with their data. So the parent keeps a majority for as
-//! long as it needs one, and a parent without a majority has no split left to complete.
-//!
-//! A member that was away may find that the others have left, so that no leader tells it which of its entries are
-//! committed. If its host defers a descendant for it, the invitation names a committed entry: the split.
+//! A read index tells the member which those are. When it leaves, its host keeps its proof of commit, and gives that
+//! *final* proof to each member that asks. So a member that finds no majority any more learns the same from the proof.
 //!
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
-//! are not listed. A removed member that fails to start stays for as long as it fails.
+//! are not listed. The member then applies what it knows to be committed, and leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_host_core::members::host_of;
-use oarlock_host_core::origin::{Origin, SplitTerm};
-use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::transport::Transport;
-use oarlock_raftnode::{LogReader, NodeHandle};
+use oarlock_host_core::origin::Origin;
+use oarlock_host_core::proof::Proof;
+use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::membership::Member;
+use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, ReadError};
 
-use super::invitations::has_had_leader;
 use super::table::{Claim, Entry, Groups, State};
-use crate::journal::Kind;
+use crate::journal::{Fact, Kind};
 use crate::machines::Output;
 use crate::peers::{Note, Subject};
 use crate::run::Replica;
-use crate::{Error, Group, Machines};
+use crate::{Awaited, Error, Group, Machines, RemovedMember};
 
 /// The most members that one visit looks at.
 const MAX_PER_VISIT: usize = 4096;
-/// After this many visits in which no peer has needed the member, it stops waiting for silent peers.
-const QUIET_VISITS: u32 = 3;
-/// After this many visits, a member stops waiting for entries that were appended after its removal. Its group continues
-/// without it.
-const BUSY_VISITS: u32 = 10;
+/// How often a member asks its peers before it leaves, if one of them runs a release without proofs. That peer relies
+/// on its `Needed` being heard, and asks as often itself.
+const QUESTIONS_BESIDE_EARLIER_RELEASE: u32 = 3;
 /// After this many visits, the host logs a warning.
 const WARN_VISITS: u32 = 60;
+/// From then on, a member asks its peers only once in this many visits.
+const SLOW_VISITS: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Leavers {
@@ -44,36 +41,40 @@ pub(super) struct Leavers {
     next: u64,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Leaver {
-    /// The member's last log index at its removal, or at its last start.
-    last_index: u64,
     visits: u32,
-    quiet_visits: u32,
-    /// The peers whose last answer was `Gone`, and those whose last answer was `NotNeeded`.
+    /// Whether the group was deleted when this wait began.
+    is_deleted: bool,
+    /// How many visits have asked the peers.
+    questions: u32,
+    /// The read that is under way, and the result of the first one that has succeeded.
+    read: Option<Pending<u64, ReadError>>,
+    read_index: Option<u64>,
+    /// The last of the member's entries that a proof has covered.
+    covered: u64,
+    /// The longest final proof that a peer has left behind.
+    final_proof: Option<Proof>,
+    /// The peers whose last answer was `Gone`, and those whose last answer was `Needed`.
     gone: BTreeSet<u64>,
-    unconcerned: BTreeSet<u64>,
-    /// The index and the term of the latest split that an invitation has named.
-    split: Option<(u64, u64)>,
+    needed_by: BTreeSet<u64>,
 }
 
-/// A member that was started. Its node may have ended since.
-struct Started<R> {
-    node: NodeHandle<R>,
-    replica: Arc<Replica>,
-    log: Arc<dyn LogReader>,
-    last_index: u64,
-}
-
-impl<R: Send + 'static> Started<R> {
-    /// The id of the history that the member knows; 0 for none.
-    fn history(&self) -> u64 {
-        self.replica
-            .endpoint
-            .history()
-            .or_else(|| self.node.cluster().history())
-            .map_or(0, |history| history.id)
+impl Leaver {
+    /// Whether the member knows which of its entries were committed before its removal.
+    fn knows_commits(&self, replica: &Replica) -> bool {
+        self.read_index.is_some()
+            || self.final_proof.as_ref().is_some_and(|proof| replica.is_decided_by(proof))
     }
+}
+
+/// Whether no other member needs this one, and it has nothing left to apply.
+fn is_alone_and_done<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
+    replica.unapplied() == 0 && node.cluster().members().len() == 1
+}
+
+fn hosts_of(members: impl Iterator<Item = u64>) -> Vec<u32> {
+    BTreeSet::from_iter(members.map(host_of)).into_iter().collect()
 }
 
 impl<M: Machines> Groups<M> {
@@ -84,11 +85,10 @@ impl<M: Machines> Groups<M> {
             let has_failed = !self.runs(id) && !self.collisions.lock().contains_key(&id);
             return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
-        let is_alone_and_done = |member: Started<Output<M>>| {
-            member.node.cluster().members().len() == 1
-                && member.node.vitals().applied >= member.last_index
-        };
-        let stays = self.can_apply(id) && !self.started_member(id).is_some_and(is_alone_and_done);
+        let is_done = |(node, replica): (_, Arc<_>)| is_alone_and_done(&node, &replica);
+        // Check `runs` first, because a pause is recorded before the node ends.
+        let stays =
+            (self.runs(id) || self.is_paused(id)) && !self.started_member(id).is_some_and(is_done);
         let member = self.table.read().get(&id).map(|entry| entry.group.member);
         let (true, Some(member), Some(cluster)) = (stays, member, claim.cluster_id()) else {
             return claim.begin_removal();
@@ -98,14 +98,43 @@ impl<M: Machines> Groups<M> {
         Ok(())
     }
 
-    pub(super) fn runs(&self, id: u64) -> bool {
-        self.started_member(id).is_some_and(|member| member.node.end().is_none())
+    pub(crate) fn discard_unapplied(self: &Arc<Self>, id: u64) -> Result<(), Error> {
+        let claim = self.claim(id)?;
+        if matches!(self.node(id), Ok(_) | Err(Error::Down { .. })) {
+            return Err(Error::NotRemoved { group: id });
+        }
+        let waiting = self.removed_member(id);
+        claim.begin_removal()?;
+        if let Some(RemovedMember { unapplied, .. }) = waiting {
+            let count = unapplied.map_or_else(|| "unknown".into(), |count| count.to_string());
+            let host = self.engine.guard.host;
+            log::warn!("host {host} discards the removed group {id}; unapplied entries: {count}");
+        }
+        Ok(())
     }
 
-    /// Whether the member can still apply entries. Only such a member stays after its removal.
-    pub(super) fn can_apply(&self, id: u64) -> bool {
-        // Check `runs` first, because a pause is recorded before the node ends.
-        self.runs(id) || self.is_paused(id)
+    pub(crate) fn removed_members(&self) -> Vec<RemovedMember> {
+        let ids = Vec::from_iter(self.leavers.read().members.keys().copied());
+        ids.into_iter().filter_map(|id| self.removed_member(id)).collect()
+    }
+
+    fn removed_member(&self, group: u64) -> Option<RemovedMember> {
+        let unapplied = self.replica(group).map(|replica| replica.unapplied());
+        Some(RemovedMember { group, unapplied, waits_for: self.awaited(group)? })
+    }
+
+    /// The groups whose leaving member has ended, or did not start.
+    pub(super) fn failed_leavers(&self) -> Vec<u64> {
+        let mut ids = Vec::from_iter(self.leavers.read().members.keys().copied());
+        ids.retain(|id| match self.started_node(*id) {
+            Ok(node) => node.end().is_some_and(|end| !matches!(end, NodeEnd::Removed)),
+            Err(error) => matches!(error, Error::Down { .. }),
+        });
+        ids
+    }
+
+    pub(super) fn runs(&self, id: u64) -> bool {
+        self.started_node(id).is_ok_and(|node| node.end().is_none())
     }
 
     pub(super) fn is_leaving(&self, id: u64) -> bool {
@@ -126,84 +155,88 @@ impl<M: Machines> Groups<M> {
         Ok(())
     }
 
-    fn started_member(&self, id: u64) -> Option<Started<Output<M>>> {
-        let (node, replica, log) = match &self.table.read().get(&id)?.state {
-            State::Started { node, replica, log } => {
-                (node.clone(), Arc::clone(replica), Arc::clone(log))
-            }
-            State::Down(_) | State::Removing(_) => return None,
-        };
-        Some(Started { node, replica, last_index: log.last_index(), log })
-    }
-
-    /// Whether a local child has yet to commit an entry. Until it has, its data may exist on this host alone.
-    fn has_uncommitted_child(&self, parent: u64) -> bool {
-        let children = self.engine.guard.record.journal().children(parent);
-        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
-        nodes.any(|node| node.end().is_none() && node.vitals().commit <= Group::FORK_INDEX)
-    }
-
-    /// Tells the leaving ancestors of an invited group that their splits are committed.
-    pub(super) fn tell_leavers_of_splits(&self, invited: &Cluster, origin: &Origin) {
-        if !has_had_leader(invited) {
-            return; // its data may be on one host alone, and another may need this member's vote to split
-        }
-        for (split, SplitTerm { term, history }) in origin.splits_with_terms() {
-            let is_parent = |own: &Started<_>| {
-                own.replica.endpoint.cluster_id() == split.cluster
-                    && [0, history].contains(&own.history())
+    /// What a leaving member waits for; `None` if it waits for nothing, or is not leaving.
+    fn awaited(&self, id: u64) -> Option<Awaited> {
+        let Some((node, replica)) = self.started_member(id) else {
+            let Err(Error::Down { source, .. }) = self.started_node(id) else { return None };
+            let may_start = match &*source {
+                Error::Held { .. } => false,
+                Error::Boot { source, .. } => !matches!(**source, BootError::Verdict { .. }),
+                _ => true,
             };
-            let Some(own) = self.started_member(split.parent).filter(is_parent) else { continue };
-            match self.leavers.write().members.get_mut(&split.parent) {
-                Some(leaver) => leaver.split = leaver.split.max(Some((split.index, term))),
-                None => continue,
-            }
-            // The earlier entries of the split's term are committed with it.
-            own.replica.report_committed(split.index.min(own.last_index), term);
+            return Some(if may_start { Awaited::Restart } else { Awaited::Discard });
+        };
+        // Check the end first, because a collision and a pause are noted before it.
+        let (has_ended, is_paused) = (node.end().is_some(), self.is_paused(id));
+        if has_ended && self.collisions.lock().contains_key(&id) {
+            return Some(Awaited::RenameChild);
         }
+        let earlier = self.voters_that_need_a_majority(id);
+        let leavers = self.leavers.read();
+        let (leaver, vitals) = (leavers.members.get(&id)?, node.vitals());
+        let unless_stopped = |awaited| match (vitals.is_quarantined, has_ended) {
+            (true, _) => Some(Awaited::Discard),
+            (false, true) => Some(Awaited::Restart),
+            (false, false) => Some(awaited),
+        };
+        // A group that continues without this member commits ever more, so a member that has read ignores the rest.
+        let known = leaver.read_index.filter(|_| !has_ended).unwrap_or(vitals.commit);
+        if vitals.applied < known.max(leaver.covered).min(replica.log.last_index()) {
+            return unless_stopped(Awaited::Apply);
+        }
+        let has_applied_log = replica.unapplied() == 0;
+        // The rescue that declares a host lost must not destroy the entries of a member that it names (H18).
+        let is_gone = |member: u64| {
+            leaver.gone.contains(&member)
+                || !self.engine.links.contains(host_of(member))
+                || has_applied_log && self.engine.guard.record.is_lost(host_of(member))
+        };
+        let (voters, cluster) = (self.awaited_voters(&node, &replica), node.cluster());
+        let others = voters.iter().copied().filter(|id| *id != node.id() && !is_gone(*id));
+        let left = others.clone().count() + usize::from(voters.contains(&node.id()));
+        let may_have_majority = match cluster.voters().count() {
+            0 => left > 0,
+            count => 2 * left > count,
+        };
+        let is_released = leaver.knows_commits(&replica)
+            || is_alone_and_done(&node, &replica)
+            || vitals.is_quarantined && has_applied_log;
+        if is_paused || may_have_majority && !is_released {
+            return unless_stopped(Awaited::Majority { hosts: hosts_of(others) });
+        }
+        let hosts =
+            hosts_of(leaver.needed_by.iter().copied().chain(earlier).filter(|id| !is_gone(*id)));
+        (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
     }
 
-    /// The index up to which a member has to apply its log before it leaves.
-    ///
-    /// If its log lacks a committed split, a majority has reached that split without this member. None of the
-    /// member's entries from that index on is committed, and the majority has passed the earlier commits. So the member
-    /// waits only for the commits that it knows.
-    fn index_to_apply(&self, own: &Started<Output<M>>) -> u64 {
-        let id = own.replica.group.id;
-        let split = self.leavers.read().members.get(&id).and_then(|leaver| leaver.split);
-        let is_superseded = split.is_some_and(|(index, term)| {
-            own.log.term(index.min(own.last_index)).is_ok_and(|logged| logged != term)
-        });
-        if is_superseded { own.node.vitals().commit.min(own.last_index) } else { own.last_index }
+    /// The voters of a leaving member's group. An empty member knows none, but one of them may need its vote. So if the
+    /// group is deleted, each listed host stands for a voter, until it says that it has no member with entries.
+    fn awaited_voters(&self, node: &NodeHandle<Output<M>>, replica: &Replica) -> Vec<u64> {
+        if replica.log.last_index() == 0 && self.deletion_of(replica).is_some() {
+            return self.engine.links.ids().into_iter().map(u64::from).collect();
+        }
+        node.cluster().voters().map(|voter| voter.id).collect()
+    }
+
+    /// The id of the history in which the member's group was deleted, or 0; `None` if it was not.
+    fn deletion_of(&self, replica: &Replica) -> Option<u64> {
+        let journal = self.engine.guard.record.journal();
+        journal.deletions(replica.group.id, replica.endpoint.cluster_id()).max()
     }
 
     fn may_leave(&self, id: u64) -> bool {
-        let Some(leaver) = self.leavers.read().members.get(&id).cloned() else { return false };
-        // A member that is down or paused may have a split to apply. A member that has ended is judged by its applied
-        // index.
-        let Some(own) = self.started_member(id).filter(|_| !self.is_paused(id)) else {
-            return false;
-        };
-        let (to_apply, node) = (self.index_to_apply(&own), &own.node);
-        let (vitals, cluster) = (node.vitals(), node.cluster());
-        let is_gone = |member: u64| {
-            member != node.id()
-                && (leaver.gone.contains(&member) || !self.engine.links.contains(host_of(member)))
-        };
-        let voters_left = cluster.voters().filter(|voter| !is_gone(voter.id)).count();
-        if leaver.visits > 0 && 2 * voters_left <= cluster.voters().count() {
-            return vitals.applied >= vitals.commit.min(own.last_index);
-        }
-        let awaited =
-            if leaver.visits < BUSY_VISITS { to_apply } else { to_apply.min(leaver.last_index) };
-        let is_unconcerned =
-            |member| member == node.id() || is_gone(member) || leaver.unconcerned.contains(&member);
-        let is_released = leaver.quiet_visits >= QUIET_VISITS
-            || cluster.members().all(|member| is_unconcerned(member.id));
-        is_released && vitals.applied >= awaited && !self.has_uncommitted_child(id)
+        let lacks_proofs =
+            |member: &Member| self.engine.guard.record.lacks_proofs(host_of(member.id));
+        let is_mixed =
+            self.started_node(id).is_ok_and(|node| node.cluster().members().any(lacks_proofs));
+        // The peers have had a visit's time to answer with their proofs.
+        let least = if is_mixed { QUESTIONS_BESIDE_EARLIER_RELEASE } else { 1 };
+        let has_asked =
+            self.leavers.read().members.get(&id).is_some_and(|own| own.questions >= least);
+        has_asked && self.awaited(id).is_none()
     }
 
-    /// Queues the removal of the members that may leave. Each visited member also asks its peers whether they need it.
+    /// Queues the removal of the members that may leave. Each visited member also reads, and asks its peers.
     pub(super) fn advance_leavers(self: &Arc<Self>) {
         let ids: Vec<u64> = {
             let Leavers { members, next } = &mut *self.leavers.write();
@@ -213,14 +246,22 @@ impl<M: Machines> Groups<M> {
             ids
         };
         let _delay = (!ids.is_empty()).then(|| self.engine.links.delay_flush());
-        let ready: Vec<_> = ids.iter().copied().filter(|id| self.may_leave(*id)).collect();
+        let mut ready = Vec::new();
         for id in ids {
-            self.ask_peers(id);
+            self.advance_read(id);
+            ready.extend(self.may_leave(id).then_some(id));
+            self.invite_absent_voters(id);
+            let visits = self.count_visit(id);
+            if visits < WARN_VISITS || visits.is_multiple_of(SLOW_VISITS) {
+                self.ask_peers(id);
+            }
         }
         if !ready.is_empty() {
             let groups = Arc::clone(self);
             self.engine.jobs.short.push(Box::new(move || {
-                if let Err(error) = groups.leave(&ready) {
+                let claims: Vec<_> = ready.iter().filter_map(|id| groups.try_claim(*id)).collect();
+                let decided = claims.iter().filter(|claim| groups.may_leave(claim.id));
+                if let Err(error) = groups.discard(&Vec::from_iter(decided)) {
                     let host = groups.engine.guard.host;
                     log::warn!("host {host} cannot remove groups, and will try again: {error:?}");
                 }
@@ -228,75 +269,139 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    fn ask_peers(self: &Arc<Self>, group: u64) {
-        let own = self.started_member(group);
-        let vitals = own.as_ref().map(|own| own.node.vitals()).unwrap_or_default();
-        let to_apply = own.as_ref().map_or(0, |own| self.index_to_apply(own));
-        let visits = self.leavers.write().members.get_mut(&group).map(|leaver| {
-            // Silence counts only once the member has applied its log. Before that, it may not know its peers, and the
-            // peer whose return lets it apply the log has yet to be asked.
-            let has_applied = vitals.applied >= to_apply.min(leaver.last_index);
-            leaver.quiet_visits =
-                if has_applied { leaver.quiet_visits.saturating_add(1) } else { 0 };
+    /// Takes the result of a leaving member's read, and begins another until one has succeeded.
+    fn advance_read(&self, id: u64) {
+        let is_due = self.leavers.write().members.get_mut(&id).is_some_and(|leaver| {
+            if let Some(read) = leaver.read.take_if(|read| read.is_ready()) {
+                leaver.read_index = leaver.read_index.or(read.wait().ok());
+            }
+            leaver.read.is_none() && leaver.read_index.is_none()
+        });
+        let Some((node, replica)) = self.started_member(id).filter(|_| is_due) else { return };
+        if node.leader() == 0 {
+            // A waiting read would exempt the member from the limit on elections (H8).
+            return replica.endpoint.wake_if_dormant();
+        }
+        let read = node.read_index();
+        if let Some(leaver) = self.leavers.write().members.get_mut(&id) {
+            leaver.read = Some(read);
+        }
+    }
+
+    /// Asks for the votes of members that have never started, if the peers' answers have left entries undecided. The
+    /// hosts of a deleted group would not start those members otherwise.
+    fn invite_absent_voters(&self, id: u64) {
+        let Some(replica) = self.replica(id) else { return };
+        let gone = self.leavers.read().members.get(&id).map(|leaver| leaver.gone.clone());
+        let gone = gone.unwrap_or_default();
+        let needs_votes = !gone.is_empty()
+            && replica.unapplied() > 0
+            && matches!(self.awaited(id), Some(Awaited::Majority { .. }));
+        if !replica.endpoint.needs_votes.swap(needs_votes, Relaxed) && needs_votes {
+            for member in gone {
+                replica.endpoint.invite_soon(member);
+            }
+        }
+    }
+
+    fn count_visit(&self, id: u64) -> u32 {
+        let visits = self.leavers.write().members.get_mut(&id).map(|leaver| {
             leaver.visits = leaver.visits.saturating_add(1);
             leaver.visits
         });
-        if visits == Some(WARN_VISITS) {
-            log::warn!(
-                "host {} keeps the removed group {group}, which may have a split to complete: start its other hosts, \
-                 and resume its members that are paused or have failed, by `Host::rename_child` or `Host::restart`",
-                self.engine.guard.host
-            );
+        if visits == Some(WARN_VISITS)
+            && let Some(awaited) = self.awaited(id)
+        {
+            let host = self.engine.guard.host;
+            log::warn!("host {host} keeps the removed group {id}, because {awaited}");
         }
-        let Some(own) = own else { return };
-        let (known, Started { node, replica, .. }) = (own.history(), own);
-        let (cluster, from) = (replica.endpoint.cluster_id(), node.id());
-        replica.endpoint.wake_if_dormant();
-        let deleted = self.engine.guard.record.journal().deletions(group, cluster).max();
+        visits.unwrap_or(0)
+    }
+
+    fn ask_peers(self: &Arc<Self>, group: u64) {
+        // A member that is replaying its log may know neither its peers nor its history.
+        let own = self.started_member(group).filter(|(node, replica)| !replica.is_replaying(node));
+        let Some((node, replica)) = own else { return };
+        let (cluster, from, proof) = (replica.endpoint.cluster_id(), node.id(), replica.proof());
+        let deleted = self.deletion_of(&replica);
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
         // The history may have begun since the deletion.
-        let history = if known == 0 { deleted.unwrap_or(0) } else { known };
+        let history = if proof.history == 0 { deleted.unwrap_or(0) } else { proof.history };
+        let note = Note { subject, group, cluster, history, from, to: from };
         if deleted == Some(0) && history != 0 {
-            self.deliver_note(Note {
-                subject: Subject::Deleted,
-                group,
-                cluster,
-                history,
-                from,
-                to: from,
-            });
+            self.deliver_note(Note { subject: Subject::Deleted, ..note });
         }
-        for to in node.cluster().members().map(|member| member.id).filter(|id| *id != from) {
-            self.engine.links.send_note(Note { subject, group, cluster, history, from, to });
+        let mut peers = self.awaited_voters(&node, &replica);
+        peers.extend(node.cluster().learners().map(|learner| learner.id));
+        for to in peers.into_iter().filter(|id| *id != from) {
+            self.engine.links.send_note_with(Note { to, ..note }, Some(proof.clone()));
+        }
+        if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
+            leaver.questions = leaver.questions.saturating_add(1);
         }
     }
 
-    /// Answers a member that is about to leave.
-    pub(super) fn answer_leaver(&self, note: Note) {
+    /// Answers a member that is about to leave, and has sent this proof.
+    pub(super) fn answer_leaver(&self, note: Note, proof: Option<&Proof>) {
+        let Note { group, cluster, history, to, .. } = note;
+        let asks_any_member = proof.is_some_and(|proof| proof.end().0 == 0);
         let is_here = |entry: &Entry<_>| match &entry.state {
-            _ if entry.group.member != note.to => false,
-            State::Started { replica, .. } => replica.endpoint.cluster_id() == note.cluster,
+            _ if entry.group.member != to && !asks_any_member => false,
+            State::Started { replica, .. } => {
+                // A group that was founded twice has the same member ids twice (H12).
+                replica.endpoint.cluster_id() == cluster
+                    && (history == 0 || [0, history].contains(&replica.history()))
+                    && !(asks_any_member && replica.log.last_index() == 0)
+            }
             State::Down(_) => true,
             State::Removing(_) => false,
         };
-        let is_here = self.table.read().get(&note.group).is_some_and(is_here);
-        let (own, is_leaving) = (self.started_member(note.group), self.is_leaving(note.group));
-        // A group that was founded twice has the same member ids twice (H12).
-        let is_other_history = note.history != 0
-            && own.as_ref().is_some_and(|own| ![0, note.history].contains(&own.history()));
-        let leaves_too = note.subject == Subject::LeavingDeleted || is_leaving;
-        let needs = |own: Started<_>| {
-            leaves_too && own.node.vitals().applied < self.index_to_apply(&own)
-                || self.has_uncommitted_child(note.group)
-        };
-        let subject = match (is_leaving || self.can_apply(note.group)) && own.is_none_or(needs) {
-            _ if !is_here || is_other_history => Subject::Gone,
-            true => Subject::Needed,
-            false => Subject::NotNeeded,
-        };
+        if !self.table.read().get(&group).is_some_and(is_here) {
+            let journal = self.engine.guard.record.journal();
+            let left =
+                journal.proof(group, cluster).or_else(|| journal.proof_of_split(group, cluster));
+            drop(journal);
+            return self.engine.links.send_note_with(note.answer(Subject::Gone), left);
+        }
+        // A host of an earlier release leaves no proof behind, so its member has to stay for this one's read.
+        let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(group);
+        let is_needed = proof.is_none() && leaves_too && self.needs_majority(group)
+            || !self.voters_that_need_a_majority(group).is_empty();
+        let subject = if is_needed { Subject::Needed } else { Subject::NotNeeded };
         self.engine.links.send_note(note.answer(subject));
     }
 
+    /// The voters of an earlier release, while a local child may have the only copy of its data. They read no proof, so
+    /// the parent has to keep its majority until they have split, or the child has committed an entry.
+    fn voters_that_need_a_majority(&self, parent: u64) -> Vec<u64> {
+        let Ok(node) = self.started_node(parent) else { return Vec::new() };
+        let (record, cluster) = (&self.engine.guard.record, node.cluster());
+        let may_return = |host| self.engine.links.contains(host) && !record.is_lost(host);
+        let mut voters = Vec::from_iter(cluster.voters().map(|voter| voter.id));
+        voters.retain(|id| record.lacks_proofs(host_of(*id)) && may_return(host_of(*id)));
+        if let Some(leaver) = self.leavers.read().members.get(&parent) {
+            voters.retain(|id| !leaver.gone.contains(id));
+        }
+        let children =
+            if voters.is_empty() { Vec::new() } else { record.journal().children(parent) };
+        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
+        if nodes.any(|child| child.vitals().commit == Group::FORK_INDEX) {
+            voters
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Whether a member that is leaving, or is about to, may need its peers to apply its committed entries.
+    fn needs_majority(&self, id: u64) -> bool {
+        let Some((node, replica)) = self.started_member(id) else { return true };
+        if node.end().is_some() {
+            return replica.unapplied() > 0;
+        }
+        !self.leavers.read().members.get(&id).is_some_and(|leaver| leaver.knows_commits(&replica))
+    }
+
+    /// Takes the answer of a leaving member's peer. Its proof must have been [heard](Self::hear_proof).
     pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
         let is_asker = |replica: Arc<Replica>| {
             (replica.group.member, replica.endpoint.cluster_id()) == (to, cluster)
@@ -305,37 +410,57 @@ impl<M: Machines> Groups<M> {
             && let Some(leaver) = self.leavers.write().members.get_mut(&group)
         {
             leaver.gone.remove(&from);
-            leaver.unconcerned.remove(&from);
+            leaver.needed_by.remove(&from);
             match subject {
                 Subject::Gone => _ = leaver.gone.insert(from),
-                Subject::NotNeeded => _ = leaver.unconcerned.insert(from),
-                _ => leaver.quiet_visits = 0,
+                Subject::Needed => _ = leaver.needed_by.insert(from),
+                _ => {}
             }
         }
     }
 
-    /// Checks these members again, and begins the removal of those that may still leave.
-    fn leave(self: &Arc<Self>, ids: &[u64]) -> Result<(), Error> {
-        let claims: Vec<_> = ids.iter().filter_map(|id| self.try_claim(*id)).collect();
-        let pause = |id, is_paused: bool| match self.replica(id) {
-            Some(replica) if is_paused => replica.endpoint.pause(),
-            Some(replica) => replica.endpoint.resume(),
-            None => {}
-        };
-        let mut decided = Vec::new();
-        for claim in claims.iter().filter(|claim| self.is_leaving(claim.id)) {
-            pause(claim.id, true); // so that it acknowledges no entry after the check
-            if self.may_leave(claim.id) {
-                decided.push(claim);
-            } else {
-                pause(claim.id, false);
+    /// Lets the local member of a group, whether or not it is leaving, commit the entries that a proof covers.
+    pub(super) fn hear_proof(&self, group: u64, cluster: u64, proof: &Proof) {
+        let is_meant =
+            |own: &Arc<Replica>| own.endpoint.cluster_id() == cluster && own.accepts(proof);
+        let Some(replica) = self.replica(group).filter(is_meant) else { return };
+        let covered = replica.commit_covered(proof);
+        if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
+            leaver.covered = leaver.covered.max(covered);
+            if proof.is_final
+                && (proof.follows_deletion || !leaver.is_deleted)
+                && leaver.final_proof.as_ref().is_none_or(|known| known.end() < proof.end())
+            {
+                leaver.final_proof = Some(proof.clone());
             }
         }
-        self.discard(&decided).inspect_err(|_| {
-            for claim in &decided {
-                pause(claim.id, false);
+    }
+
+    /// Tells the local ancestors of an invited group that their splits are committed.
+    pub(super) fn tell_ancestors_of_splits(&self, origin: &Origin) {
+        for (split, term) in origin.splits_with_terms() {
+            self.hear_proof(split.parent, split.cluster, &term.proof(split.index));
+        }
+    }
+
+    /// The fact with the proof that a member leaves behind when it is destroyed. A group that has never had another
+    /// member needs none, nor does one that has never committed an entry.
+    pub(super) fn proof_to_keep(&self, id: u64) -> Option<Fact> {
+        let (node, replica) = self.started_member(id)?;
+        let mut proof = replica.proof();
+        if let Some(leaver) = self.leavers.read().members.get(&id) {
+            proof.is_final = leaver.read_index.is_some_and(|index| index <= proof.end().0);
+            proof.follows_deletion = proof.is_final && leaver.is_deleted;
+            if let Some(heard) =
+                leaver.final_proof.as_ref().filter(|heard| heard.end() >= proof.end())
+            {
+                proof.clone_from(heard);
             }
-        })
+        }
+        let cluster = node.cluster();
+        let was_alone = cluster.members().len() == 1 && cluster.removed().is_empty();
+        (!was_alone && proof.end().0 > Group::FORK_INDEX)
+            .then(|| Fact::of_proof(id, replica.endpoint.cluster_id(), &proof))
     }
 }
 
@@ -344,10 +469,21 @@ impl<M: Machines> Claim<M> {
     pub(super) fn begin_leaving(&self) {
         let is_kept = |entry: &Entry<_>| !matches!(entry.state, State::Removing(_));
         if self.groups.table.read().get(&self.id).is_some_and(is_kept) {
-            let last_index =
-                self.groups.started_member(self.id).map_or(0, |member| member.last_index);
-            let leaver = Leaver { last_index, ..Leaver::default() };
-            self.groups.leavers.write().members.insert(self.id, leaver);
+            self.hide(
+                self.groups
+                    .replica(self.id)
+                    .is_some_and(|own| self.groups.deletion_of(&own).is_some()),
+            );
+            self.groups.advance_read(self.id);
         }
+    }
+
+    /// Hides the group's member, which may have yet to start.
+    pub(super) fn hide(&self, is_deleted: bool) {
+        self.groups
+            .leavers
+            .write()
+            .members
+            .insert(self.id, Leaver { is_deleted, ..Leaver::default() });
     }
 }

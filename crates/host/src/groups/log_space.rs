@@ -44,7 +44,8 @@ impl<M: Machines> Groups<M> {
         let is_full = log.space() != Space::Enough;
         match (space.full_visits, is_full) {
             (None, true) => log::warn!(
-                "the disk of host {host} is nearly full, so it refuses commands: remove groups, or free some space"
+                "the disk of host {host} is nearly full, so it refuses commands: remove groups and check \
+                 `Host::removed_members`, or free some space"
             ),
             (Some(_), false) => log::info!("the disk of host {host} has room again"),
             _ => {}
@@ -65,16 +66,17 @@ impl<M: Machines> Groups<M> {
     /// A node whose log found no space is restarted at once: a burst can outrun the refusal of commands, and such a
     /// group still has reads to answer and a log to compact. Any other would repeat its write, such as the snapshot of
     /// a child. Only a try shows whether that fits, so those groups are tried at intervals, while the log has room.
+    /// A removed member is tried without room too, because it frees its space only after it has run.
     pub(super) fn restart_without_space(
         self: &Arc<Self>,
         space: &mut LogSpace,
         ended: &BTreeSet<u64>,
     ) {
         space.restart_pause = space.restart_pause.saturating_sub(1);
-        let may_fit = space.full_visits.is_none() && space.restart_pause == 0;
+        let (has_room, is_time) = (space.full_visits.is_none(), space.restart_pause == 0);
         let down = space.down.get_or_insert_with(|| self.ids().into_iter().collect());
         down.extend(ended);
-        let mut due = Vec::new();
+        let (mut due, mut has_tried) = (Vec::new(), false);
         down.retain(|id| {
             let (is_down, is_urgent) = match self.started_node(*id).map(|node| node.end()) {
                 Ok(end) => match end.as_ref().and_then(|end| end.error()) {
@@ -83,13 +85,15 @@ impl<M: Machines> Groups<M> {
                 },
                 Err(error) => (lacks_space(&error), false),
             };
-            due.extend((is_urgent || is_down && may_fit).then_some(*id));
+            let may_fit = is_down && is_time && (has_room || self.is_leaving(*id));
+            has_tried |= may_fit;
+            due.extend((is_urgent || may_fit).then_some(*id));
             is_down
         });
         if !due.is_empty()
             && let Some(permit) = space.restarts.try_acquire(1)
         {
-            if may_fit {
+            if has_tried {
                 space.restart_pause = FULL_DISK_VISITS;
             }
             let groups = Arc::clone(self);

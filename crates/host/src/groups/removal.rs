@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use oarlock_grouplog::Error as LogFault;
 use oarlock_host_core::members::GroupMember;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
 use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, Space};
 
@@ -120,6 +121,9 @@ impl<M: Machines> Groups<M> {
             return Ok(());
         }
         self.delayed_visits.store(0, Relaxed);
+        record.add_durably(
+            decided.iter().filter_map(|group| self.proof_to_keep(group.id)).collect(),
+        )?;
         record.change_removals(&decided, &completed)?;
         for group in decided.iter() {
             self.stop_for_removal(*group, Removal::Decided);
@@ -143,6 +147,7 @@ impl<M: Machines> Groups<M> {
             if !self.is_leaving(id) {
                 facts.push(Kind::Leaving(member).about(id, claim.cluster_id().unwrap_or(0)));
             }
+            facts.extend(self.proof_to_keep(id));
             facts.push(Kind::Discarded(member).about(id, 0));
             members.push(group);
         }
@@ -217,6 +222,27 @@ impl<M: Machines> Claim<M> {
             let _ = self.start_again(group); // the verdict refuses that, and the table has the error
         }
         false
+    }
+
+    /// Whether the member has applied its entries that the proof in its successor's invitation covers (H13). If it
+    /// runs, it begins to. One that has failed keeps its data, because it may have failed at a split.
+    pub(super) fn has_caught_up(&self, proof: &Proof) -> bool {
+        let has_caught_up = match self.groups.replica(self.id) {
+            Some(replica) => replica.catch_up(proof),
+            None => self.stopped_log().and_then(|store| store.state().ok()).is_some_and(|state| {
+                // A member with a verdict never starts again.
+                let applied = state.snapshot.as_ref().map_or(0, |mark| mark.index);
+                state.last_index <= applied || stored_verdict(&state).is_some()
+            }),
+        };
+        if !has_caught_up && !self.groups.runs(self.id) {
+            let (host, id) = (self.groups.engine.guard.host, self.id);
+            log::warn!(
+                "host {host} does not replace its failed member of group {id}, which may have a split to apply: call \
+                 `Host::restart`, or `Host::remove` to discard its data"
+            );
+        }
+        has_caught_up
     }
 
     /// Decides the removal durably, and asks the node to stop.

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use oarlock_host_core::members::GroupMember;
 
 use super::table::{Groups, State};
+use crate::peers::{Note, Subject};
 use crate::{Error, Group, Machines};
 
 impl<M: Machines> Groups<M> {
@@ -36,13 +37,27 @@ impl<M: Machines> Groups<M> {
             return true;
         }
         match descriptor.filter(|descriptor| self.accepts(group, descriptor)) {
-            None => false,
+            None => {
+                self.tell_of_split(group, node.cluster().id(), node.leader());
+                false
+            }
             Some([]) => true,
             Some(descriptor) => {
                 let recorded = self.engine.guard.record.reserve(group, descriptor);
                 self.reserved.lock().insert(group);
                 recorded.is_ok()
             }
+        }
+    }
+
+    /// Tells the `peer` of a new member that the split of a local descendant is committed. The descendant overlaps the
+    /// peer's state until that has split, and the peer may need the new member to learn of the commit (H13).
+    pub(super) fn tell_of_split(&self, new: GroupMember, cluster: u64, peer: u64) {
+        let proof = self.engine.guard.record.journal().proof_of_split(new.id, cluster);
+        if proof.is_some() && peer != 0 {
+            let (subject, group, from) = (Subject::Committed, new.id, new.member);
+            let note = Note { subject, group, cluster, history: 0, from, to: peer };
+            self.engine.links.send_note_with(note, proof);
         }
     }
 

@@ -91,6 +91,8 @@ impl<M: Machines> Groups<M> {
                 Err(_) => {} // removed meanwhile
             }
         }
+        status.down.extend(self.failed_leavers());
+        status.down.sort_unstable();
         status
     }
 }

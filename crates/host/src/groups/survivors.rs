@@ -261,10 +261,7 @@ impl ServedCall {
                 status.filter(|status| status.applied >= status.commit.max(vitals.commit))?;
             quorums = vec![status.voters, status.voters_outgoing];
         }
-        let log = match &groups.table.read().get(&group.id)?.state {
-            State::Started { log, .. } => Arc::clone(log),
-            State::Down(_) | State::Removing(_) => return None,
-        };
+        let log = Arc::clone(&groups.replica(group.id)?.log);
         let last_index = log.last_index();
         let condition =
             if vitals.role == Role::Leader { Condition::Leading } else { Condition::Running };
@@ -303,12 +300,12 @@ impl<M: Machines> Groups<M> {
             .map(|entry| entry.group)
     }
 
-    /// Like [`member_from`](Self::member_from), but also finds a leaving member that is not known to have applied its
-    /// log.
+    /// Like [`member_from`](Self::member_from), but also finds a leaving member that still votes, or is not known to
+    /// have applied its log.
     fn reported_from(&self, id: u64) -> Option<GroupMember> {
         let is_reported = |entry: &&Entry<Output<M>>| match &entry.state {
-            State::Started { node, log, .. } => {
-                self.is_kept(entry) || node.vitals().applied < log.last_index()
+            State::Started { node, replica } => {
+                self.is_kept(entry) || node.end().is_none() || replica.unapplied() > 0
             }
             State::Down(_) => true,
             State::Removing(_) => false,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::GroupMember;
 use oarlock_host_core::origin::Origin;
-use oarlock_raftnode::{Config, LogReader, NodeHandle};
+use oarlock_raftnode::{Config, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::deletion::Deletions;
@@ -35,7 +35,6 @@ pub(super) enum State<R> {
     Started {
         node: NodeHandle<R>,
         replica: Arc<Replica>,
-        log: Arc<dyn LogReader>,
     },
     Down(Arc<Error>),
     Removing(Removal),
@@ -299,6 +298,17 @@ impl<M: Machines> Groups<M> {
     pub(super) fn replica(&self, group: u64) -> Option<Arc<Replica>> {
         match &self.table.read().get(&group)?.state {
             State::Started { replica, .. } => Some(Arc::clone(replica)),
+            State::Down(_) | State::Removing(_) => None,
+        }
+    }
+
+    /// A member that was started. It may have ended since, or be leaving.
+    pub(super) fn started_member(
+        &self,
+        group: u64,
+    ) -> Option<(NodeHandle<Output<M>>, Arc<Replica>)> {
+        match &self.table.read().get(&group)?.state {
+            State::Started { node, replica } => Some((node.clone(), Arc::clone(replica))),
             State::Down(_) | State::Removing(_) => None,
         }
     }

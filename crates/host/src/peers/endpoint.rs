@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_host_core::members::{generation_of, has_own_urls, host_of};
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::{LogScope, random_id};
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
@@ -38,6 +39,10 @@ pub(crate) trait Owner: Send + Sync {
     fn wake_for_pass(self: Arc<Self>);
     /// Whether the member accepts a snapshot with this descriptor. The call may block.
     fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
+    /// The proof of what the member has applied.
+    fn proof(&self) -> Proof;
+    /// Whether the member has applied all its entries that the proof covers. If not, it begins to.
+    fn catch_up(&self, proof: &Proof) -> bool;
 }
 
 pub(crate) struct Endpoint {
@@ -62,6 +67,8 @@ pub(crate) struct Endpoint {
     pub(crate) liveness: Seen,
     pub(super) wakefulness: Wakefulness,
     pub(super) is_paused: AtomicBool,
+    /// Whether the member is removed, and has entries that only a majority can decide (H13).
+    pub(crate) needs_votes: AtomicBool,
     /// The last member that has refused this one as removed; 0 for none.
     removed_by: AtomicU64,
     /// The number of snapshots that were sent inline.
@@ -113,6 +120,7 @@ impl Endpoint {
             liveness: Seen::default(),
             wakefulness: Wakefulness::default(),
             is_paused: AtomicBool::new(false),
+            needs_votes: AtomicBool::new(false),
             removed_by: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
             is_storing: AtomicBool::new(false),
@@ -277,7 +285,17 @@ impl Endpoint {
             *members = handler.members().unwrap_or_default();
             greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
             greeting.origin = origin;
+            (greeting.proof, greeting.needs_vote) = (self.proof(), self.needs_votes.load(Relaxed));
         }
+    }
+
+    fn proof(&self) -> Option<Box<Proof>> {
+        self.owner.upgrade().map(|owner| Box::new(owner.proof()))
+    }
+
+    /// Whether the member may obey an order to give up its log. An order of an earlier release has no proof (H13).
+    pub(super) fn catch_up(&self, proof: Option<&Proof>) -> bool {
+        self.owner.upgrade().zip(proof).is_none_or(|(owner, proof)| owner.catch_up(proof))
     }
 
     /// Repeats the invitation of `member` soon, because its host has deferred it.
@@ -323,6 +341,7 @@ impl Endpoint {
         let mut refused = Refused::from(refusal);
         if refused.is_removed {
             refused.history = self.history().map_or(0, |history| history.id);
+            refused.proof = self.proof();
         }
         self.send_row(member, run, Body::Refused(refused));
     }
@@ -384,6 +403,9 @@ impl Endpoint {
                 self.admit(&*handler, from, *greeting);
             }
             Body::Refused(refused) if row.session == self.run => {
+                if !self.catch_up(refused.proof.as_deref()) {
+                    return Ok(()); // the next hello or removal query is refused again
+                }
                 let refusal = self.read_refusal(refused);
                 if self.sessions.lock().get_mut(&from).is_some_and(|session| session.note_refusal())
                 {

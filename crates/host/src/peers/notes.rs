@@ -2,13 +2,14 @@
 //! sent again, or its request is.
 
 use oarlock_host_core::members::{generation_of, host_of};
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::transport::{Lane, Shed};
 use prost::{Enumeration, Message};
 
 use super::links::Links;
 use super::row::{Body, Row};
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct NoteBody {
     #[prost(enumeration = "Subject", tag = "1")]
     pub(super) subject: i32,
@@ -16,6 +17,8 @@ pub(super) struct NoteBody {
     pub(super) cluster: u64,
     #[prost(fixed64, tag = "3")]
     pub(super) history: u64,
+    #[prost(message, optional, boxed, tag = "4")]
+    pub(super) proof: Option<Box<Proof>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -28,20 +31,23 @@ pub(crate) enum Subject {
     Confirmed = 2,
     /// The group is deleted. A host without a member of the group ignores this.
     Deleted = 3,
-    /// The sender is about to leave. The answer is `Gone`, `Needed` or `NotNeeded`.
+    /// The sender is about to leave. The note has its proof, unless it is from an earlier release. The answer is
+    /// `Gone`, `Needed` or `NotNeeded`.
     Leaving = 4,
     /// Like `Leaving`, and the reason is that the group is deleted.
     LeavingDeleted = 5,
-    /// The member that was asked is not on its host, or has stopped for its removal.
+    /// The member that was asked is not on its host, or has stopped for its removal. The note has the proof that the
+    /// member has left behind, if any.
     Gone = 6,
-    /// The member that was asked still needs the leaving one: it may have a split to apply, or has a child that is not
-    /// on a majority yet.
+    /// The member that was asked still needs the leaving one. That happens only beside a host without proofs.
     Needed = 7,
     NotNeeded = 8,
     /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
     RivalWon = 9,
     /// Answers an invitation: the member cannot start yet, and is to be invited again soon.
     Deferred = 10,
+    /// Answers an invitation or a first snapshot that is refused: the note has the proof of a later split.
+    Committed = 11,
 }
 
 #[derive(Clone, Copy)]
@@ -63,8 +69,14 @@ impl Note {
 }
 
 impl Links {
-    pub(crate) fn send_note(&self, Note { subject, group, cluster, history, from, to }: Note) {
-        let body = Some(Body::Note(NoteBody { subject: subject.into(), cluster, history }));
+    pub(crate) fn send_note(&self, note: Note) {
+        self.send_note_with(note, None);
+    }
+
+    pub(crate) fn send_note_with(&self, note: Note, proof: Option<Proof>) {
+        let Note { subject, group, cluster, history, from, to } = note;
+        let (subject, proof) = (subject.into(), proof.map(Box::new));
+        let body = Some(Body::Note(NoteBody { subject, cluster, history, proof }));
         let row =
             Row { group, from: generation_of(from), to: generation_of(to), body, ..Row::default() };
         self.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());

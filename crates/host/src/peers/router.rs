@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use oarlock_host_core::members::{host_of, member_id};
 use oarlock_host_core::origin::Origin;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::LogScope;
 use oarlock_raftnode::transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Shed};
 use parking_lot::{Mutex, RwLock};
@@ -54,6 +55,10 @@ pub(crate) struct Invitation {
     pub(crate) members: Bytes,
     pub(crate) descriptor: Bytes,
     pub(crate) origin: Origin,
+    /// What the sender has applied; `None` from an earlier release.
+    pub(crate) proof: Option<Box<Proof>>,
+    /// Whether the member is to start even if its group is deleted.
+    pub(crate) needs_vote: bool,
 }
 
 pub(super) type Batch = fn(&mut dyn FnMut());
@@ -68,7 +73,7 @@ pub(crate) struct Router {
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
-    pub(crate) notes: Mutex<Vec<Note>>,
+    pub(crate) notes: Mutex<Vec<(Note, Option<Box<Proof>>)>>,
     /// The requested leadership transfers, by group: the local leader's term, and the member that is to lead.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// The received messages of rescues, each with its sending host.
@@ -184,7 +189,7 @@ impl Router {
                 }
                 self.keep_note(from, &row, NoteBody { cluster: *cluster, ..NoteBody::default() });
             }
-            Some(Body::Note(note)) => self.keep_note(from, &row, *note),
+            Some(Body::Note(note)) => self.keep_note(from, &row, note.clone()),
             Some(Body::Transfer(request)) => {
                 let endpoint = self.endpoint(row.group, row.to);
                 if let Some(endpoint) = endpoint {
@@ -200,11 +205,12 @@ impl Router {
     }
 
     fn keep_note(&self, from: u32, row: &Row, body: NoteBody) {
-        let (NoteBody { cluster, history, .. }, group) = (body, row.group);
+        let (subject, group) = (body.subject(), row.group);
+        let NoteBody { cluster, history, proof, .. } = body;
         let (from, to) = (member_id(from, row.from), member_id(self.host, row.to));
         let mut notes = self.notes.lock();
-        if notes.len() < MAX_NOTES && group != 0 {
-            notes.push(Note { subject: body.subject(), group, cluster, history, from, to });
+        if notes.len() < MAX_NOTES && group != 0 && proof.as_deref().is_none_or(Proof::is_bounded) {
+            notes.push((Note { subject, group, cluster, history, from, to }, proof));
         }
     }
 
@@ -228,7 +234,10 @@ impl Router {
             let [members, descriptor] =
                 [members, &greeting.descriptor].map(|bytes| Bytes::copy_from_slice(bytes));
             let (from, member) = (member_id(from, row.from), member_id(self.host, row.to));
-            invitations.insert(row.group, Invitation { from, member, members, descriptor, origin });
+            let (proof, needs_vote) = (greeting.proof.clone(), greeting.needs_vote);
+            let invitation =
+                Invitation { from, member, members, descriptor, origin, proof, needs_vote };
+            invitations.insert(row.group, invitation);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use oarlock_host_core::origin::Origin;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::transport::{FrameFault, Refusal};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, Oneof};
@@ -174,6 +175,12 @@ pub(super) struct Greeting {
     /// Replaces `members` for a renamed child, so that a release without H14 sees no invitation and does not join.
     #[prost(bytes = "bytes", tag = "9")]
     pub(super) renamed_members: Bytes,
+    /// With `members`: what the sender has applied, for an earlier member on the receiver's host.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub(super) proof: Option<Box<Proof>>,
+    /// With `members`: the sender is removed, and needs the receiver's vote even if the group is deleted.
+    #[prost(bool, tag = "11")]
+    pub(super) needs_vote: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -185,6 +192,9 @@ pub(super) struct Refused {
     /// With a removal, the id of the history that holds it; 0 for none.
     #[prost(fixed64, tag = "3")]
     pub(super) history: u64,
+    /// With a removal, what the sender has applied.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub(super) proof: Option<Box<Proof>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -210,7 +220,7 @@ pub(super) struct SnapshotOutcome {
 impl From<&Refusal> for Refused {
     fn from(refusal: &Refusal) -> Self {
         let reason = refusal.to_string().chars().take(MAX_REASON).collect();
-        Self { is_removed: *refusal == Refusal::Removed, reason, history: 0 }
+        Self { is_removed: *refusal == Refusal::Removed, reason, history: 0, proof: None }
     }
 }
 
@@ -309,6 +319,25 @@ mod tests {
         let row = Row { body: Some(Body::Transfer(Transfer { term: 9, to: 3 })), ..Row::default() };
         assert_eq!(row.encode_length_delimited_to_vec(), bytes);
         assert_eq!(rows(bytes, &[]).expect("a bundle"), [(row, Vec::new())]);
+    }
+
+    #[test]
+    fn proofs_in_greetings_refusals_and_notes_are_read_and_written_unchanged() {
+        let bytes = b"\x0a\x3a\x08\x52\x04\x12\x02\x09\x02\x58\x01\
+            \x0a\x4a\x08\x08\x01\x22\x04\x12\x02\x09\x02\
+            \x0a\x7a\x08\x08\x0b\x22\x04\x12\x02\x09\x02";
+        let (mut proofs, mut written) = (Vec::new(), Vec::new());
+        for (row, _) in rows(bytes, &[]).expect("a bundle") {
+            row.append_to(&mut written, row.encoded_len());
+            proofs.extend(match row.body {
+                Some(Body::Hello(greeting)) if greeting.needs_vote => greeting.proof,
+                Some(Body::Refused(refused)) => refused.proof,
+                Some(Body::Note(note)) => note.proof,
+                _ => None,
+            });
+        }
+        assert_eq!(proofs, vec![Box::new(Proof::new(0, [(9, 2)])); 3]);
+        assert_eq!(written, bytes);
     }
 
     #[test]

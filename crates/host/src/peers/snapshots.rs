@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_host_core::members::host_of;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::JobKind;
+use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_raftnode::transport::{
     Lane, Refusal, Shed, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
 };
@@ -181,6 +183,19 @@ impl Endpoint {
                 "the group has forked since, or this host's state machines do not accept it yet",
             ));
         }
+        self.apply_during_transfer(head.clone());
         handler.receive_snapshot(from, head, len, content)
+    }
+
+    /// Commits the member's entries that the snapshot with this `head` contains. The node applies them before it
+    /// accepts the snapshot (H13). If it began only after the transfer, it would refuse the snapshot and get it again.
+    fn apply_during_transfer(&self, head: Bytes) {
+        let Ok(message) = decode_snapshot(head) else { return };
+        let announced = SnapshotHead::parse_announcement(message.get_snapshot().data.clone());
+        if let Ok((head, _)) = announced
+            && let Some(history) = head.cluster.history().filter(|id| Some(*id) == self.history())
+        {
+            self.catch_up(Some(&Proof::new(history.id, head.term_ends())));
+        }
     }
 }

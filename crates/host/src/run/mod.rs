@@ -8,6 +8,8 @@ mod elections;
 mod mode;
 pub(crate) use mode::Mode;
 
+mod proofs;
+
 mod replica;
 pub(crate) use replica::{Replica, Scheduler, batch_wakes};
 

@@ -10,10 +10,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::{GroupMember, due_removal};
-use oarlock_raftnode::NodeHandle;
+use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::{
     Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work, random_id,
 };
+use oarlock_raftnode::{LogReader, NodeHandle};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::budget::Budgets;
@@ -164,11 +165,12 @@ pub(crate) struct Replica {
     pub(crate) endpoint: Arc<Endpoint>,
     /// The commit index when the member started.
     first_commit: u64,
+    pub(crate) log: Arc<dyn LogReader>,
     pub(super) scheduler: Arc<Scheduler>,
     takes_snapshot: TakesSnapshot,
     candidacy: Mutex<Candidacy>,
     /// Set before any work is queued.
-    node: OnceLock<Hosted>,
+    pub(super) node: OnceLock<Hosted>,
     runtime: Arc<NodeRuntime>,
     timer: Mutex<Timer>,
 }
@@ -187,6 +189,7 @@ impl Replica {
     pub(crate) fn new(
         group: GroupMember,
         first_commit: u64,
+        log: Arc<dyn LogReader>,
         scheduler: Arc<Scheduler>,
         takes_snapshot: TakesSnapshot,
         endpoint: impl FnOnce(Weak<dyn Owner>) -> Arc<Endpoint>,
@@ -205,6 +208,7 @@ impl Replica {
                 group,
                 endpoint,
                 first_commit,
+                log,
                 scheduler,
                 takes_snapshot,
                 candidacy,
@@ -241,12 +245,6 @@ impl Replica {
     pub(crate) fn campaign_first(self: &Arc<Self>) {
         self.candidacy.lock().make_eager();
         self.wake(Work::Pass);
-    }
-
-    pub(crate) fn report_committed(&self, index: u64, term: u64) {
-        if let Some(node) = self.node.get() {
-            node.report_committed(index, term);
-        }
     }
 
     fn liveness(self: &Arc<Self>, standing: &Standing<'_>) -> Liveness {
@@ -390,6 +388,14 @@ impl Owner for Replica {
 
     fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool {
         (self.takes_snapshot)(descriptor)
+    }
+
+    fn proof(&self) -> Proof {
+        Self::proof(self)
+    }
+
+    fn catch_up(&self, proof: &Proof) -> bool {
+        Self::catch_up(self, proof)
     }
 }
 

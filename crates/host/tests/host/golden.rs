@@ -37,7 +37,10 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
     assert!(matches!(process.host().group(9), Err(Error::Removed { group: 9 })));
     let own = process.handler().hello(2);
     assert_eq!(own[..15], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
-    assert_eq!(own[24..], *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05\x22\x10nonce-03nonce-02");
+    assert_eq!(
+        own[24..],
+        *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05\x22\x10nonce-03nonce-02\x40\x01"
+    );
     let mut peer = PeerInfo::new(2, 0);
     peer.hello = HELLO.into();
     process.handler().admit(&peer).expect("it continues the start that is known");

@@ -286,7 +286,7 @@ fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_k
 }
 
 #[test]
-fn a_member_that_is_down_makes_way_for_its_successor() {
+fn a_member_that_was_down_makes_way_for_its_successor() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
@@ -302,10 +302,13 @@ fn a_member_that_is_down_makes_way_for_its_successor() {
     wait_until("one is added", || {
         hosts[0].add_member(1, 3).map_or(true, |adding| adding.wait().is_ok())
     });
+    let restarted = host.restart(1).map(drop);
+    assert!(matches!(restarted, Ok(()) | Err(Error::Removed { .. })), "{restarted:?}");
     wait_until("the successor catches up", || {
-        host.group(1).is_ok() && sites.lists(3).commands(1).first() == Some(&5)
+        sites.lists(3).has_destroyed(1)
+            && host.group(1).is_ok()
+            && sites.lists(3).commands(1).first() == Some(&5)
     });
-    assert!(sites.lists(3).has_destroyed(1));
 }
 
 #[test]
@@ -374,7 +377,10 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
         let _ = (host.id() == 3).then(|| host.create(1, [3]).expect("it is founded"));
         host
     });
-    wait_until("host 2 is told (H15)", || sites.lists(2).has_destroyed(1));
+    wait_until("host 2 is told (H15)", || hosts[1].groups().is_empty());
+    sites.lists(2).set(1, Quirk::FailsToOpen, false);
+    hosts[1].restart(1).expect("it is kept for its entries (H13)");
+    wait_until("it is destroyed", || sites.lists(2).has_destroyed(1));
     // A later deletion follows the same path.
     hosts[2].create_everywhere(2, [1, 3]).expect("it is founded");
     append(&hosts[2], 2, 5);

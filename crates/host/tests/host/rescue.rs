@@ -184,7 +184,7 @@ fn the_lost_hosts_the_restore_and_the_mark_of_a_copy_keep_their_bytes() {
         process
             .handler()
             .hello(2)
-            .ends_with(b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4")
+            .ends_with(b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4\x40\x01")
     );
     drop(process);
     assert!(metadata(0, b"").ends_with(b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02\xc0\x01\x01"));

@@ -41,11 +41,15 @@ fn commit(fleet: &mut Fleet, host: u32, group: u64, commands: &[u64]) {
     }
 }
 
-fn delete(fleet: &mut Fleet, hosts: &[u32], group: u64) {
+fn begin_deletion(fleet: &mut Fleet, host: u32, group: u64) {
     fleet.ledger.lock().deleted.insert(group);
-    let removed = fleet.host(hosts[0]).remove_everywhere(group, Duration::MAX);
+    let removed = fleet.host(host).remove_everywhere(group, Duration::MAX);
     fleet.until("it is deleted", |_| removed.is_ready());
     removed.wait().expect("no host fails");
+}
+
+fn delete(fleet: &mut Fleet, hosts: &[u32], group: u64) {
+    begin_deletion(fleet, hosts[0], group);
     fleet.until("it is destroyed", |it| {
         hosts.iter().all(|host| it.host(*host).status().removals == 0)
     });
@@ -114,9 +118,6 @@ fn miss_a_split(seed: u64) -> Seen {
         fleet.start(&[away]);
     }
     write(&mut fleet, away, heir, "two of three hosts serve the heir (H13)");
-    if tail == Tail::BeyondSplit {
-        fleet.start(&[down]);
-    }
     fleet.until("only the heir is left (H13)", |it| {
         it.host(away).groups() == [heir] && it.host(away).status().removals == 0
     });
@@ -143,7 +144,8 @@ fn an_invitation_to_one_child_releases_no_member_that_has_a_later_split() {
     fleet.stop(leader);
     fleet.stop(away);
     fleet.partition(&[]);
-    delete(&mut fleet, &[inviter], PARENT);
+    begin_deletion(&mut fleet, inviter, PARENT);
+    fleet.host(inviter).discard_unapplied(PARENT).expect("it waits for a majority");
 
     // The state machine stays held, so that the invitation arrives before the first split is applied.
     fleet.start(&[away]);

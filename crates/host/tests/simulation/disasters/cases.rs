@@ -545,6 +545,7 @@ fn a_paused_survivor(voters: u32) -> Site {
 fn a_paused_survivor_with_the_only_copy_of_a_child_is_refused_by_name() {
     let mut site = a_paused_survivor(5);
     site.host(2).remove(9).expect("it exists");
+    site.host(2).discard_unapplied(9).expect("it waits for a majority");
     site.until("it is destroyed", |it| it.host(2).status().removals == 0);
     let plan = site.plan(1).expect("all survivors answer");
     assert_eq!(plan.refused, [(1, Obstacle::Paused { host: 1 })], "(H18)");

@@ -8,6 +8,8 @@ mod cases;
 mod costs;
 mod descendants;
 mod drawn;
+mod earlier_release;
+mod last_copies;
 mod lost_hosts;
 mod quarantine;
 mod shards;

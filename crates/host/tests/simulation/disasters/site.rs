@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use oarlock_host::raftnode::transport::Identity;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::raftnode::{NodeError, Pending, Role};
 use oarlock_host::{
@@ -37,6 +38,8 @@ pub(super) struct Site {
     pub(super) restore: Option<String>,
     /// The hosts whose state machines get no turn.
     pub(super) stalled: BTreeSet<u32>,
+    /// The identity with which each host has last connected.
+    pub(super) identities: BTreeMap<u32, Identity>,
 }
 
 pub(super) fn url(host: u32) -> String {
@@ -72,6 +75,7 @@ impl Site {
             unlisted,
             restore,
             stalled,
+            identities: BTreeMap::new(),
         };
         for host in 1..=hosts {
             site.start(host);
@@ -138,6 +142,7 @@ impl Site {
             |own| self.network.transport(identity.insert(own).id, <_>::default()),
         )?;
         let identity = identity.expect("it has connected");
+        self.identities.insert(host, identity.clone());
         self.network.attach(identity, false, process.handler(), Arc::new(clock));
         self.processes.insert(host, process);
         Ok(())

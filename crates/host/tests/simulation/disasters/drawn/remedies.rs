@@ -2,7 +2,6 @@
 
 use oarlock_host::{Error, Obstacle};
 
-use super::super::site::url;
 use super::Run;
 
 impl Run {
@@ -29,10 +28,12 @@ impl Run {
                 let state = self.states.get(&host).and_then(|it| it.get(&group));
                 assert!(state.is_none_or(|it| it.keys.is_empty()), "{obstacle}, and has {state:?}");
                 self.remove(host, group);
+                self.discard(host, group);
             }
             Obstacle::LacksSplit { host, .. } => {
                 self.count("splits that a survivor lacks");
                 self.remove(host, group);
+                self.discard(host, group);
             }
             Obstacle::Down { host } | Obstacle::Unreadable { host } => {
                 self.count("members that were down");
@@ -46,7 +47,7 @@ impl Run {
             }
             Obstacle::Leaving { host } => {
                 self.count("removed members with entries to apply");
-                self.give_up_split(host, group);
+                self.discard(host, group);
             }
             _ => panic!("group {group} is refused: {obstacle}\n{}", self.site.describe()),
         }
@@ -74,16 +75,9 @@ impl Run {
         }
     }
 
-    fn give_up_split(&mut self, host: u32, group: u64) {
-        self.remove(host, group);
-        let lost = self.site.lost.clone();
-        for lost_host in lost.iter() {
-            self.site.host(host).remove_host(*lost_host);
-        }
-        self.site.within(100, |it| it.host(host).status().removals == 0);
-        for other in lost {
-            let listed = self.site.host(host).add_host(other, &url(other));
-            assert!(matches!(listed, Ok(()) | Err(Error::LostHost { .. })), "{listed:?}");
-        }
+    fn discard(&mut self, host: u32, group: u64) {
+        self.given_up.insert((host, group));
+        let discarded = self.site.host(host).discard_unapplied(group);
+        assert!(matches!(discarded, Ok(()) | Err(Error::NotFound { .. })), "{discarded:?}");
     }
 }

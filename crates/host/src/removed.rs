@@ -1,0 +1,66 @@
+//! [`RemovedMember`]: a member that was removed, and what it still waits for.
+
+use std::fmt;
+
+/// A member that was [removed](crate::Host::remove), and keeps its data until it has applied its committed entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemovedMember {
+    /// The member's group.
+    pub group: u64,
+    /// The number of entries in its log that it has not applied; `None` if the member did not start. One of them may be
+    /// a split whose child is on no other host.
+    pub unapplied: Option<u64>,
+    /// What has to happen before the member leaves.
+    pub waits_for: Awaited,
+}
+
+/// What a [`RemovedMember`] waits for. `Display` says what to do.
+///
+/// [`Host::discard_unapplied`](crate::Host::discard_unapplied) ends any of these waits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Awaited {
+    /// Only a majority of the voters can tell which entries are committed, and one of them may need this member's vote.
+    Majority {
+        /// The hosts of the other voters that are not known to have left, in ascending order.
+        hosts: Vec<u32>,
+    },
+    /// The member's state machine has committed entries to apply.
+    Apply,
+    /// The member has failed or did not start, and needs [`Host::restart`](crate::Host::restart).
+    Restart,
+    /// The member is paused at a split, and needs [`Host::rename_child`](crate::Host::rename_child).
+    RenameChild,
+    /// The member can commit nothing, because it is [held](crate::Error::Held) or in quarantine, or has a verdict.
+    Discard,
+    /// A voter on a host of an earlier release may have a split to apply, and reads no proof of its commit.
+    EarlierRelease {
+        /// The hosts of such voters, and of the members that stay for them, in ascending order.
+        hosts: Vec<u32>,
+    },
+}
+
+impl fmt::Display for Awaited {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Majority { hosts } => write!(
+                f,
+                "it waits for a majority: start the hosts {hosts:?}, and restart their members of the group"
+            ),
+            Self::Apply => f.write_str(
+                "it has committed entries to apply: wait, or restart the host if its state machine hangs",
+            ),
+            Self::Restart => f.write_str("it does not run: fix the cause, and call `Host::restart`"),
+            Self::RenameChild => f.write_str("it is paused at a split: call `Host::rename_child`"),
+            Self::Discard => f.write_str(
+                "it can never run again: if its data is wanted, copy the host's directory while it is shut \
+                 down; then call `Host::discard_unapplied`",
+            ),
+            Self::EarlierRelease { hosts } => write!(
+                f,
+                "the hosts {hosts:?} still need it for a host of an earlier release: start all hosts, and upgrade them"
+            ),
+        }
+    }
+}
