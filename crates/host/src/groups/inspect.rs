@@ -26,7 +26,7 @@ impl<M: Machines> Claim<M> {
             replay(store, &*snapshots, NoState::default(), UncommittedTail::Discard)
         })?;
         let (commit, last_index) = (committed.commit_index, committed.last_index);
-        // The stored commit index may lag, so the voters at either end of the tail may be those in force.
+        // The stored commit index may lag. So the group's voters may be those at that index, or those at the last one.
         let ends =
             [(UncommittedTail::Discard, 0 < commit), (UncommittedTail::Keep, commit < last_index)];
         let mut quorums = Vec::new();
