@@ -21,3 +21,8 @@ hold! {
 hold! {
     const F: oarlock_membership::Levels = oarlock_admission::setup::supported_levels(1_u32);
 }
+
+#[cfg(feature = "host")]
+hold! {
+    const F: u32 = oarlock_host_core::host_of(1_u64);
+}

@@ -139,6 +139,7 @@ impl Docs {
                     }
                     paths.entry(defined).or_default().push(path);
                 }
+                (Some(name), None, _) if BY_HAND.contains(&name.as_str()) => {}
                 // The import of a function also lists a private module of the same name.
                 (_, _, Some((_, item))) if item.visibility != Visibility::Public => {}
                 _ if is_unstable(prefix) => {}

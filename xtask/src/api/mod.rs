@@ -47,8 +47,14 @@ const CRATES: &[(&str, &[Features])] = &[
 const ALL_OF_TRANSPORT: Features = &["testing", "tls", "certificates"];
 
 /// The crates and modules that promise no stable API. Their items are held only where another path leads to them.
-const UNSTABLE: &[&str] =
-    &["oarlock_core::driver", "oarlock_etcd_api", "oarlock_etcd_config", "oarlock_grpc"];
+const UNSTABLE: &[&str] = &[
+    "oarlock_core::driver",
+    "oarlock_etcd_api",
+    "oarlock_etcd_config",
+    "oarlock_grpc",
+    "oarlock_host_core::members",
+    "oarlock_wire::proposal::summary",
+];
 
 /// Whether `code` names anything [`UNSTABLE`].
 fn is_unstable(code: &str) -> bool {
