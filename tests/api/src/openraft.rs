@@ -94,10 +94,9 @@ mod v0_10 {
         async fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf>, machine: M)
             -> Result<DiskSnapshots<M>, Error> where M::SnapshotData: SnapshotBytes
         { DiskSnapshots::<M>::open::<C, E>(any::<&StoreOptions<E>>(), dir, machine).await }
-        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(machine: DiskSnapshots<M>)
-            -> impl RaftStateMachine<C, SnapshotBuilder = DiskSnapshotBuilder<M::SnapshotBuilder>>
+        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(it: <DiskSnapshots<M> as RaftStateMachine<C>>::SnapshotBuilder)
             where M::SnapshotData: SnapshotBytes
-        { machine }
+        { is::<DiskSnapshotBuilder<M::SnapshotBuilder>>(it); }
     }
 }
 
@@ -140,9 +139,8 @@ mod v0_9 {
         async fn f<C: RaftTypeConfig, E: Encoding, M: RaftStateMachine<C>>(dir: impl Into<PathBuf>, machine: M)
             -> Result<DiskSnapshots<M>, Error> where C::SnapshotData: SnapshotBytes
         { DiskSnapshots::<M>::open::<C, E>(any::<&StoreOptions<E>>(), dir, machine).await }
-        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(machine: DiskSnapshots<M>)
-            -> impl RaftStateMachine<C, SnapshotBuilder = DiskSnapshotBuilder<M::SnapshotBuilder>>
+        fn f<C: RaftTypeConfig, M: RaftStateMachine<C>>(it: <DiskSnapshots<M> as RaftStateMachine<C>>::SnapshotBuilder)
             where C::SnapshotData: SnapshotBytes
-        { machine }
+        { is::<DiskSnapshotBuilder<M::SnapshotBuilder>>(it); }
     }
 }
