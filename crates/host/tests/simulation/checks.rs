@@ -5,10 +5,12 @@ use oarlock_host::grouplog::LogStore;
 use oarlock_host::raftnode::wal::testing::SimDisk;
 use oarlock_host::raftnode::{NodeError, Role, StartError};
 
+use crate::machine::MACHINE_FAULT;
 use crate::world::{World, open_log};
 
 impl World {
     pub(crate) fn check_step(&mut self) {
+        self.check_splits();
         let (host, group) = self.any_place();
         let status = self.host(host).map(|it| it.group_status(group));
         if let Some(Err(Error::Down { source, .. })) = &status
@@ -28,7 +30,8 @@ impl World {
                 None => {}
                 Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. })
                     if self.sites[&host].had_disk_fault => {}
-                Some(NodeError::Panicked { message, .. }) if message.starts_with("doomed") => {}
+                Some(NodeError::Panicked { message, .. }) if message.starts_with(MACHINE_FAULT) => {
+                }
                 // A fork fails with the disk, and when its host or its parent stops.
                 Some(NodeError::Apply { source, .. })
                     if source

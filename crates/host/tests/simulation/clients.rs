@@ -89,7 +89,8 @@ impl World {
                     Err(_) => ("unknown outcomes", None),
                 },
                 Answer::Read(pending, start) => {
-                    let is_current = pending.wait().is_ok() && self.sites[&host].start == start;
+                    let is_current = pending.wait().is_ok()
+                        && self.sites.get(&host).is_some_and(|site| site.start == start);
                     let len = self.lists.0.lock().states.get(&place).and_then(|it| it.read(key));
                     let Some(len) = len.filter(|_| is_current) else { continue };
                     ("answered reads", Some(len))

@@ -14,11 +14,15 @@ use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
 
 use crate::network::MAX_FRAME;
+use crate::splits::Splits;
 use crate::state::{KEYS, State, family_of, group_at, key_of, overlap};
 use crate::store::{Change, Store};
 
 /// With this, a snapshot does not fit into a row.
 static PADDING: [u8; MAX_FRAME / 2] = [0; _];
+
+/// How a state machine reports a fault that the run has given it.
+pub(crate) const MACHINE_FAULT: &str = "a fault of the state machine";
 
 /// A host and a group.
 pub(crate) type Place = (u32, u64);
@@ -52,17 +56,18 @@ pub(crate) struct Observed {
     pub(crate) states: BTreeMap<Place, State>,
     /// The keys that were accepted for members without a state.
     pub(crate) reserved: Vec<(Place, Range<u64>)>,
-    /// The groups that a split has made.
-    pub(crate) children: BTreeSet<u64>,
-    /// By child.
-    pub(crate) parents: BTreeMap<u64, u64>,
+    pub(crate) splits: Splits,
     /// The members that each node has published last.
     published: BTreeMap<Place, Vec<u64>>,
+    /// The hosts that have had a member, by family.
+    member_hosts: BTreeMap<u64, BTreeSet<u32>>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
     /// Machines that panic at their next command.
     pub(crate) doomed: BTreeSet<Place>,
     /// Machines that cannot be opened.
     pub(crate) broken: BTreeSet<Place>,
+    /// Machines that cannot make a child.
+    pub(crate) failing_forks: BTreeSet<Place>,
     /// The members that were opened and not destroyed, that have run, and that were destroyed after that; by group and
     /// member.
     pub(crate) with_data: BTreeSet<(u64, u64)>,
@@ -87,6 +92,18 @@ impl Observed {
 
     pub(crate) fn has_started(&self, group: u64) -> bool {
         self.started.range((group, 0)..(group + 1, 0)).next().is_some()
+    }
+
+    /// Whether the host's store has applied entries of the group.
+    pub(crate) fn has_own_data(&self, (host, group): Place) -> bool {
+        let state = self.stores.get(&host).and_then(|store| store.current.get(&group));
+        state.is_some_and(|state| state.applied > 0)
+    }
+
+    /// Whether no group of the family has ever gained or lost a member.
+    pub(crate) fn has_only_had(&self, family: u64, founders: &BTreeSet<u32>) -> bool {
+        self.member_hosts.get(&family).is_none_or(|hosts| hosts.is_subset(founders))
+            && self.removed.iter().all(|(group, _)| family_of(*group) != family)
     }
 
     /// The newest state that any member of the group has had.
@@ -135,11 +152,14 @@ impl Machines for Lists {
     fn open(&self, group: Group) -> Result<List, ApplyError> {
         let (observed, place) = (&mut *self.0.lock(), place_of(&group));
         if observed.broken.contains(&place) {
-            return Err("broken".into());
+            return Err(MACHINE_FAULT.into());
         }
         let keeps_own_data = observed.kinds.keeps_own_data(group.id);
         let stored =
             observed.store(place.0).current.get(&group.id).filter(|it| it.applied > 0).cloned();
+        if stored.as_ref().is_some_and(|state| state.applied == Group::FORK_INDEX) {
+            observed.splits.applied.insert(place);
+        }
         let state = stored
             .unwrap_or_else(|| if group.is_founder() { State::whole() } else { State::default() });
         if keeps_own_data && state.applied == 0 {
@@ -177,7 +197,7 @@ impl Machines for Lists {
         observed.reserved.retain(|(of, _)| *of != place);
         observed.destroyed.extend(observed.started.get(&(group.id, group.member)));
         if observed.fails_to_destroy {
-            return Err("not now".into());
+            return Err(MACHINE_FAULT.into());
         }
         let store = observed.store(place.0);
         store.commit(vec![(group.id, Change::Replace(State::default()))]);
@@ -211,6 +231,8 @@ impl Observer for Publisher {
     fn members_changed(&self, cluster: &Cluster) {
         let (observed, place @ (_, group)) = (&mut *self.0.0.lock(), self.1);
         observed.published.insert(place, ids(cluster));
+        let hosts = observed.member_hosts.entry(family_of(group)).or_default();
+        hosts.extend(cluster.members().map(|member| host_of(member.id)));
         observed.removed.extend(cluster.removed().iter().map(|member| (group, *member)));
     }
 }
@@ -267,13 +289,16 @@ impl List {
             self.commit(Change::Index(entry.index), None);
             return Ok(());
         }
-        self.lists.0.lock().children.insert(child);
-        self.lists.0.lock().parents.insert(child, self.group.id);
+        self.lists.0.lock().splits.reach(self.group.id, child, entry, &self.members);
+        let fails = self.lists.0.lock().failing_forks.contains(&self.place);
         let lower = Change::Replace(self.state(|it| it.part(entry.index, keys.start..key)));
         let upper = Change::Replace(self.state(|it| it.part(Group::FORK_INDEX, key..keys.end)));
         let mut is_made = false;
         let forked = self.group.fork(entry, child, |group| {
             is_made = true;
+            if fails {
+                return Err(MACHINE_FAULT.into());
+            }
             if self.keeps_own_data {
                 self.commit(lower.clone(), Some((child, upper)));
                 return self.lists.open(group);
@@ -283,10 +308,15 @@ impl List {
         self.lists.0.lock().count(match (&forked, is_made) {
             (Ok(_), true) => "forks",
             (Ok(_), false) => "forks that changed nothing",
+            (Err(_), true) if fails => "forks that failed",
+            (Err(error), _) if format!("{error:?}").contains("space") => {
+                "forks that found no space"
+            }
             (Err(_), true) => "forks that were cut short",
             (Err(_), false) => "forks that did not begin",
         });
         assert_eq!(forked?, is_made);
+        self.lists.0.lock().splits.applied.insert((self.place.0, child));
         self.commit(lower, None);
         self.sync_bounds();
         describe(&self.group, &(keys.start..key));
@@ -294,7 +324,7 @@ impl List {
     }
 }
 
-fn word(bytes: &[u8]) -> u64 {
+pub(crate) fn word(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"))
 }
 
@@ -305,7 +335,7 @@ impl StateMachine for List {
     /// A number below [`KEYS`] splits at that key, and another is appended to the list of its key.
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Option<u64>, ApplyError> {
         if self.lists.0.lock().doomed.remove(&self.place) {
-            std::panic::resume_unwind(Box::new("doomed")); // without the hook's output
+            std::panic::resume_unwind(Box::new(MACHINE_FAULT)); // without the hook's output
         }
         if self.lists.0.lock().published.get(&self.place).is_some_and(|it| *it != self.members) {
             return Err("a fork here would get other members than those at its entry (H9)".into());

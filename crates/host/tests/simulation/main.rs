@@ -4,6 +4,7 @@
 
 mod absences;
 mod admission;
+mod ambush;
 mod busy;
 mod checks;
 mod clients;
@@ -13,8 +14,10 @@ mod fleet;
 mod full_disks;
 #[path = "../host/history.rs"]
 mod history;
+mod holdings;
 mod ledger;
 mod lives;
+mod loss;
 mod machine;
 mod maintenance;
 mod mistakes;
@@ -24,6 +27,7 @@ mod operator;
 mod promises;
 mod recovery;
 mod slow_disks;
+mod splits;
 mod state;
 mod store;
 mod world;
@@ -114,26 +118,35 @@ fn hosts_lose_nothing_whatever_fails() {
         "failovers",
         "forks",
         "forks that changed nothing",
+        "forks that failed",
+        "forks that found no space",
         "forks that were cut short",
+        "groups that were rescued",
         "hand-overs",
         "harmless damage",
         "joint changes",
         "large snapshots",
         "lost commits",
+        "lost hosts",
         "members destroyed",
         "moves",
+        "power cuts after the answer to a split",
         "priorities",
         "reads under a lease",
         "refused as busy",
+        "rescues beside a lost host",
         "restarted groups",
         "rolled-back hosts that ended",
+        "runs with five hosts",
+        "second hosts that were away",
         "small snapshots",
+        "snapshots that were held up",
         "splits that a snapshot skipped",
         "sweeps",
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &[115, 171], World::run, &expected);
+    assert_covers(FAULT_SEEDS, &[141, 254], World::run, &expected);
 }
 
 #[test]

@@ -6,44 +6,45 @@ use oarlock_host::Error;
 use oarlock_host::raftnode::wal::testing::{Fault, Op, SimDisk, Unsynced};
 
 use crate::network::CALM_DELAY_MS;
-use crate::world::{HOSTS, World};
+use crate::world::World;
 
 impl World {
+    /// Any host that is not lost.
+    pub(crate) fn any_host(&mut self) -> u32 {
+        *self.random.choice(self.sites.keys()).expect("a host")
+    }
+
     pub(crate) fn any_place(&mut self) -> (u32, u64) {
         let groups = self.groups();
-        (self.random.u32(1..=HOSTS), groups[self.random.usize(..groups.len())])
+        (self.any_host(), groups[self.random.usize(..groups.len())])
     }
 
     /// One fault.
     pub(crate) fn strike(&mut self) {
-        let ((host, group), other) = (self.any_place(), self.random.u32(1..=HOSTS));
+        let ((host, group), other) = (self.any_place(), self.any_host());
         let (until, few) =
             (self.now + Duration::from_millis(self.random.u64(..3000)), self.random.u64(1..12));
         let pair = (u64::from(host), u64::from(other));
-        match self.random.u8(..25) {
+        match self.random.u8(..27) {
             0 | 1 => self.crash(host, until),
             2 => {
-                for host in 1..=HOSTS {
+                for host in self.hosts() {
                     self.crash(host, self.now);
                 }
             }
             3 | 4 => self.site(host).faulty_disk().cut_power_after(few),
             5 => self.site(host).faulty_disk().fail_nth(Op::Sync, few, Fault::Io),
-            6 => {
-                let disk = self.site(host).faulty_disk();
-                disk.set_capacity(Some(disk.used()));
-            }
+            6 => self.fill_disk(host),
             7 => self.site(host).idle_until = until,
             8 => self.site(host).stalled_until = until,
             9 => self.site(host).hung = (group, until),
             10 => _ = self.lists.0.lock().doomed.insert((host, group)),
             11 => _ = self.network.0.lock().cuts.insert(pair),
-            12 => self
-                .network
-                .0
-                .lock()
-                .cuts
-                .extend((1..=HOSTS.into()).flat_map(|it| [(pair.0, it), (it, pair.0)])),
+            12 => {
+                let others = self.hosts().into_iter().map(u64::from);
+                let pairs = others.flat_map(|other| [(pair.0, other), (other, pair.0)]);
+                self.network.0.lock().cuts.extend(pairs);
+            }
             13 => self.network.break_connections(|it| it == pair),
             14 => {
                 let network = &mut *self.network.0.lock();
@@ -54,18 +55,27 @@ impl World {
             18 => self.lists.0.lock().fails_to_destroy ^= true,
             19 | 20 => self.crash(host, until + Duration::from_secs(3)), // so that it lags behind splits
             21 => _ = self.lists.0.lock().broken.insert((host, group)),
+            22 => _ = self.lists.0.lock().failing_forks.insert((host, group)),
+            23 => self.network.0.lock().congested.extend(self.groups()),
             _ => self.mend_network(),
         }
+    }
+
+    pub(crate) fn fill_disk(&mut self, host: u32) {
+        let disk = self.site(host).faulty_disk();
+        disk.set_capacity(Some(disk.used()));
     }
 
     fn mend_network(&self) {
         let network = &mut *self.network.0.lock();
         network.cuts.clear();
+        network.congested.clear();
         (network.loss_percent, network.max_delay_ms) = (0, CALM_DELAY_MS);
     }
 
     /// Cuts the power, or kills the process. The host starts again at `until`, on its own disk.
     pub(crate) fn crash(&mut self, host: u32, until: Duration) {
+        log::info!("at {:?}: host {host} is down until {until:?}", self.now);
         let (seed, how, site) = (self.random.u64(..), self.random.u8(..3), self.site(host));
         let next = match how {
             0 => site.disk.reboot(Unsynced::Kept),
@@ -82,6 +92,7 @@ impl World {
         let mut store = std::mem::take(self.lists.0.lock().store(host));
         let lost = store
             .crash(|unflushed| [unflushed, 0, self.random.usize(..=unflushed)][usize::from(how)]);
+        self.stopped.retain(|(of, _)| *of != host);
         self.count("lost commits", lost as u64);
         self.lists.0.lock().reserved.retain(|((of, _), _)| *of != host);
         let site = self.site(host);
@@ -106,7 +117,7 @@ impl World {
         let (wrong, start) = backup.unwrap_or_else(|| (SimDisk::new(), 0));
         let has_met =
             |other: u32| self.network.0.lock().met.get(&(other.into(), host.into())) > Some(&start);
-        if (1..=HOSTS).all(|other| other == host || has_met(other)) {
+        if self.hosts().into_iter().all(|other| other == host || has_met(other)) {
             self.crash(host, self.now);
             let site = self.site(host);
             site.set_aside = Some(std::mem::replace(&mut site.disk, wrong));
@@ -156,7 +167,10 @@ impl World {
         self.lists.0.lock().doomed.clear();
         self.lists.0.lock().broken.clear();
         self.lists.0.lock().fails_to_destroy = false;
-        for host in 1..=HOSTS {
+        self.lists.0.lock().failing_forks.clear();
+        self.power_cuts.clear();
+        self.agenda.clear();
+        for host in self.hosts() {
             let (now, site) = (self.now, self.site(host));
             site.disk.heal();
             site.disk.set_capacity(None);

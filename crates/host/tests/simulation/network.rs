@@ -31,12 +31,21 @@ struct Process {
     clock: Arc<dyn Fn() -> Instant + Send + Sync>,
 }
 
+/// A snapshot on its way.
+struct Transfer {
+    due: Duration,
+    group: u64,
+    envelope: SnapshotEnvelope,
+    content: Box<dyn Read + Send>,
+    done: SnapshotDone,
+}
+
 #[derive(Default)]
 struct Connection {
     since: Option<Instant>,
     redial_at: Duration,
     lanes: [VecDeque<(Duration, Envelope)>; 2],
-    snapshot: Option<(Duration, SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone)>,
+    snapshot: Option<Transfer>,
     has_lost: bool,
 }
 
@@ -49,6 +58,9 @@ pub(crate) struct State {
     pub(crate) cuts: BTreeSet<Pair>,
     pub(crate) loss_percent: u32,
     pub(crate) max_delay_ms: u64,
+    /// The groups whose large snapshots do not arrive for now, and the number of snapshots that this has held up.
+    pub(crate) congested: BTreeSet<u64>,
+    pub(crate) held_up: u64,
     /// The start of the second host that the first has admitted last, on its own disk.
     pub(crate) met: BTreeMap<Pair, u64>,
 }
@@ -67,6 +79,8 @@ impl Network {
             cuts,
             loss_percent: 0,
             max_delay_ms: CALM_DELAY_MS,
+            congested: BTreeSet::new(),
+            held_up: 0,
             met,
         };
         Self(Arc::new(Mutex::new(state)))
@@ -116,7 +130,8 @@ impl Network {
             .filter(|(pair, _)| which(**pair))
             .map(broken)
             .collect();
-        for (.., done) in broken.into_iter().filter_map(|connection| connection.snapshot) {
+        for Transfer { done, .. } in broken.into_iter().filter_map(|connection| connection.snapshot)
+        {
             done(Err(SnapshotSendError::Lost(io::ErrorKind::ConnectionReset.into())));
         }
     }
@@ -136,7 +151,8 @@ impl Network {
             };
             let (sender, receiver) = (handler(from), handler(to));
             let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
-            let connection = state.connections.get_mut(&pair).expect("none is removed");
+            let State { connections, congested, .. } = &mut *state;
+            let connection = connections.get_mut(&pair).expect("none is removed");
             let dials = connection.since.is_none() && connection.redial_at <= now;
             let has_lost = sender.is_some()
                 && (dials || connection.since.is_some())
@@ -146,7 +162,9 @@ impl Network {
                 let count = lane.iter().take_while(|(at, _)| *at <= now).count();
                 due.extend(lane.drain(..count));
             }
-            let snapshot = connection.snapshot.take_if(|it| it.0 <= now && receiver.is_some());
+            let snapshot = (connection.snapshot).take_if(|it| {
+                it.due <= now && receiver.is_some() && !congested.contains(&it.group)
+            });
             drop(state);
             // As over TCP, a refusal is reported before the loss.
             if let (Some(sender), Some(receiver)) = (&sender, &receiver)
@@ -160,7 +178,7 @@ impl Network {
             for (_, Envelope { lane, head, payloads, .. }) in due {
                 receiver.receive(from, lane, head, payloads).expect("hosts send no faulty bundle");
             }
-            if let Some((_, envelope, mut content, done)) = snapshot {
+            if let Some(Transfer { envelope, mut content, done, .. }) = snapshot {
                 let stored =
                     receiver.receive_snapshot(from, envelope.head, envelope.len, &mut content);
                 done(stored.map_err(SnapshotSendError::Refused));
@@ -227,7 +245,7 @@ impl Transport for SimTransport {
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
-        self.promises.lock().check_snapshot(envelope.head.clone());
+        let group = self.promises.lock().check_snapshot(envelope.head.clone());
         let mut state = self.network.0.lock();
         let pair = (self.host, envelope.to);
         let (due, is_cut) = (
@@ -240,7 +258,8 @@ impl Transport for SimTransport {
             drop(state);
             return done(Err(SnapshotSendError::NoAnswer));
         }
-        connection.snapshot = Some((due, envelope, content, done));
+        connection.snapshot = Some(Transfer { due, group, envelope, content, done });
+        state.held_up += u64::from(state.congested.contains(&group));
     }
 
     fn add_peer(&self, id: u64, _: &[String]) -> Result<(), PeerError> {

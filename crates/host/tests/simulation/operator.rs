@@ -5,18 +5,33 @@ use std::time::Duration;
 
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Cluster, Member, Profile};
 use oarlock_host::raftnode::{ChangeMembersError, Pending, ProposeError};
-use oarlock_host::{Error, Stayed, host_of};
+use oarlock_host::{Awaited, Error, Stayed, host_of};
 
+use crate::machine::MACHINE_FAULT;
 use crate::state::{KEYS, State};
 use crate::store;
-use crate::world::{HOSTS, World};
+use crate::world::World;
 
 pub(crate) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
 
-/// Replaces one of three voters by a new one on the fourth host, through a joint configuration.
-fn joint_replacement(cluster: &Cluster, old: u64) -> Option<ChangeRequest> {
-    let is_free = |host: &u32| cluster.members().all(|it| host_of(it.id) != *host);
-    let host = (1..=HOSTS).find(is_free).filter(|_| cluster.voters().count() == 3)?;
+/// The member that replaces `old` in a move. Its second URL says so.
+pub(crate) fn successor(cluster: &Cluster, old: u64) -> Option<&Member> {
+    cluster.member_by_peer_url(&format!("http://{old}.replaced.invalid:1"))
+}
+
+/// The number of voters that are left when a move has removed its old member.
+fn lasting_voters(cluster: &Cluster) -> usize {
+    cluster.voters().filter(|it| !successor(cluster, it.id).is_some_and(Member::is_voter)).count()
+}
+
+/// Whether a member has failed for a cause that its operator has to deal with. A lack of space is none (H21).
+fn needs_operator(failure: &str) -> bool {
+    failure.contains(MACHINE_FAULT) || failure.contains("Input/output error")
+}
+
+/// Replaces one of three voters by a new one on `host`, through a joint configuration.
+fn joint_replacement(cluster: &Cluster, old: u64, host: Option<u32>) -> Option<ChangeRequest> {
+    let host = host.filter(|_| cluster.voters().count() == 3)?;
     let newest =
         cluster.members().map(|it| it.id).chain(cluster.removed().iter().copied()).max()?;
     let id = ((newest >> 32) + 1) << 32 | u64::from(host);
@@ -27,39 +42,47 @@ fn joint_replacement(cluster: &Cluster, old: u64) -> Option<ChangeRequest> {
 impl World {
     /// One call of the operator, now and then.
     pub(crate) fn operate(&mut self) {
-        let ((id, group), other, what) =
-            (self.any_place(), self.random.u32(1..=HOSTS), self.random.u8(..100));
+        let ((id, group), what, is_rare) =
+            (self.any_place(), self.random.u8(..100), self.random.u8(..4) == 0);
         let (Some(host), Some(node)) = (self.host(id).cloned(), self.node(id, group)) else {
             return self.ensure(id, group);
         };
         // The last family keeps its members and keys, so that it can be deleted by its founders.
         let is_last = group == self.families.len() as u64;
-        let members: Vec<_> = node.cluster().members().map(|member| member.id).collect();
+        let cluster = node.cluster();
+        let members: Vec<_> = cluster.members().map(|member| member.id).collect();
         let (member, timeout) =
             (self.random.choice(&members).copied().unwrap_or(0), Duration::from_secs(20));
-        let is_parent = self.lists.0.lock().parents.values().any(|parent| *parent == group);
+        let (is_parent, splits) =
+            (self.is_parent(group), self.lists.0.lock().splits.committed.len());
         match what {
             _ if self.deleted == Some(group) => self.ensure(id, group),
-            0 if !is_last => _ = host.add_member(group, other),
-            1 if !is_last && members.len() > 2 => drop(node.change_members(Change::Remove(member))),
+            0 if !is_last => _ = host.add_member(group, self.any_host()),
+            1 if is_last => {}
+            1 if !self.loses_host && members.len() > 2 => {
+                drop(node.change_members(Change::Remove(member)));
+            }
+            1 if lasting_voters(&cluster) > 3 => {
+                let request = ChangeRequest::new(Change::Remove(member)).expecting(&cluster);
+                drop(node.request_change(request));
+            }
             2 => drop(node.transfer_leader(member)),
-            3 => drop(node.request_shutdown(Duration::ZERO)),
-            4 if is_last && other == 1 => self.deleted = Some(group),
-            4 | 24 | 25 if !is_last && (is_parent || what == 4 && other == 1) => {
-                self.count("deletions of parents", is_parent.into());
-                self.drop_group(id, group);
+            3 => self.shut_down(id, group),
+            4 if is_last && is_rare => self.deleted = Some(group),
+            4 | 24 | 25 if !is_last && (is_parent || what == 4 && is_rare) => {
+                self.delete(id, group);
             }
-            5 if other == 1 => self.operations.push(("hand-overs", host.hand_over(timeout))),
-            6..=8 if !is_last => {
-                let is_free = |host: &u32| members.iter().all(|member| host_of(*member) != *host);
-                let to = (1..=HOSTS).find(is_free).unwrap_or(other);
-                self.operations
-                    .push(("moves", host.move_member(group, host_of(member), to, timeout)));
+            5 if is_rare => self.operations.push(("hand-overs", host.hand_over(timeout))),
+            6..=8 if !is_last => self.move_member(id, group, host_of(member)),
+            9 if !is_last && splits < self.max_splits => {
+                drop((host, node)); // they would outlive a crash
+                self.ambush(group);
             }
-            9..=12 if !is_last && self.lists.0.lock().children.len() < self.max_splits => {
-                drop(node.propose(self.random.u64(1..KEYS).to_le_bytes().to_vec()));
-                if what == 9 {
-                    let operations = self.random.u64(1..24);
+            10..=12 if !is_last && splits < self.max_splits => {
+                let key = self.random.u64(1..KEYS);
+                self.propose_split(id, group, key);
+                if what == 10 {
+                    let (other, operations) = (self.any_host(), self.random.u64(1..24));
                     self.site(other).faulty_disk().cut_power_after(operations); // often within the fork
                 }
             }
@@ -70,12 +93,14 @@ impl World {
             15 => drop(node.transfer_to_preferred()),
             16..=21 => drop(node.compact_log(node.vitals().applied, timeout)),
             22 | 23 if !is_last => {
-                let request = joint_replacement(&node.cluster(), member);
+                let request = joint_replacement(&cluster, member, self.free_host(&cluster));
                 self.changes.extend(request.map(|it| ("joint changes", node.request_change(it))));
             }
-            24 if other <= 2 => {
+            24 if self.random.bool() => {
                 let (last, from) = (self.families.len() as u64, host_of(member));
-                let targets = move |group| (1..=HOSTS).filter(|_| group != last).collect();
+                let listed = self.listed.clone();
+                let targets =
+                    move |group| listed.iter().copied().filter(|_| group != last).collect();
                 self.operations.push(("drains", host.drain(from, targets, timeout / 4)));
             }
             25 => self.operations.push(("even leaders", host.balance_leaders(timeout / 4))),
@@ -83,20 +108,66 @@ impl World {
         }
     }
 
+    /// A listed host without a member of the group. The operator does not know yet whether it is lost.
+    fn free_host(&mut self, cluster: &Cluster) -> Option<u32> {
+        let is_free = |host: &u32| cluster.members().all(|member| host_of(member.id) != *host);
+        let free: Vec<_> = self.listed.iter().copied().filter(is_free).collect();
+        self.random.choice(free)
+    }
+
+    fn is_parent(&self, group: u64) -> bool {
+        self.lists.0.lock().splits.committed.values().any(|split| split.parent == group)
+    }
+
+    pub(crate) fn shut_down(&mut self, id: u32, group: u64) {
+        drop(self.node(id, group).map(|node| node.request_shutdown(Duration::ZERO)));
+        self.stopped.insert((id, group));
+    }
+
+    pub(crate) fn move_member(&mut self, id: u32, group: u64, from: u32) {
+        let Some(node) = self.node(id, group) else { return };
+        let to = self.free_host(&node.cluster()).unwrap_or_else(|| self.any_host());
+        let call = self.host(id).map(|it| it.move_member(group, from, to, Duration::from_secs(20)));
+        self.operations.extend(call.map(|call| ("moves", call)));
+    }
+
+    /// H13 does not cover a split that is committed during its parent's deletion. So in a run that loses a host, the
+    /// operator begins neither of the two while the other is under way.
+    pub(crate) fn propose_split(&mut self, id: u32, group: u64, key: u64) {
+        if self.loses_host && self.dropped.contains_key(&group) {
+            return;
+        }
+        log::info!("at {:?}: host {id} proposes to split group {group} at {key}", self.now);
+        drop(self.node(id, group).map(|node| node.propose(key.to_le_bytes().to_vec())));
+        self.proposed.insert((group, key));
+    }
+
+    pub(crate) fn delete(&mut self, id: u32, group: u64) {
+        let mut proposed = self.proposed.range((group, 0)..(group + 1, 0));
+        let may_split =
+            proposed.any(|(_, key)| self.lists.0.lock().splits.would_divide(group, *key));
+        if !(self.loses_host && may_split) {
+            self.count("deletions of parents", self.is_parent(group).into());
+            self.drop_group(id, group);
+        }
+    }
+
     fn drop_group(&mut self, id: u32, group: u64) {
         let (Some(host), Some(node)) = (self.host(id), self.node(id, group)) else { return };
+        log::info!("at {:?}: host {id} deletes group {group}", self.now);
         let call = host.remove_everywhere(group, Duration::from_secs(5));
-        self.drops.push((group, node.cluster().history().is_some(), call));
+        self.drops.push(((id, group), node.cluster().history().is_some(), call));
         self.dropped.entry(group).or_default();
+        self.lists.0.lock().splits.deleting.insert(group);
     }
 
     pub(crate) fn collect_operations(&mut self) {
         let drops: Vec<_> = self.drops.extract_if(.., |(.., it)| it.is_ready()).collect();
-        for (group, has_history, call) in drops {
+        for ((id, group), has_history, call) in drops {
             match call.wait() {
-                // From here on, the operator does nothing for it.
+                // From here on, the operator does nothing for it, unless that host is lost.
                 Ok(()) if has_history => {
-                    self.dropped.insert(group, true);
+                    self.dropped.insert(group, Some(id));
                     self.count("deletions", 1);
                 }
                 Ok(()) | Err(Error::Unconfirmed { .. } | Error::Stopped) => {}
@@ -148,7 +219,7 @@ impl World {
         } else if matches!(host.group(group), Err(Error::NotFound { .. })) {
             let Some(founders) = self.families.get(&group).cloned() else { return };
             if self.lists.0.lock().kinds.invites(group) {
-                let _ = (founders.first() == Some(&id))
+                let _ = (founders.iter().find(|founder| !self.is_away(**founder)) == Some(&id))
                     .then(|| host.create_everywhere(group, founders));
             } else if matches!(host.create(group, founders), Err(Error::Removed { .. })) {
                 // The keys were kept for a group that was deleted before this host has created it.
@@ -160,12 +231,27 @@ impl World {
                     observed.store(id).flush();
                 }
             }
-        } else if host.restart(group).is_ok() {
+        } else if self.needs_restart(id, group) && host.restart(group).is_ok() {
+            self.stopped.remove(&(id, group));
             self.count("restarted groups", 1);
-        } else if self.dropped.get(&group) == Some(&false)
-            && self.drops.iter().all(|it| it.0 != group)
+        } else if self.dropped.get(&group).is_some_and(|by| by.is_none() || *by == self.lost)
+            && self.drops.iter().all(|((_, of), ..)| *of != group)
         {
             self.drop_group(id, group);
+        }
+    }
+
+    /// The operator restarts only the members that it has shut down, and those that the host leaves to it.
+    fn needs_restart(&self, id: u32, group: u64) -> bool {
+        let Some(host) = self.host(id) else { return false };
+        match host.group(group) {
+            Ok(node) => node.end().is_some_and(|end| {
+                self.stopped.contains(&(id, group)) || needs_operator(&end.to_string())
+            }),
+            Err(error @ Error::Down { .. }) => needs_operator(&format!("{error:?}")),
+            Err(Error::Removed { .. }) => (host.removed_members().iter())
+                .any(|member| member.group == group && member.waits_for == Awaited::Restart),
+            Err(_) => false,
         }
     }
 }

@@ -17,10 +17,12 @@ use oarlock_host::raftnode::wire::{self, Inbound};
 use oarlock_host::raftnode::{Bytes, LogBatch, LogStore, MemStore, SnapshotMark};
 use prost::Message as _;
 
+use crate::holdings::Holdings;
 use crate::machine::Lists;
 use crate::world::open_log;
 
-/// The kind of record that changes a group's log, in `docs/internals/formats/grouplog.md`.
+/// The kinds of records that remove and change a group's log, in `docs/internals/formats/grouplog.md`.
+const REMOVE: u8 = 2;
 const BATCH: u8 = 3;
 
 /// The fields of `docs/internals/formats/host.md` that lead to Raft's messages.
@@ -72,6 +74,7 @@ pub(crate) struct Promises {
     pub(crate) sender: Option<Sender>,
     /// The hard state and last index by group and member, after the records before `next`.
     durable: BTreeMap<(u64, u64), MemStore>,
+    pub(crate) holdings: Holdings,
     next: u64,
     pub(crate) checked: u64,
 }
@@ -85,8 +88,12 @@ impl Promises {
         }
     }
 
-    pub(crate) fn check_snapshot(&mut self, head: Bytes) {
-        self.check_row(Row::decode(head).expect("a row"), &[]);
+    /// Returns the snapshot's group.
+    pub(crate) fn check_snapshot(&mut self, head: Bytes) -> u64 {
+        let row = Row::decode(head).expect("a row");
+        let group = row.group;
+        self.check_row(row, &[]);
+        group
     }
 
     fn check_row(&mut self, row: Row, payloads: &[Bytes]) {
@@ -106,6 +113,7 @@ impl Promises {
         self.checked += 1;
         self.follow(sender);
         let observed = &mut *sender.lists.0.lock();
+        observed.splits.watch((sender.host, group), message);
         let witness = observed.witness(group);
         if witness.has_seen_enough() {
             return;
@@ -123,6 +131,7 @@ impl Promises {
     /// Takes all of `log` for durable.
     pub(crate) fn load(&mut self, log: &GroupLog) {
         self.durable.clear();
+        self.holdings.load(log);
         self.next = log.wal().last_index() + 1;
         for group in log.groups() {
             let store = log.open_group(group).expect("it is listed");
@@ -131,18 +140,35 @@ impl Promises {
         }
     }
 
+    /// Brings the holdings up to date with what the host has synced.
+    pub(crate) fn catch_up(&mut self) {
+        let Some(sender) = self.sender.take() else { return };
+        if self.next.max(1) < sender.wal.first_index() {
+            self.load(&open_log(&sender.disk.after(Unsynced::Lost)).expect("the log opens"));
+        }
+        self.follow(&sender);
+        self.sender = Some(sender);
+    }
+
     fn follow(&mut self, Sender { wal, dirty, .. }: &Sender) {
         let records = self.next.max(1)..wal.last_index() + 1;
         if !records.is_empty() && !dirty.0.load(Relaxed) {
             // It fails without power, or if a sweep has freed the records. Then the disk decides.
             let _ = wal.visit(records, |record| {
-                if record.kind == BATCH {
-                    self.read_batch(record.data);
+                match record.kind {
+                    REMOVE => self.read_removal(record.data),
+                    BATCH => self.read_batch(record.data),
+                    _ => {}
                 }
                 self.next = record.index + 1;
                 ControlFlow::<()>::Continue(())
             });
         }
+    }
+
+    fn read_removal(&mut self, mut record: &[u8]) {
+        let key = (number(&mut record), number(&mut record));
+        self.holdings.give_up(key, u64::MAX, "its removal");
     }
 
     fn read_batch(&mut self, mut record: &[u8]) {
@@ -154,22 +180,25 @@ impl Promises {
             *input = &input[metadata..];
         }
         if has(1) {
-            let (index, _term) = (number(input), number(input));
-            for _list in 0..4 {
-                for _ in 0..number(input) {
-                    _ = number(input);
-                }
-            }
-            let _auto_leave = number(input);
-            last = Some(index);
+            last = Some(index_of_mark(input));
+            self.holdings.give_up(key, u64::MAX, "a snapshot");
         }
         if has(2) {
-            let (first, count, _term) = (number(input), number(input), number(input));
+            let (first, count, term) = (number(input), number(input), number(input));
             last = Some(first + count - 1);
+            self.holdings.append(key, first, count, term);
         }
-        let state =
-            || HardState { term: number(input), vote: number(input), ..HardState::default() };
-        self.set(key, last, has(3).then(state));
+        let state = has(3).then(|| {
+            let (term, vote, _commit) = (number(input), number(input), number(input));
+            HardState { term, vote, ..HardState::default() }
+        });
+        self.set(key, last, state);
+        if has(4) {
+            index_of_mark(input);
+        }
+        if has(5) {
+            self.holdings.give_up(key, number(input), "a compaction");
+        }
     }
 
     fn set(&mut self, key: (u64, u64), last: Option<u64>, hard_state: Option<HardState>) {
@@ -178,6 +207,18 @@ impl Promises {
         let appended = store.append(&LogBatch { install, hard_state, ..LogBatch::default() });
         appended.and_then(|()| store.sync()).expect("it is in memory");
     }
+}
+
+/// Reads a whole snapshot mark.
+fn index_of_mark(input: &mut &[u8]) -> u64 {
+    let (index, _term) = (number(input), number(input));
+    for _list in 0..4 {
+        for _ in 0..number(input) {
+            _ = number(input);
+        }
+    }
+    let _auto_leave = number(input);
+    index
 }
 
 fn number(input: &mut &[u8]) -> u64 {

@@ -3,39 +3,79 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oarlock_host::raftnode::{Pending, Role};
-use oarlock_host::{Error, NodeHandle, RescuePlan, host_of};
+use oarlock_host::raftnode::{Abandoned, Pending, Role};
+use oarlock_host::{Error, Host, NodeHandle, host_of};
 
 use crate::history::check_history;
+use crate::operator::successor;
 use crate::state::{KEYS, family_of};
-use crate::world::{ELECTION_TIMEOUT, HOSTS, World};
+use crate::world::{ELECTION_TIMEOUT, STEP, World};
 
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 const RECOVERY: Duration = Duration::from_secs(180);
+/// The operator looks at all groups once in so many steps.
+const ROUTINE_STEPS: u32 = 8;
 
 impl World {
-    /// Runs until `is_unmet` finds nothing. The operator only restarts what has ended, and rescues what is stranded.
-    fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
-        let deadline = self.now + RECOVERY;
+    /// Runs until `is_unmet` finds nothing. The operator only does its routine, and rescues what is stranded.
+    pub(crate) fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
+        let mut deadline = self.now + RECOVERY;
         while let Some(unmet) = is_unmet(self) {
             if self.now >= deadline && self.live_groups().iter().any(|it| self.is_stranded(*it)) {
                 self.rescue_stranded();
-                return self.settle(is_unmet);
+                deadline = self.now + RECOVERY;
             }
             if self.now >= deadline {
                 let groups: String =
                     self.groups().into_iter().map(|it| self.describe(it)).collect();
-                panic!("long after the last fault, {unmet}{groups}");
+                let missing = self.missing_writes();
+                panic!(
+                    "long after the last fault, {unmet}; acknowledged writes that no member has: {missing}{groups}"
+                );
             }
+            for _ in 0..ROUTINE_STEPS {
+                self.step_with_routine();
+            }
+        }
+    }
+
+    /// Runs until the condition `holds`, for at most `limit`. Returns whether it holds.
+    pub(crate) fn within(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
+        let deadline = self.now + limit;
+        while !holds(self) && self.now < deadline {
+            self.step_with_routine();
+        }
+        holds(self)
+    }
+
+    pub(crate) fn wait<T, E: Abandoned>(&mut self, call: Pending<T, E>) -> Result<T, E> {
+        assert!(self.within(2 * RECOVERY, |_| call.is_ready()), "a call outlasts its timeout");
+        call.wait()
+    }
+
+    /// One step. Before some steps, the operator creates, restarts and removes the groups for which that is due.
+    fn step_with_routine(&mut self) {
+        if self.now.as_millis().is_multiple_of((STEP * ROUTINE_STEPS).as_millis()) {
             for group in self.groups() {
-                for host in 1..=HOSTS {
+                for host in self.hosts() {
                     self.ensure(host, group);
                 }
             }
-            for _ in 0..8 {
-                self.step();
-            }
         }
+        self.step();
+    }
+
+    /// The number of acknowledged writes to live groups that no member of those groups has.
+    fn missing_writes(&self) -> usize {
+        let (live, observed) = (self.live_groups(), self.lists.0.lock());
+        let states = observed.states.iter().filter(|((_, group), _)| live.contains(group));
+        let kept: BTreeSet<_> = states.flat_map(|(_, state)| &state.commands).collect();
+        (self.clients.histories.iter())
+            .filter(|((family, key), _)| live.contains(&observed.splits.owner(*family, *key)))
+            .flat_map(|(_, calls)| calls)
+            .filter(|call| call.answered.is_some())
+            .filter(|call| call.operation.is_some_and(|command| !kept.contains(&command)))
+            .count()
     }
 
     /// Whether one of two voters was removed by a committed change, and was gone before the other heard of the commit.
@@ -44,7 +84,7 @@ impl World {
         let is_gone = |id| {
             observed.removed.contains(&(group, id)) && observed.destroyed.contains(&(group, id))
         };
-        let nodes = (1..=HOSTS).filter_map(|host| self.node(host, group));
+        let nodes = self.sites.keys().filter_map(|host| self.node(*host, group));
         let is_voter = |node: &NodeHandle<_>| node.cluster().voters().any(|it| it.id == node.id());
         let mut clusters = nodes.filter(is_voter).map(|it| it.cluster()).peekable();
         clusters.peek().is_some()
@@ -53,22 +93,17 @@ impl World {
 
     /// Frees the groups that have met the limit of O19, by a rescue that names no host (H10).
     fn rescue_stranded(&mut self) {
-        let host = self.host(1).expect("the faults have ended").clone();
-        let plan = self.wait(host.plan_rescue([], RECOVERY));
-        let rescued = self.wait(host.rescue(&plan, RECOVERY));
+        let id = self.any_host();
+        let host = self.host(id).expect("the faults have ended").clone();
+        let plan = self.wait(host.plan_rescue([], RECOVERY)).expect("all hosts answer");
+        self.lists.0.lock().splits.rescued.extend(plan.groups.iter().map(|it| it.group));
+        let rescued = self.wait(host.rescue(&plan, RECOVERY)).expect("all hosts answer");
         assert!(!rescued.groups.is_empty(), "no stranded group is rescued (H17)");
         self.count("stranded groups that were rescued", rescued.groups.len() as u64);
     }
 
-    fn wait(&mut self, call: Pending<RescuePlan, Error>) -> RescuePlan {
-        while !call.is_ready() {
-            self.step();
-        }
-        call.wait().expect("all hosts answer")
-    }
-
-    fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
-        let nodes = (1..=HOSTS).filter_map(|host| self.node(host, group));
+    pub(crate) fn leader(&self, group: u64) -> Option<NodeHandle<Option<u64>>> {
+        let nodes = self.sites.keys().filter_map(|host| self.node(*host, group));
         nodes.filter(|it| it.vitals().role == Role::Leader).max_by_key(|it| it.vitals().term)
     }
 
@@ -79,10 +114,7 @@ impl World {
             let Some(cluster) = self.leader(group).map(|it| it.cluster()) else {
                 return Some("has no leader (H7)");
             };
-            // The second URL of a member names the one that it replaces.
-            let is_replaced = |id| {
-                cluster.member_by_peer_url(&format!("http://{id}.replaced.invalid:1")).is_some()
-            };
+            let is_replaced = |id| successor(&cluster, id).is_some();
             if cluster.members().any(|member| member.is_learner || is_replaced(member.id)) {
                 return Some("has not completed its move (H10)");
             }
@@ -122,9 +154,13 @@ impl World {
                     )
                 }
                 Err(Error::NotFound { .. }) => String::new(),
+                Err(Error::Removed { .. }) => {
+                    let mut waiting = self.host(host).into_iter().flat_map(Host::removed_members);
+                    format!("\n{group}/{host}: removed, {:?}", waiting.find(|it| it.group == group))
+                }
                 Err(error) => format!("\n{group}/{host}: {error:?}"),
             };
-        (1..=HOSTS).map(describe).collect()
+        self.hosts().into_iter().map(describe).collect()
     }
 
     /// Waits until all groups sleep, without any request.
@@ -139,7 +175,13 @@ impl World {
             (!world.clients.is_idle() || !world.operations.is_empty() || !world.changes.is_empty())
                 .then(|| "a caller has no answer".to_owned())
                 .or_else(|| world.groups().into_iter().find_map(unrest))
-                .or_else(|| (1..=HOSTS).find(is_busy).map(|host| format!("host {host} is busy")))
+                .or_else(|| {
+                    world
+                        .hosts()
+                        .into_iter()
+                        .find(is_busy)
+                        .map(|host| format!("host {host} is busy"))
+                })
         });
     }
 
@@ -158,9 +200,9 @@ impl World {
         };
         let (surviving, begun): (Vec<u64>, _) =
             (self.groups().into_iter().filter(survives).collect(), self.now);
-        let others = (1..=HOSTS).map(u64::from);
+        let others = self.hosts().into_iter().map(u64::from);
         match (&lost_leader, how) {
-            (Some(leader), _) => drop(leader.request_shutdown(Duration::ZERO)),
+            (Some(leader), _) => self.shut_down(host_of(leader.id()), group),
             (None, 0 | 1) => self.crash(host, Duration::MAX),
             (None, 2) => self.site(host).idle_until = Duration::MAX,
             (None, 3) => {
@@ -171,7 +213,7 @@ impl World {
             }
         }
         let is_led = |world: &Self, group: u64| {
-            let nodes = (1..=HOSTS).filter_map(|host| world.node(host, group));
+            let nodes = world.sites.keys().filter_map(|host| world.node(*host, group));
             nodes.filter(|it| it.vitals().role == Role::Leader).any(|it| !is_lost(group, it.id()))
         };
         while let Some(&group) = surviving.iter().find(|group| !is_led(self, **group)) {
@@ -192,26 +234,32 @@ impl World {
         self.heal();
     }
 
-    pub(crate) fn check_end(&mut self) {
-        self.come_to_rest();
-        if self.random.u8(..3) == 0 {
-            self.check_failover();
-        }
-        let healed = self.now;
+    /// Waits until each live group that `must_serve` has acknowledged a new write.
+    pub(crate) fn await_writes(&mut self, must_serve: impl Fn(&Self, u64) -> bool) {
+        let begun = self.now;
         self.settle(|world| {
             let is_unwritten = |group: &u64| {
                 let calls = world.clients.histories.get(&(family_of(*group), group / KEYS));
-                !calls.into_iter().flatten().any(|it| it.called >= healed && it.answered.is_some())
+                !calls.into_iter().flatten().any(|it| it.called >= begun && it.answered.is_some())
             };
-            let waiting: Vec<u64> = world.live_groups().into_iter().filter(is_unwritten).collect();
+            let mut waiting = world.live_groups();
+            waiting.retain(|group| must_serve(world, *group) && is_unwritten(group));
             for &group in &waiting {
-                let hosts: Vec<_> =
-                    (1..=HOSTS).filter(|host| world.node(*host, group).is_some()).collect();
-                let host = world.random.choice(hosts).unwrap_or(1);
-                world.call_at((host, group), group / KEYS, true);
+                let host = world.random.choice(world.hosts_of(group));
+                if let Some(host) = host.filter(|_| world.leader(group).is_some()) {
+                    world.call_at((host, group), group / KEYS, true);
+                }
             }
             waiting.first().map(|group| format!("group {group} takes no write"))
         });
+    }
+
+    pub(crate) fn check_end(&mut self) {
+        self.come_to_rest();
+        if self.lost.is_none() && self.random.bool() {
+            self.check_failover();
+        }
+        self.await_writes(|_, _| true);
         self.come_to_rest();
         self.check_histories();
         let (destroyed, seen) = {
@@ -219,20 +267,23 @@ impl World {
             (it.destroyed.len() as u64, std::mem::take(&mut it.seen))
         };
         self.count("members destroyed", destroyed);
+        let held_up = self.network.0.lock().held_up;
+        self.count("snapshots that were held up", held_up);
         for (what, count) in seen {
             self.count(what, count);
         }
     }
 
-    fn live_groups(&self) -> Vec<u64> {
+    pub(crate) fn live_groups(&self) -> Vec<u64> {
         self.groups().into_iter().filter(|it| !self.is_deleted(*it)).collect()
     }
 
-    /// Each key has one owner, whose list fits what the callers of all its ranges were told.
+    /// Reads all keys. Each has one owner, whose list fits what the callers of all its ranges were told.
     fn check_histories(&mut self) {
         let mut owned = BTreeSet::new();
         for group in self.live_groups() {
             let leader = self.leader(group).expect("it has settled");
+            self.wait(leader.read_index()).expect("it has settled");
             let state = self.lists.0.lock().states[&(host_of(leader.id()), group)].clone();
             for key in state.keys.clone() {
                 assert!(

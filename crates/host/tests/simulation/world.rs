@@ -13,21 +13,39 @@ use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
 use parking_lot::Mutex;
 
+use crate::ambush::{AMBUSH_MS, Event};
 use crate::clients::Clients;
-use crate::machine::{Kinds, Lists};
+use crate::machine::{Kinds, Lists, Place};
 use crate::network::Network;
 use crate::operator::PendingChange;
 use crate::promises::{Dirty, Promises, Sender};
-use crate::state::State;
+use crate::state::{KEYS, State};
 use crate::store::Change;
 
-pub(crate) const HOSTS: u32 = 4;
 /// Long steps and few heartbeats in an election timeout, since idle groups would take most of a run otherwise.
-const STEP: Duration = Duration::from_millis(25);
+pub(crate) const STEP: Duration = Duration::from_millis(25);
 const HEARTBEAT: Duration = Duration::from_millis(200);
 pub(crate) const ELECTION_TIMEOUT: Duration = HEARTBEAT.saturating_mul(5);
-/// How long the faults go on in most runs, and in one of 32.
-const FAULTS: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(25)];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Many faults and calls, at random times and places.
+    Short,
+    Long,
+    /// One split with an [ambush](World::ambush), and few other faults and calls.
+    Focused,
+}
+
+impl Kind {
+    /// For how many milliseconds the faults go on.
+    const fn millis(self) -> u64 {
+        match self {
+            Self::Short => 4000,
+            Self::Long => 25_000,
+            Self::Focused => AMBUSH_MS,
+        }
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Site {
@@ -63,20 +81,33 @@ pub(crate) struct World {
     pub(crate) random: Rng,
     pub(crate) now: Duration,
     epoch: Instant,
+    /// The hosts that are not lost.
     pub(crate) sites: BTreeMap<u32, Site>,
+    /// The hosts that a host lists at its start.
+    pub(crate) listed: BTreeSet<u32>,
+    /// Whether this run loses a host for good, and that host once it is lost.
+    pub(crate) loses_host: bool,
+    pub(crate) lost: Option<u32>,
+    pub(crate) agenda: Vec<(Duration, Event)>,
+    /// The followers whose power fails when they have acknowledged a split, and until when they stay down.
+    pub(crate) power_cuts: BTreeMap<Place, Duration>,
     pub(crate) network: Network,
     pub(crate) lists: Lists,
     /// The founders of each group that is created.
     pub(crate) families: BTreeMap<u64, BTreeSet<u32>>,
     pub(crate) max_splits: usize,
+    /// The splits that the operator has proposed, by group and key.
+    pub(crate) proposed: BTreeSet<(u64, u64)>,
+    /// The members that the operator has shut down.
+    pub(crate) stopped: BTreeSet<Place>,
     /// The operator's calls that wait, with what they count as.
     pub(crate) operations: Vec<(&'static str, Pending<(), Error>)>,
     /// The group that is being removed from all hosts, if one is.
     pub(crate) deleted: Option<u64>,
-    /// The groups that the operator deletes by one call, and whether one has succeeded for certain.
-    pub(crate) dropped: BTreeMap<u64, bool>,
+    /// The groups that the operator deletes by one call, each with the host on which one has succeeded for certain.
+    pub(crate) dropped: BTreeMap<u64, Option<u32>>,
     /// Such calls, and whether their member knew its history.
-    pub(crate) drops: Vec<(u64, bool, Pending<(), Error>)>,
+    pub(crate) drops: Vec<(Place, bool, Pending<(), Error>)>,
     /// The operator's changes of members that wait, with what they count as.
     pub(crate) changes: Vec<(&'static str, PendingChange)>,
     pub(crate) clients: Clients,
@@ -111,44 +142,88 @@ impl World {
     pub(crate) fn run(seed: u64) -> BTreeMap<&'static str, u64> {
         fastrand::seed(seed);
         let mut random = Rng::with_seed(!seed);
-        let is_long = random.u8(..32) == 0;
-        let mut world = Self::new(random, is_long);
-        let calm = world.random.u32(6..40);
-        // With few calls, the faults meet groups that sleep.
-        let idleness = [1, 1, 3, 20][world.random.usize(..4)];
-        if world.random.bool() {
-            world.come_to_rest();
-        }
-        let end = world.now + FAULTS[usize::from(is_long)];
-        while world.now < end {
-            if world.random.u32(..calm) == 0 {
-                world.strike();
-            }
-            world.operate();
-            if world.random.u32(..idleness) == 0 {
-                world.call();
-            }
-            world.step();
-        }
+        let loses_host = random.u8(..5) < 2;
+        let kind = match random.u8(..48) {
+            0 => Kind::Long,
+            draw if draw <= if loses_host { 36 } else { 6 } => Kind::Focused,
+            _ => Kind::Short,
+        };
+        let mut world = Self::new(random, kind, loses_host);
+        log::info!("a {kind:?} run on hosts {:?}, with {:?}", world.listed, world.families);
+        world.run_faults(kind);
         world.heal();
+        if let Some(lost) = world.lost {
+            world.replace_lost_host(lost);
+        }
         world.check_end();
         world.network.0.lock().cuts.clear();
-        for host in 1..=HOSTS {
+        for host in world.hosts() {
             world.stop(host);
         }
         world.seen
     }
 
-    fn new(mut random: Rng, is_long: bool) -> Self {
-        let mut site = |host| {
-            let speed = STEP.as_micros() as u64 * random.u64(80..=120) / 100;
-            (host, Site { speed, ..Site::default() })
+    fn run_faults(&mut self, kind: Kind) {
+        // A fault, a call of the operator and a call of a client each come in one of so many steps. With few calls,
+        // the faults meet groups that sleep.
+        let (calm, leisure, idleness) = match kind {
+            Kind::Focused => (self.random.u32(60..400), self.random.u32(4..40), 8),
+            _ => (self.random.u32(6..40), 1, [1, 1, 3, 20][self.random.usize(..4)]),
         };
-        let sites = (1..=HOSTS).map(&mut site).collect();
-        let count = random.u64(2..=if is_long { 5 } else { 3 });
+        if kind == Kind::Focused {
+            self.settle(|world| world.leader(1).is_none().then(|| "no leader".to_owned()));
+            for key in 0..KEYS {
+                let host = self.random.choice(self.hosts_of(1)).expect("it has a leader");
+                self.call_at((host, 1), key, true);
+                self.step();
+                self.step();
+            }
+            self.ambush(1);
+        } else {
+            // A group cannot be rescued from a founder that has never heard of a leader (H18).
+            let may_need_rescue = self.loses_host && self.families.values().any(|it| it.len() == 2);
+            if self.random.bool() || may_need_rescue {
+                self.come_to_rest();
+            }
+            if self.random.bool() {
+                self.network.0.lock().congested.extend(self.groups());
+            }
+            let host = self.any_host();
+            self.schedule(0..kind.millis(), Event::Lose(host));
+        }
+        let end = self.now + Duration::from_millis(kind.millis());
+        while self.now <= end {
+            self.follow_agenda();
+            if self.random.u32(..calm) == 0 {
+                self.strike();
+            }
+            if self.random.u32(..leisure) == 0 {
+                self.operate();
+            }
+            if self.random.u32(..idleness) == 0 {
+                self.call();
+            }
+            self.step();
+        }
+    }
+
+    fn new(mut random: Rng, kind: Kind, loses_host: bool) -> Self {
+        let (hosts, is_long) = ([3, 4, 4, 5][random.usize(..4)], kind == Kind::Long);
+        let count = match kind {
+            Kind::Short => random.u64(2..=3),
+            Kind::Long => random.u64(2..=5),
+            Kind::Focused => 2,
+        };
         let founders = |group| {
-            let count = [1, 2, 3, 3, 3, 3, 4][random.usize(..7)];
-            (group, random.choose_multiple(1..=HOSTS, count).into_iter().collect())
+            let sizes: &[usize] = match kind {
+                Kind::Focused => &[3, 3, 3, 5],
+                // The last family never splits, so one of its two voters has all writes, and can be rescued.
+                _ if loses_host && group == count => &[2, 3, 3, 5],
+                _ if loses_host => &[3, 3, 3, 5],
+                _ => &[1, 2, 3, 3, 3, 3, 4, 5],
+            };
+            let size = sizes[random.usize(..sizes.len())];
+            (group, random.choose_multiple(1..=hosts, size).into_iter().collect())
         };
         let families: BTreeMap<u64, BTreeSet<u32>> = (1..=count).map(founders).collect();
         let max_splits = random.usize(..=if is_long { 8 } else { 4 });
@@ -162,7 +237,8 @@ impl World {
             has_leases: random.u8(..3) == 0,
         };
         let lists = Lists::new(Kinds {
-            large: random.u64(..),
+            // Only a large snapshot can be held up.
+            large: random.u64(..) | if kind == Kind::Focused { random.u64(..) } else { 0 },
             own_data: random.u64(..),
             invites: random.u64(..),
         });
@@ -179,15 +255,22 @@ impl World {
         }
         let (now, operations, deleted, clients, leaders, seen) = Default::default();
         let (network, epoch) = (Network::new(random.fork()), Instant::now());
-        Self {
+        let mut world = Self {
             random,
             now,
             epoch,
-            sites,
+            sites: BTreeMap::new(),
+            listed: BTreeSet::new(),
+            loses_host,
+            lost: None,
+            agenda: Vec::new(),
+            power_cuts: BTreeMap::new(),
             network,
             lists,
             families,
             max_splits,
+            proposed: BTreeSet::new(),
+            stopped: BTreeSet::new(),
             operations,
             deleted,
             dropped: BTreeMap::new(),
@@ -197,7 +280,12 @@ impl World {
             leaders,
             seen,
             settings,
+        };
+        for host in 1..=hosts {
+            world.add_site(host);
         }
+        world.count("runs with five hosts", (hosts == 5).into());
+        world
     }
 
     pub(crate) fn count(&mut self, what: &'static str, count: u64) {
@@ -206,17 +294,38 @@ impl World {
 
     /// The families, and the groups that were split from them.
     pub(crate) fn groups(&self) -> Vec<u64> {
-        self.families.keys().chain(&self.lists.0.lock().children).copied().collect()
+        self.families.keys().chain(self.lists.0.lock().splits.committed.keys()).copied().collect()
     }
 
-    /// Whether the group is deleted, or is the child of a split that was deleted before any host had completed it.
+    /// Whether the group is deleted, or is the child of a split during a deletion that no host has completed (H13).
     pub(crate) fn is_deleted(&self, group: u64) -> bool {
         let observed = self.lists.0.lock();
-        let is_orphan =
-            observed.parents.get(&group).is_some_and(|it| self.dropped.contains_key(it));
+        let is_orphan = observed.splits.committed.get(&group).is_some_and(|split| split.is_late);
         self.deleted == Some(group)
             || self.dropped.contains_key(&group)
             || is_orphan && !observed.has_started(group)
+    }
+
+    /// The hosts that are not lost.
+    pub(crate) fn hosts(&self) -> Vec<u32> {
+        self.sites.keys().copied().collect()
+    }
+
+    /// The hosts on which the group's node runs.
+    pub(crate) fn hosts_of(&self, group: u64) -> Vec<u32> {
+        self.sites.keys().copied().filter(|host| self.node(*host, group).is_some()).collect()
+    }
+
+    /// Whether the host is lost, or stays down until a check is over.
+    pub(crate) fn is_away(&self, host: u32) -> bool {
+        self.sites.get(&host).is_none_or(|site| site.idle_until == Duration::MAX)
+    }
+
+    /// Lists a new host, which starts in the next step.
+    pub(crate) fn add_site(&mut self, host: u32) {
+        let speed = STEP.as_micros() as u64 * self.random.u64(80..=120) / 100;
+        self.sites.insert(host, Site { speed, ..Site::default() });
+        self.listed.insert(host);
     }
 
     pub(crate) fn site(&mut self, host: u32) -> &mut Site {
@@ -225,7 +334,9 @@ impl World {
 
     /// The host, if it runs on its own disk and is not paused.
     pub(crate) fn host(&self, host: u32) -> Option<&Host<Lists>> {
-        let site = Some(&self.sites[&host])
+        let site = self
+            .sites
+            .get(&host)
             .filter(|it| it.set_aside.is_none() && it.idle_until <= self.now)?;
         Some(site.process.as_ref()?.host())
     }
@@ -252,7 +363,7 @@ impl World {
             .max_size_per_msg(2 << 10)
             .snapshot_count(snapshot_count)
             .snapshot_catchup_entries(snapshot_count / 4);
-        (HostBuilder::new(host, "/data").hosts((1..=HOSTS).map(|host| (host, ""))))
+        (HostBuilder::new(host, "/data").hosts(self.listed.iter().map(|host| (*host, ""))))
             .config(config)
             .workers(1)
             .memory(memory)
@@ -308,7 +419,7 @@ impl World {
     /// Lets one step of time pass.
     pub(crate) fn step(&mut self) {
         self.now += STEP;
-        for host in 1..=HOSTS {
+        for host in self.hosts() {
             let (now, site) = (self.now, self.site(host));
             site.micros.fetch_add(site.speed, Relaxed);
             if site.idle_until <= now {
@@ -317,6 +428,7 @@ impl World {
             }
         }
         self.network.step(self.now, |host| self.sites[&(host as u32)].idle_until <= self.now);
+        self.cut_power_after_answers();
         self.collect_answers();
         self.collect_operations();
         self.check_step();
