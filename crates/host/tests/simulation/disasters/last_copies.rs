@@ -184,10 +184,17 @@ fn deleted_by_host_3() -> Site {
 
 #[test]
 fn a_removed_voter_stays_for_a_silent_member_that_needs_its_vote() {
-    let mut site = deleted_by_host_3();
+    // Host 3 is only cut off, because a power cut would leave it with entries to apply.
+    let mut site = with_key(3, 3);
+    site.partition(&[3]);
+    commit_and_stop(&mut site, &[2], PARENT, &[MIDDLE, CHILD]);
+    site.lose(&[1]);
+    site.partition(&[]);
+    delete(&mut site, 3);
     site.host(3).remove(PARENT).expect("a repeated call discards nothing");
     site.steps(LONG);
     assert_eq!(awaited(&site, 3), [Awaited::Majority { hosts: vec![1, 2] }], "(H13)");
+    assert_eq!(site.host(3).removed_members()[0].unapplied, Some(0));
     site.start(2);
     assert_child_serves(&mut site, 3);
     site.until("both have left", |it| {
