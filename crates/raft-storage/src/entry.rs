@@ -1,7 +1,8 @@
 //! raft-rs's entries as entries of the log. It compiles with both codecs of raft-rs, whose bytes have different types.
 
 use oarlock_wal as wal;
-use raft::eraftpb::{Entry, EntryType};
+use protobuf::Message;
+use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
 
 /// The bits of a kind that hold raft-rs's number for the type.
 const TYPE: u8 = 0b11;
@@ -33,6 +34,19 @@ pub(crate) fn convert<A, B: From<A>>(bytes: A) -> B {
 
 pub(crate) const fn is_conf_change(kind: u8) -> bool {
     kind & TYPE != 0
+}
+
+/// The ids that a conf change names, each with its `ConfChangeType` as a number. `None` if it does not decode.
+#[allow(clippy::unnecessary_cast, reason = "only with prost is the type a number already")]
+pub(crate) fn steps(entry: &Entry) -> Option<Vec<(u64, i32)>> {
+    if entry.get_entry_type() == EntryType::EntryConfChange {
+        let mut change = ConfChange::default();
+        change.merge_from_bytes(&entry.data).ok()?;
+        return Some(vec![(change.node_id, change.change_type as i32)]);
+    }
+    let mut change = ConfChangeV2::default();
+    change.merge_from_bytes(&entry.data).ok()?;
+    Some(change.changes.iter().map(|step| (step.node_id, step.change_type as i32)).collect())
 }
 
 /// An entry without a context shares its data with the result.

@@ -107,6 +107,9 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Log(error @ wal::Error::TooLarge { .. }) => {
+                write!(f, "{error}, or for a single entry, set larger segments with Options::log")
+            }
             Self::Log(error) => error.fmt(f),
             Self::Snapshot(error) => error.fmt(f),
             Self::Io(error) => write!(f, "cannot write or read a snapshot: {error}"),
@@ -121,9 +124,10 @@ impl fmt::Display for Error {
             ),
             Self::LogMissing { dir } => write!(
                 f,
-                "{} has no log, but this member has run before: correct the path. If it has only ever run on another \
-                 store, call import; that store is stale once the member has run on this one. If the log is lost, \
-                 remove the member, move its snapshots and its state aside, and add it under a new id",
+                "{} has no log: correct the path. Call create only for a new member, which has no state or snapshot. \
+                 If the member has only ever run on another store, call import; that store is stale once it has run \
+                 on this one. If the log is lost, remove the member, move its snapshots and its state aside, and add \
+                 it under a new id",
                 dir.display()
             ),
             Self::BeyondLog { index, last } => write!(
@@ -162,7 +166,8 @@ impl fmt::Display for Error {
                 f,
                 "a snapshot at index {index} is out of date: the storage needs one at {lowest} or later. If \
                  apply_snapshot got it from a Ready, call persist with that Ready instead. If it only names the \
-                 first members, call initialize instead. Otherwise you can go on without this one"
+                 first members, call initialize instead. To make a survivor a cluster of its own, apply all entries of \
+                 its log, and give a snapshot at the last one. Otherwise you can go on without this one"
             ),
             Self::NotCovered { index } => write!(
                 f,
@@ -207,6 +212,7 @@ impl fmt::Display for Error {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Log(wal::Error::TooLarge { .. }) => fmt::Display::fmt(self, f),
             Self::Log(error) => fmt::Debug::fmt(error, f),
             Self::Snapshot(error) => fmt::Debug::fmt(error, f),
             other => fmt::Display::fmt(other, f),

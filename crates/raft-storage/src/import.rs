@@ -1,9 +1,11 @@
 //! Copies another `Storage` into a new log. The log's last record replaces the metadata that keeps it from opening.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use oarlock_wal::{self as wal, Batch, EntryId, Maintainer, SnapshotMark, Wal};
+use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 use raft::{Config, GetEntriesContext, Storage, StorageError};
 
@@ -11,14 +13,15 @@ use crate::metadata::{IMPORTING, Metadata};
 use crate::snapshots::write_file;
 use crate::{DiskStorage, Error, Options, entry};
 
-mod members;
-
 /// The bytes that one read of the source aims at.
 const READ_BYTES: u64 = 4 << 20;
 /// The most entries of one read, since a source may return all that it is asked for, however large.
 const READ_ENTRIES: u64 = 16;
 /// The bytes between two syncs. The log keeps the index of a segment in memory until that is durable.
 const SYNC_BYTES: u64 = 32 << 20;
+
+/// The [steps](entry::steps) of the conf changes in a log, by index.
+type Changes = BTreeMap<u64, Option<Vec<(u64, i32)>>>;
 
 impl DiskStorage {
     /// Copies `source`, the store of the stopped member `config.id`, into `dir`: its hard state and its entries, a few
@@ -29,8 +32,8 @@ impl DiskStorage {
     /// log is lost after that, the member needs a new id.
     ///
     /// - `config.applied` is the last index that your state machine has on disk, or 0 if it lives in memory.
-    /// - `members` is the configuration at that index, which at index 0 is the first one. It is ignored if the log
-    ///   begins later, since the snapshot then names the members.
+    /// - `members` is the configuration at that index, which is the source's `ConfState` unless a conf change follows.
+    ///   It is ignored if the log begins later, since the snapshot then names the members.
     /// - `snapshot` is your newest, with its data, if you have one. `Storage::snapshot` is never called, because many
     ///   stores invent its result. A snapshot that ends before the log begins is of no use, and is left out.
     ///
@@ -40,8 +43,8 @@ impl DiskStorage {
     /// # Errors
     /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import, and
     /// [`Error::LogMissing`] if it has the snapshots of a lost one. [`Error::SourceBehind`] and [`Error::Compacted`] if
-    /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, is empty, still
-    /// changes, or contradicts `members`. [`Error::Log`] for an entry that exceeds a segment.
+    /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, is empty, has too
+    /// old a term, still changes, or contradicts the members. [`Error::Log`] for an entry that exceeds a segment.
     /// Otherwise as [`create`](Self::create).
     pub fn import(
         dir: impl AsRef<Path>,
@@ -73,13 +76,8 @@ impl Options {
         let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         begin(&log, dir, plan.base)?;
         let changes = copy_entries(source, &log, plan.outline.last)?;
-        let confs = plan.confs(&changes)?;
-        if let Some((applied, given)) = plan.members
-            && let Some(changes) = members::Changes::read(&log, &changes)?
-        {
-            let stored = source.initial_state().map_err(unreadable)?.conf_state;
-            changes.check(applied, given, &stored, plan.snapshot.map(Snapshot::get_metadata))?;
-        }
+        let confs =
+            plan.confs(&changes, &source.initial_state().map_err(unreadable)?.conf_state)?;
         let files = self.snapshots.clone().open(dir.join("snap"))?;
         if let Some(snapshot) = plan.snapshot {
             let id = id_of(snapshot);
@@ -153,15 +151,21 @@ impl<'a> Plan<'a> {
             return Err(Error::Compacted { applied, first: outline.first });
         }
         let base = base_of(source, outline.first, covered, reached)?;
+        let term_at = |index| {
+            if index == base.index { Ok(base.term) } else { source.term(index).map_err(unreadable) }
+        };
+        // A program may write entry 1 itself. Any later one is of a leader, whose term is stored before it commits.
+        if outline.last > 1 && outline.hard_state.term < term_at(commit)?.max(1) {
+            return Err(Error::Source(
+                "its term is older than its entries; check where it reads the hard state from. If that is lost, \
+                 remove the member, and add it under a new id"
+                    .into(),
+            ));
+        }
         let snapshot = snapshot.filter(|_| covered.index >= base.index.max(1));
         let continues_applied = applied >= base.index.max(1);
         if let Some(snapshot) = snapshot {
-            let term = if covered.index == base.index {
-                base.term
-            } else {
-                source.term(covered.index).map_err(unreadable)?
-            };
-            if term != covered.term {
+            if term_at(covered.index)? != covered.term {
                 return Err(Error::SourceBehind { index: covered.index });
             }
             if snapshot.get_metadata().get_conf_state().voters.is_empty() {
@@ -195,30 +199,110 @@ impl<'a> Plan<'a> {
                 "no voters are given; name those at index {applied}"
             )));
         }
-        let members =
-            (applied >= base.index && !members.voters.is_empty()).then_some((applied, members));
+        let has_members = !members.voters.is_empty() || snapshot.is_none();
+        let members = (applied >= base.index && has_members).then_some((applied, members));
         Ok(Self { outline, base, commit, snapshot, members })
     }
 
-    /// The known configurations, each at the index from which it is in force.
-    fn confs(&self, changes: &BTreeSet<u64>) -> Result<BTreeMap<u64, ConfState>, Error> {
-        let of_snapshot = self
-            .snapshot
-            .map(Snapshot::get_metadata)
-            .map(|head| (head.index, head.get_conf_state()));
+    /// The known configurations, each at the index from which it is in force. They must agree with each other, and
+    /// with `stored`, the source's own, which holds at some index from theirs on (R7).
+    fn confs(
+        &self,
+        changes: &Changes,
+        stored: &ConfState,
+    ) -> Result<BTreeMap<u64, ConfState>, Error> {
+        let head = self.snapshot.map(Snapshot::get_metadata);
+        let of_snapshot = head.map(|head| (head.index, head.get_conf_state()));
         let mut confs = BTreeMap::new();
-        for (index, conf) in self.members.into_iter().chain(of_snapshot) {
-            let since = changes.range(..=index).next_back().copied().unwrap_or(self.base.index);
-            if let Some(other) = confs.insert(since, conf.clone())
-                && roles(&other) != roles(conf)
-            {
+        for (index, conf) in of_snapshot.into_iter().chain(self.members) {
+            if !stored.voters.is_empty() && !agree(conf, stored, changes, index + 1..=u64::MAX) {
                 return Err(Error::Source(format!(
-                    "the snapshot at index {index} names other members than those given, with no conf change between \
-                     them; give the members at the applied index"
+                    "its ConfState differs from the members given for index {index}, and no later conf change \
+                     explains that; give the members at that index. If its ConfState is stale, store the newest there"
                 )));
             }
+            if let Some((covered, known)) = of_snapshot
+                && !agree(conf, known, changes, index.min(covered) + 1..=index.max(covered))
+            {
+                return Err(Error::Source(format!(
+                    "the snapshot at index {covered} names other members than those given, and no conf change between \
+                     them explains that; give the members at the applied index"
+                )));
+            }
+            let since = changes.range(..=index).next_back().map_or(self.base.index, |(at, _)| *at);
+            if conf.voters.is_empty() || confs.contains_key(&since) {
+                continue; // the log or the snapshot names the members
+            }
+            if of_snapshot != Some((index, conf)) {
+                check_not_too_new(index, conf, stored, changes)?;
+            }
+            confs.insert(since, conf.clone());
         }
         Ok(confs)
+    }
+}
+
+/// Whether two configurations differ only in members that the conf changes at the indexes `between` name.
+fn agree(
+    one: &ConfState,
+    other: &ConfState,
+    changes: &Changes,
+    between: RangeInclusive<u64>,
+) -> bool {
+    let between = Vec::from_iter(changes.iter().filter(|(index, _)| between.contains(index)));
+    if between.is_empty() {
+        return roles(one) == roles(other);
+    }
+    let mut named = BTreeSet::<u64>::new();
+    for (_, steps) in between {
+        let Some(steps) = steps else { return true }; // it may name any member
+        named.extend(steps.iter().map(|(id, _)| id));
+    }
+    let mut ids = roles(one).into_iter().chain(roles(other)).flatten();
+    ids.all(|id| role(one, id) == role(other, id) || named.contains(id))
+}
+
+/// Refuses members that have the result of a conf change after `applied`, which raft-rs would apply to them again.
+fn check_not_too_new(
+    applied: u64,
+    given: &ConfState,
+    stored: &ConfState,
+    changes: &Changes,
+) -> Result<(), Error> {
+    let (is_sources_own, is_joint) =
+        (roles(given) == roles(stored), !given.voters_outgoing.is_empty());
+    // Many logs begin with changes that add the first voters once more. Such a change leaves the members as they are.
+    let mut may_be_bootstrap = applied == 0;
+    let mut named = BTreeSet::new();
+    for (position, (index, steps)) in changes.range(applied + 1..).enumerate() {
+        let Some(steps) = steps else { break };
+        may_be_bootstrap &= steps.iter().all(|(_, kind)| *kind == AddNode as i32);
+        // A change may restore an earlier role. But the source's own members may be those after any later change.
+        let may_restore = !is_sources_own && steps.iter().any(|(id, _)| named.contains(id));
+        named.extend(steps.iter().map(|(id, _)| *id));
+        let ends_joint = steps.is_empty();
+        let has_result = !ends_joint && steps.iter().all(|(id, kind)| role(given, id) == *kind);
+        if position == 0 && is_joint != ends_joint
+            || has_result && !may_restore && !may_be_bootstrap
+        {
+            return Err(Error::Source(format!(
+                "the given members do not seem to precede its conf change at index {index}; give those at index \
+                 {applied}. If these are right, let the member apply that change on the old store. Then import with \
+                 that applied index, or if your state is in memory, with a snapshot of it and no members"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The `ConfChangeType` that gives `id` its role, once a joint configuration has ended.
+fn role(conf: &ConfState, id: &u64) -> i32 {
+    if conf.voters.contains(id) {
+        AddNode as i32
+    } else if conf.learners.contains(id) || conf.learners_next.contains(id) {
+        AddLearnerNode as i32
+    } else {
+        RemoveNode as i32
     }
 }
 
@@ -276,9 +360,9 @@ fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
     Ok(())
 }
 
-/// Appends the source's entries up to `last`. Returns the indexes of the conf changes among them.
-fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<BTreeSet<u64>, Error> {
-    let (mut changes, mut count, mut largest, mut unsynced) = (BTreeSet::new(), 1, 1, 0);
+/// Appends the source's entries up to `last`. Returns the conf changes among them.
+fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, Error> {
+    let (mut changes, mut count, mut largest, mut unsynced) = (Changes::new(), 1, 1, 0);
     while log.last_index() < last {
         let low = log.last_index() + 1;
         let high = low.saturating_add(count).min(last.saturating_add(1));
@@ -290,7 +374,7 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<BTreeSet<
             }
             let record = entry::encode(&entry);
             if entry::is_conf_change(record.kind) {
-                changes.insert(index);
+                changes.insert(index, entry::steps(&entry));
             }
             largest = largest.max(record.data.len() as u64);
             unsynced += record.data.len() as u64;

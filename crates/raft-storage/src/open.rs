@@ -20,7 +20,7 @@ use crate::{DiskStorage, Error, entry};
 /// use oarlock_raft_storage::{Options, wal};
 ///
 /// let options = Options::new().log(wal::Options::new().segment_size(8 << 20).mmap(false));
-/// let (storage, snapshot) = options.open(&dir, &mut raft::Config::new(1))?;
+/// let (storage, snapshot) = options.create(&dir, &mut raft::Config::new(1))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -65,6 +65,7 @@ impl Options {
     ///
     /// # Errors
     /// As [`DiskStorage::open`].
+    #[deprecated(note = "takes a lost log for a new one: use `create` and `open_existing`")]
     pub fn open(
         &self,
         dir: impl AsRef<Path>,
@@ -195,15 +196,16 @@ impl DiskStorage {
         Options::new().create(dir, config)
     }
 
-    /// [`open_existing`](Self::open_existing) if `dir` has a log, and otherwise [`create`](Self::create). Prefer those:
-    /// with an applied index of 0, this call takes a lost directory for that of a new member.
+    /// [`open_existing`](Self::open_existing) if `dir` has a log, and otherwise [`create`](Self::create).
     ///
     /// # Errors
     /// As those two.
+    #[deprecated(note = "takes a lost log for a new one: use `create` and `open_existing`")]
     pub fn open(
         dir: impl AsRef<Path>,
         config: &mut Config,
     ) -> Result<(Self, Option<Snapshot>), Error> {
+        #[expect(deprecated, reason = "this call is deprecated too")]
         Options::new().open(dir, config)
     }
 

@@ -27,9 +27,10 @@ impl Storage for DiskStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.base() {
+        // raft-rs allows an asynchronous read only for a message to a follower, and sends a snapshot if that fails.
+        if low <= self.base() || low == 1 && context.can_async() && self.joiners_need_snapshot() {
             return Err(StorageError::Compacted.into());
         }
         if high > self.log().last_index() + 1 {
@@ -67,6 +68,16 @@ impl Storage for DiskStorage {
         Ok(self
             .snapshot_for(request_index, to)
             .ok_or(StorageError::SnapshotTemporarilyUnavailable)?)
+    }
+}
+
+impl DiskStorage {
+    /// Whether members may have been added to an imported log whose entries do not name the first ones (R3).
+    fn joiners_need_snapshot(&self) -> bool {
+        let is_imported = self.log().snapshot().is_some(); // only an import leaves a mark at index 0
+        let state = self.state();
+        let has_changed = state.metadata.confs.keys().any(|index| *index > 0);
+        is_imported && has_changed && !state.changes.contains(&1)
     }
 }
 

@@ -54,7 +54,7 @@ impl DiskStorage {
     }
 
     /// Stores `data`, your state machine after the entry `index`, durably. It replaces the previous snapshot, goes to
-    /// followers that need one, and is returned by [`open`](Self::open) once the log is compacted. Another thread may
+    /// followers that need one, and is returned at a start once the log is compacted. Another thread may
     /// make this call while the ready loop goes on. If a snapshot of the leader overtakes it, ignore the error
     /// `SnapshotOutOfDate`.
     ///
@@ -167,7 +167,7 @@ impl DiskStorage {
     }
 
     /// Removes the entries up to and including `applied`, for a state machine that has them durably in its own
-    /// database. It needs no snapshot. From then on, [`open`](Self::open) refuses a lower applied index, unless a
+    /// database. It needs no snapshot. From then on, a start refuses a lower applied index, unless a
     /// snapshot covers these entries.
     ///
     /// The entries stay for now if the members are known only at a later index, as they may be after an import.

@@ -4,7 +4,7 @@ use oarlock_raft_storage::{Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use protobuf::Message;
-use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
 use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, ConfState, Entry, Snapshot};
 use raft::storage::MemStorage;
@@ -28,6 +28,7 @@ fn source(base: u64, commit: u64, len: usize) -> MemStorage {
         let kind = if matches!(index, 3 | 5) { EntryConfChange } else { EntryNormal };
         source.wl().append(&[entry(index, 1, kind, len)]).expect("in order");
     }
+    source.wl().set_conf_state(members_at(LAST));
     source.wl().set_hardstate(hard_state(2, 3, commit));
     source
 }
@@ -177,6 +178,7 @@ fn short_reads_are_continued_and_holes_huge_entries_and_a_running_source_are_ref
         assert!(matches!(import(&disk, &source, 2, 0), Err(Error::Source(_))));
     }
     let huge = import(&disk, &source(0, 5, 40_000), 2, 0);
+    assert!(format!("{huge:?}").contains("larger segments"), "{huge:?}");
     assert!(matches!(huge, Err(Error::Log(wal::Error::TooLarge { .. }))));
     let short = Odd(source(1, 5, 2), |_, read| read.truncate(1));
     import(&disk, &short, 2, 0).expect("imports");
@@ -262,6 +264,7 @@ fn a_refusal_names_the_harmless_remedy_first() {
         (import(&disk, &source, 0, 0), "pass your snapshot"),
         (import(&disk, &source, 9, 0), "check Config::applied"),
         (open(&disk, 5).map(drop), "call import"),
+        (options(&disk).open_existing("/data", &mut Config::new(1)).map(drop), "Call create"),
     ] {
         let refusal = refused.expect_err("a mistake").to_string();
         let (first, _) = refusal.split_once("remove the member").expect("the last resort");
@@ -286,6 +289,7 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
             let source = MemStorage::new_with_conf_state(new.clone());
             let change = Entry { data: data.expect("encodes").into(), ..entry(2, 1, kind, 0) };
             source.wl().append(&[entry(1, 1, EntryNormal, 0), change]).expect("in order");
+            source.wl().set_hardstate(hard_state(1, 1, 0));
             let accepts = |applied, members, snapshot| {
                 let config = Config { applied, ..Config::new(1) };
                 options(&SimDisk::new())
@@ -302,7 +306,131 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
             assert!(accepts(0, &nobody, Some(&after)), "the advice works");
             source.wl().set_conf_state(old.clone());
             assert!(accepts(2, old, None), "the program has skipped the change");
-            assert!(accepts(2, new, None), "the source's ConfState is stale");
+            assert!(!accepts(2, new, None), "R7: the source contradicts them");
+            assert!(!accepts(0, &nobody, Some(&after)), "R7: it contradicts the snapshot");
+            assert!(!accepts(0, &nobody, None), "R7: nothing names member 1");
         }
+    }
+}
+
+#[test]
+fn a_source_whose_term_is_older_than_its_committed_entries_is_refused() {
+    let source = source(0, 0, 1);
+    source.wl().append(&[entry(LAST + 1, 3, EntryNormal, 1)]).expect("in order");
+    // A crash may come between the entries of a new term and its hard state.
+    for (term, applied, fits) in [(0, 0, false), (2, 7, false), (2, 6, true), (3, 7, true)] {
+        source.wl().set_hardstate(hard_state(term, 0, 0));
+        assert_eq!(import(&SimDisk::new(), &source, applied, 0).is_ok(), fits, "R7: term {term}");
+    }
+}
+
+fn sorted(mut conf: ConfState) -> ConfState {
+    for ids in
+        [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next]
+    {
+        ids.sort_unstable();
+    }
+    conf
+}
+
+/// What raft-rs makes of `conf` when it applies `change`.
+fn after(conf: &ConfState, change: &ConfChangeV2) -> ConfState {
+    let store = MemStorage::new_with_conf_state(conf.clone());
+    let mut node = RawNode::new(&Config::new(1), store, &logger()).expect("valid");
+    node.apply_conf_change(change).map_or_else(|_| conf.clone(), sorted)
+}
+
+/// Conf changes that each have an effect, and the members at each index from 0 on.
+fn history(rng: &mut fastrand::Rng, is_simple: bool) -> (Vec<ConfChangeV2>, Vec<ConfState>) {
+    let (mut changes, mut confs) = (Vec::new(), vec![voters(&[1, 2])]);
+    while changes.len() < LAST as usize {
+        let (conf, mut change) = (&confs[changes.len()], ConfChangeV2::default());
+        let (first, count) = (rng.u64(2..6), if is_simple { 1 } else { rng.u64(1..=2) });
+        for node_id in (first..first + count).filter(|_| conf.voters_outgoing.is_empty()) {
+            let mut step = ConfChangeSingle { node_id, ..Default::default() };
+            let may_learn = !is_simple && !conf.learners.contains(&node_id) && rng.bool();
+            let toggle = if conf.voters.contains(&node_id) { RemoveNode } else { AddNode };
+            step.set_change_type(if may_learn { AddLearnerNode } else { toggle });
+            change.changes.push(step);
+        }
+        confs.push(after(conf, &change));
+        changes.push(change);
+    }
+    (changes, confs)
+}
+
+#[test]
+fn wrong_members_are_refused_or_become_right_without_lacking_a_voter() {
+    let seeds = if std::env::var_os("OARLOCK_LONG").is_some() { 10_000 } else { 300 };
+    let (mut refused, mut harmless) = (0, 0);
+    for seed in 0..seeds {
+        let (mut rng, is_simple) = (fastrand::Rng::with_seed(seed), seed % 2 == 0);
+        let (changes, confs) = history(&mut rng, is_simple);
+        let mut indexes = [(); 4].map(|()| rng.usize(..confs.len()));
+        indexes.sort_unstable();
+        let [base, applied, newest, last] = indexes;
+        let source = MemStorage::new();
+        if base > 0 {
+            source.wl().apply_snapshot(snapshot(base as u64, 1, confs[base].clone())).expect("new");
+        }
+        for (index, change) in (base as u64 + 1..).zip(&changes[base..last]) {
+            let mut entry = entry(index, 1, EntryConfChangeV2, 0);
+            entry.set_data(change.write_to_bytes().expect("encodes").into_iter().collect());
+            source.wl().append(&[entry]).expect("in order");
+        }
+        source.wl().set_conf_state(confs[newest].clone());
+        source.wl().set_hardstate(hard_state(1, 1, rng.usize(base..=last) as u64));
+
+        // With learners, a later change does not tell the role before it, which is the limit of R7.
+        let any = if is_simple || applied == last { rng.usize(..confs.len()) } else { newest };
+        for given in [applied, newest, any].map(|index| &confs[index]) {
+            let (disk, config) =
+                (SimDisk::new(), Config { applied: applied as u64, ..Config::new(1) });
+            if let Err(error) = options(&disk).import("/data", &config, &source, given, None) {
+                let is_ambiguous = *given == confs[newest] && last > applied + 1;
+                assert!(*given != confs[applied] || is_ambiguous, "seed {seed}: {error}");
+                refused += 1;
+                continue;
+            }
+            let (storage, ..) = open(&disk, config.applied).expect("opens");
+            let mut conf = storage.initial_state().expect("known").conf_state;
+            assert!(conf == confs[applied] || applied == 0, "R7: seed {seed}");
+            harmless += u32::from(conf != confs[applied]);
+            for (change, right) in changes[applied..last].iter().zip(&confs[applied..]) {
+                assert!(right.voters.iter().all(|id| conf.voters.contains(id)), "R7: seed {seed}");
+                conf = after(&conf, change);
+            }
+            assert_eq!(conf, confs[last], "R7: seed {seed}");
+        }
+    }
+    assert!(refused > 100 && harmless > 0, "{refused} refused, {harmless} harmless");
+}
+
+#[cfg(feature = "protobuf-codec")]
+#[test]
+fn a_cluster_grows_after_the_import_of_a_log_that_begins_at_index_1() {
+    use crate::member::{Member, talk};
+
+    for (applied, len) in [(0, 0), (0, 9000), (6, 9000)] {
+        let (disk, source) = (SimDisk::new(), MemStorage::new_with_conf_state(voters(&[1, 2])));
+        let entries = Vec::from_iter((1..=LAST).map(|index| entry(index, 2, EntryNormal, len)));
+        source.wl().append(&entries).expect("in order");
+        source.wl().set_hardstate(hard_state(2, 1, 0));
+        let config = Config { applied, ..Config::new(1) };
+        options(&disk).import("/data", &config, &source, &voters(&[1, 2]), None).expect("imports");
+        // The other founder has no entry yet, and nothing can be applied before it has some.
+        let (other, second) = (SimDisk::new(), Config::new(2));
+        let source = MemStorage::new();
+        source.wl().set_hardstate(hard_state(2, 1, 0));
+        options(&other).import("/data", &second, &source, &voters(&[1, 2]), None).expect("imports");
+        let mut all = [(disk, config), (other, second), (SimDisk::new(), Config::new(3))]
+            .map(|(disk, config)| Member::open(disk, &[], config).expect("opens"));
+        all[0].raw.campaign().expect("a voter");
+        talk(&mut all, 30);
+        all[0].add_voter(3);
+        talk(&mut all, 30);
+        let conf = all[2].raw.store().initial_state().expect("known").conf_state;
+        assert_eq!(sorted(conf), voters(&[1, 2, 3]), "R3");
+        assert!(all[2].received.is_some() && all_entries(all[0].raw.store()).starts_with(&entries));
     }
 }

@@ -1,4 +1,5 @@
 //! The storage beside `MemStorage`, under a user's loop, and after a user's mistakes.
+#![expect(deprecated, reason = "`open` is released, and suits a test that restarts at any point")]
 
 mod any_order;
 mod golden;

@@ -317,3 +317,18 @@ fn a_repeated_append_beside_a_new_term_removes_no_entry() {
     storage.save(&repeated, Some(&hard_state(7, 0, 1))).expect("writes");
     assert_eq!(storage.last_index(), Ok(4), "one call shows that both belong to one Ready");
 }
+
+#[test]
+fn a_survivor_goes_on_alone_only_with_a_snapshot_of_its_whole_log() {
+    let disk = SimDisk::new();
+    let (storage, ..) = open(&disk, 0).expect("creates");
+    storage.initialize(voters(&[1, 2, 3])).expect("writes");
+    let entries = [2, 3].map(|index| entry(index, 1, EntryNormal, 1));
+    storage.save(&entries, Some(&hard_state(1, 0, 2))).expect("writes");
+    let refusal = storage.apply_snapshot(&snapshot(2, 1, voters(&[1])));
+    let refusal = refusal.expect_err("R5: the leader may have acknowledged entry 3").to_string();
+    assert!(refusal.contains("a snapshot at the last one"), "{refusal}");
+    let alone = snapshot(3, 1, voters(&[1]));
+    storage.apply_snapshot(&alone).expect("the advice works");
+    assert_eq!(open(&disk.fork(), 0).expect("opens").1, Some(alone));
+}

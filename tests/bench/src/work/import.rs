@@ -7,9 +7,9 @@ use std::time::Duration;
 use oarlock_openraft::v0_10::LogStore;
 use oarlock_raft_storage::DiskStorage;
 use openraft::EntryPayload;
-use openraft::storage::RaftLogStorageExt;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::type_config::alias::EntryOf;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, HardState};
 
 use super::{Noise, Scratch, Work, size};
 use crate::args::Args;
@@ -69,6 +69,7 @@ fn import_raft_rs(dir: &Path, batches: u64) -> Result<()> {
     for batch in 0..batches {
         source.append(&Vec::from_iter((1..=BATCH).map(|at| entry(batch * BATCH + at))))?;
     }
+    source.set_hardstate(&HardState { term: 1, ..HardState::default() })?;
     Ok(DiskStorage::import(dir.join("new"), &config, &source, &(vec![1], vec![]).into(), None)?)
 }
 
@@ -84,5 +85,6 @@ async fn import_openraft(dir: &Path, batches: u64) -> Result<()> {
             .blocking_append(Vec::from_iter((0..BATCH).map(|at| entry(batch * BATCH + at))))
             .await?;
     }
+    source.save_vote(&openraft::Vote::new(1, 1)).await?;
     Ok(LogStore::<Types>::import(&options, dir.join("new"), &mut source, &mut Machine).await?)
 }
