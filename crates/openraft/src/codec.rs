@@ -40,18 +40,26 @@ pub(crate) struct Metadata<T: Types> {
 
 type Encode<V> = fn(&V) -> Result<Vec<u8>, Error>;
 type Decode<V> = fn(&[u8]) -> Result<V, Error>;
-type RoundTrip<V> = fn(&V) -> Result<(Vec<u8>, V), Error>;
+type RoundTrip<V> = fn(&V, u64) -> Result<Encoded<V>, Error>;
+
+/// The bytes of a value, and what they decode to.
+pub(crate) struct Encoded<V> {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) copy: V,
+    /// An error if the copy differs from the value.
+    pub(crate) unchanged: Result<(), Error>,
+}
 
 /// An [`Encoding`] for the types of one log, so that `LogStore` needs no parameter for it.
 pub(crate) struct Codec<T: Types> {
     name: &'static str,
-    pub(crate) encode_entry: Encode<T::Entry>,
+    pub(crate) encode_entry: RoundTrip<T::Entry>,
     pub(crate) decode_entry: Decode<T::Entry>,
     pub(crate) encode_id: Encode<Option<T::LogId>>,
     pub(crate) decode_id: Decode<Option<T::LogId>>,
     pub(crate) encode_metadata: Encode<Metadata<T>>,
     pub(crate) decode_metadata: Decode<Metadata<T>>,
-    /// Encodes a request as deep as openraft's own entry holds it, and returns the decoded copy too.
+    /// Encodes a request as deep as openraft's own entry holds it.
     pub(crate) copy_request: RoundTrip<T::Request>,
 }
 
@@ -59,28 +67,18 @@ impl<T: Types> Codec<T> {
     pub(crate) fn new<E: Encoding>() -> Self {
         Self {
             name: E::NAME,
-            encode_entry: encode::<E, _>,
+            encode_entry: |entry, limit| round_trip::<E, _>(entry, limit),
             decode_entry: decode::<E, _>,
             encode_id: encode::<E, _>,
             decode_id: decode::<E, _>,
             encode_metadata: encode_metadata::<E, T>,
             decode_metadata: decode_metadata::<E, T>,
-            copy_request: |request| {
-                let (bytes, [[copy]]) = round_trip::<E, [[T::Request; 1]; 1]>(&[[request]])?;
-                Ok((bytes, copy))
+            copy_request: |request, limit| {
+                let Encoded { bytes, copy: [[copy]], unchanged } =
+                    round_trip::<E, [[T::Request; 1]; 1]>(&[[request]], limit)?;
+                Ok(Encoded { bytes, copy, unchanged })
             },
         }
-    }
-
-    /// JSON for `LogStore::open`, which takes every entry that decodes, even to another value.
-    pub(crate) fn lenient_json() -> Self {
-        let encode_entry: Encode<T::Entry> = |entry| {
-            // An entry that cannot be read back, such as one with NaN, would stop every later start.
-            let json = Json::encode(entry)?;
-            Json::decode::<T::Entry>(&json)?;
-            Ok(json)
-        };
-        Self { encode_entry, ..Self::new::<Json>() }
     }
 }
 
@@ -110,31 +108,38 @@ fn failed<E: Encoding>(error: impl Into<Box<dyn std::error::Error>>) -> Error {
     }
 }
 
-pub(crate) fn encode<E: Encoding, V: Serialize + DeserializeOwned>(
-    value: &V,
-) -> Result<Vec<u8>, Error> {
-    Ok(round_trip::<E, V>(value)?.0)
+fn encode<E: Encoding, V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, Error> {
+    let encoded = round_trip::<E, V>(value, u64::MAX)?;
+    encoded.unchanged.map(|()| encoded.bytes)
 }
 
 pub(crate) fn decode<E: Encoding, V: DeserializeOwned>(bytes: &[u8]) -> Result<V, Error> {
     E::decode(bytes).map_err(failed::<E>)
 }
 
-/// Bytes from which the same value comes back, and that copy (R8).
-fn round_trip<E: Encoding, V: Serialize + DeserializeOwned>(
+/// At most `limit` bytes that decode, if possible to the same value (R8).
+pub(crate) fn round_trip<E: Encoding, V: Serialize + DeserializeOwned>(
     value: &impl Serialize,
-) -> Result<(Vec<u8>, V), Error> {
+    limit: u64,
+) -> Result<Encoded<V>, Error> {
+    const CHANGED: &str = "it comes back as another value, as Some(None) does, or its serialization is not \
+                           deterministic, as with the bytes of a protobuf message that has a hash map";
     let expected = fingerprint(value).map_err(failed::<E>)?;
     let verify = |bytes: Vec<u8>| {
-        let copy = decode::<E, V>(&bytes)?;
-        if fingerprint(&copy) != Ok(expected) {
-            return Err(failed::<E>("it comes back as another value, as Some(None) does"));
+        if bytes.len() as u64 > limit {
+            return Err(oarlock_wal::Error::TooLarge { bytes: bytes.len() as u64, limit }.into());
         }
-        Ok((bytes, copy))
+        let copy = decode::<E, V>(&bytes)?;
+        let unchanged =
+            if fingerprint(&copy) != Ok(expected) { Err(failed::<E>(CHANGED)) } else { Ok(()) };
+        Ok(Encoded { bytes, copy, unchanged })
     };
+    let plain = || verify(E::encode(value).map_err(failed::<E>)?);
     match E::encode_compact(value).map(verify) {
-        Some(Ok(verified)) => Ok(verified),
-        _ => verify(E::encode(value).map_err(failed::<E>)?),
+        Some(Ok(compact)) if compact.unchanged.is_ok() => Ok(compact),
+        // If the serialization varies, `check_request` may have accepted a value that fits only in the compact form.
+        Some(Ok(compact)) => Ok(plain().unwrap_or(compact)),
+        _ => plain(),
     }
 }
 

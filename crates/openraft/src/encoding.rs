@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 /// A serde format for entries, votes and log ids. Choose one with [`Options::encoding`](crate::Options::encoding).
 ///
-/// The log decodes each value before it writes it, and refuses one that comes back changed. It compares only what
-/// serde sees, so it misses a field with `#[serde(skip)]`, and untagged variants that are serialized alike.
+/// `check_request` and the import refuse a request that comes back changed. They compare only what serde sees, so they
+/// miss a field with `#[serde(skip)]`, and untagged variants that are serialized alike.
 pub trait Encoding: 'static {
     /// Stored in the log, which then opens only with an encoding of this name. It must not contain a zero byte.
     const NAME: &'static str;
@@ -55,9 +55,10 @@ impl Encoding for Json {
     }
 }
 
-/// MessagePack with the names of fields and variants, so that types can change as they can with JSON. It holds any keys
-/// and all floats. A `Vec<u8>` takes one byte for each, except inside `flatten` and untagged or internally tagged
-/// enums.
+/// MessagePack with the names of fields and variants, so that types can gain both. It holds any keys and all floats.
+///
+/// A `Vec<u8>` takes one byte for each, except inside `flatten` and untagged or internally tagged enums. So unlike with
+/// [`Json`], stored entries become unreadable if an upgrade moves a `Vec<u8>` into one of those.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MessagePack;
 

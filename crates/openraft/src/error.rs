@@ -35,9 +35,10 @@ pub enum Error {
     Thread(#[from] std::io::Error),
     /// The directory has no log or an empty one, although this is a restart or the state machine has applied entries.
     #[error(
-        "{} has no log, but this member has run before: correct the path. If it has only ever run on another store, \
-         call import; that store is stale once the member has run on this one. If the log is lost, remove the \
-         member, move its snapshots and its state aside, and add it under a new id",
+        "{} has no log: correct its path, and that of the snapshots. Call create only for a new member, which has no \
+         state or snapshot. If the member has only ever run on another store, call import; that store is stale once \
+         it has run on this one. If the log is lost, remove the member, move its snapshots and its state aside, and \
+         add it under a new id",
         dir.display()
     )]
     LogMissing {
@@ -131,13 +132,26 @@ pub enum Error {
     /// Your state machine has returned an error.
     #[error("the state machine has failed: {0}")]
     StateMachine(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A snapshot's file could not be written or read.
+    /// A snapshot's file could not be written or read, or its directory is in use.
     #[error("cannot write or read a snapshot in {}: {source}", dir.display())]
     Snapshot {
         /// The directory of the snapshots.
         dir: PathBuf,
         /// What went wrong there.
         source: std::io::Error,
+    },
+    /// The directory of the snapshots belongs to another log. Nothing in it was changed.
+    #[error(
+        "the snapshots in {} belong to another log, which was last opened as {owner}: correct the paths, so that \
+         each log has a directory of its own. Only if this log replaces that one, for the same member of the same \
+         group, delete the file .owner there",
+        dir.display()
+    )]
+    SnapshotsOfOtherLog {
+        /// The directory of the snapshots.
+        dir: PathBuf,
+        /// The path at which their log was last opened.
+        owner: String,
     },
 }
 

@@ -8,6 +8,8 @@ use oarlock_wal::{Batch, SnapshotMark};
 
 use crate::codec::{IMPORTING, Metadata, Types};
 use crate::log::{Log, TERM, position};
+use crate::owner::discover;
+use crate::snapshots::Files;
 use crate::{Encoding, Error, Options};
 
 /// The bytes that one read of the source aims at.
@@ -43,16 +45,18 @@ fn next_index<T: Types>(id: Option<&T::LogId>) -> u64 {
 
 /// Imports `source` for a state machine that has the entries up to `applied`, and a snapshot of those up to `covered`.
 ///
-/// Awaiting `covered` makes `DiskSnapshots` save its snapshot, which a refused import should not leave behind. So that
-/// comes last, unless the log can only continue from the snapshot.
+/// Awaiting `covered` makes `DiskSnapshots` save its state in `snapshots`, which a refused import should not leave
+/// behind. So that comes last. Only another state machine can have a snapshot beyond `applied`.
 pub(crate) async fn import<T: Types, E: Encoding>(
     options: &Options<E>,
     dir: PathBuf,
     mut source: impl Source<T>,
     applied: Option<T::LogId>,
+    snapshots: Option<Arc<Files>>,
     covered: impl Future<Output = Result<Option<T::LogId>, Error>>,
 ) -> Result<(), Error> {
-    let outline = source.outline().await?;
+    let (outline, found) = discover(source.outline()).await;
+    let outline = outline?;
     let mut first = next_index::<T>(outline.purged.as_ref());
     let end = next_index::<T>(outline.last.as_ref());
     if outline.vote.is_none() && first.max(end) > 1 {
@@ -65,7 +69,7 @@ pub(crate) async fn import<T: Types, E: Encoding>(
     check_reaches(&mut source, &outline, applied.as_ref()).await?;
     check_reaches(&mut source, &outline, outline.committed.as_ref()).await?;
     let postponed = if next_index::<T>(applied.as_ref()) < first.max(1) {
-        let covered = covered.await?;
+        let covered = if snapshots.is_some() { None } else { covered.await? };
         if next_index::<T>(covered.as_ref()) < first {
             return Err(Error::Compacted { first });
         }
@@ -89,6 +93,11 @@ pub(crate) async fn import<T: Types, E: Encoding>(
     copy_entries(&mut source, &log, first..end).await?;
     if source.outline().await? != outline {
         return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
+    }
+    if let Some(files) = snapshots {
+        files.require(next_index::<T>(applied.as_ref()));
+        let is_new = true;
+        log.run(move |log| log.owner.claim(&files, is_new, found.log.as_deref())).await?;
     }
     if let Some(covered) = postponed {
         let covered = covered.await?;
@@ -194,8 +203,13 @@ fn write<T: Types>(
         if T::index(&T::log_id(&entry)) != index {
             break;
         }
-        records.push(log.record(&entry).map_err(|error| {
-            Error::Source(format!("purge its entry {index}, or choose another encoding: {error}"))
+        let record = log.record(&entry).and_then(|(record, unchanged)| unchanged.map(|()| record));
+        records.push(record.map_err(|error| {
+            let remedy =
+                if matches!(error, Error::Wal(_)) { "larger segments" } else { "another encoding" };
+            Error::Source(format!(
+                "purge its entry {index}, or choose {remedy} in the options: {error}"
+            ))
         })?);
     }
     if records.is_empty() {

@@ -25,6 +25,8 @@ mod log;
 mod open;
 pub use open::Options;
 
+mod owner;
+
 mod snapshots;
 pub use snapshots::SnapshotBytes;
 
@@ -35,6 +37,6 @@ pub mod v0_10;
 pub mod v0_9;
 
 /// The README's example, compiled and run.
-#[cfg(all(doctest, feature = "v0_10"))]
+#[cfg(all(doctest, feature = "v0_10", feature = "v0_9"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

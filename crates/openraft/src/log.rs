@@ -5,8 +5,9 @@
 
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::Arc;
+use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Once};
 
 use oarlock_wal::{Batch, Entry, Maintainer, SnapshotMark, Ticket, Wal};
 use parking_lot::RwLock;
@@ -14,6 +15,8 @@ use tokio::task::spawn_blocking;
 
 use crate::Error;
 use crate::codec::{Codec, HasCodec, Metadata, Types};
+use crate::owner::Owner;
+use crate::snapshots::Claim;
 
 /// The kind of a WAL entry whose payload is an entry of openraft.
 const KIND_ENTRY: u8 = 0;
@@ -55,6 +58,8 @@ pub(crate) struct Log<T> {
     /// Keeps the ends of the log from moving between two calls of the WAL. Not held while waiting for a ticket.
     ends: RwLock<()>,
     codec: Box<dyn HasCodec<T>>,
+    pub(crate) owner: Arc<Owner>,
+    warned_of_change: Once,
 }
 
 impl<T: Types> Log<T> {
@@ -68,7 +73,7 @@ impl<T: Types> Log<T> {
     }
 
     /// Takes over a WAL that this crate has written.
-    pub(crate) fn new(wal: Wal, codec: Codec<T>) -> Result<Self, Error> {
+    pub(crate) fn new(wal: Wal, dir: &Path, codec: Codec<T>) -> Result<Self, Error> {
         let (flushes, waiting) = sync_channel(MAX_UNFLUSHED);
         let synced = wal.clone();
         let flush = move |(ticket, done): (Ticket, Flushed)| {
@@ -77,7 +82,9 @@ impl<T: Types> Log<T> {
         let thread = std::thread::Builder::new().name("oarlock-flush".into());
         thread.spawn(move || waiting.iter().for_each(flush))?;
         let (_maintainer, ends) = (Maintainer::spawn(&wal)?, RwLock::new(()));
-        let log = Self { wal, _maintainer, flushes, ends, codec: Box::new(codec) };
+        let (codec, owner, warned_of_change) =
+            (Box::new(codec), Owner::new(&wal, dir), Once::new());
+        let log = Self { wal, _maintainer, flushes, ends, codec, owner, warned_of_change };
         if let Some(last) = log.positions().next_back()
             && log.wal.entry(last)?.kind == KIND_END_MARKER
         {
@@ -102,14 +109,11 @@ impl<T: Types> Log<T> {
 
     /// Fails unless an entry with `request` can be stored, and comes back unchanged.
     pub(crate) fn check_request(&self, request: &T::Request) -> Result<(), Error> {
-        let (mut encoded, copy) = (self.codec().copy_request)(request)?;
-        if let Some(entry) = T::entry(copy, self.metadata()?.vote) {
-            encoded = (self.codec().encode_entry)(&entry)?;
-        }
-        let (bytes, limit) =
-            (encoded.len() as u64, self.wal.batch_limit().saturating_sub(REQUEST_MARGIN));
-        if bytes > limit {
-            return Err(oarlock_wal::Error::TooLarge { bytes, limit }.into());
+        let limit = self.wal.batch_limit().saturating_sub(REQUEST_MARGIN);
+        let encoded = (self.codec().copy_request)(request, limit)?;
+        encoded.unchanged?;
+        if let Some(entry) = T::entry(encoded.copy, self.metadata()?.vote) {
+            (self.codec().encode_entry)(&entry, limit)?.unchanged?;
         }
         Ok(())
     }
@@ -150,14 +154,30 @@ impl<T: Types> Log<T> {
 
     /// Writes the entries, and has `done` called when they are durable. Entries that are purged already are skipped.
     pub(crate) fn append(&self, entries: &[T::Entry], done: Flushed) -> Result<(), Error> {
-        let records = entries.iter().map(|entry| self.record(entry)).collect::<Result<_, _>>()?;
+        let mut records = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let (record, unchanged) = self.record(entry)?;
+            if unchanged.is_err() {
+                self.warned_of_change.call_once(|| {
+                    log::warn!(
+                        "entry {} is stored, but its decoded copy differs. That is harmless if its serialization is \
+                         not deterministic. Otherwise a restart changes it: call check_request before client_write",
+                        record.index - 1
+                    );
+                });
+            }
+            records.push(record);
+        }
         let sent = self.flushes.send((self.write(records)?, done));
         sent.map_err(|_| io::Error::other("a callback of openraft has panicked").into())
     }
 
-    pub(crate) fn record(&self, entry: &T::Entry) -> Result<Entry, Error> {
-        let payload = (self.codec().encode_entry)(entry)?;
-        Ok(Entry::new(position(T::index(&T::log_id(entry))), TERM, KIND_ENTRY, payload))
+    /// The record of `entry`, and whether that comes back unchanged.
+    pub(crate) fn record(&self, entry: &T::Entry) -> Result<(Entry, Result<(), Error>), Error> {
+        let limit = self.wal.batch_limit().saturating_sub(ENTRY_OVERHEAD);
+        let encoded = (self.codec().encode_entry)(entry, limit)?;
+        let position = position(T::index(&T::log_id(entry)));
+        Ok((Entry::new(position, TERM, KIND_ENTRY, encoded.bytes), encoded.unchanged))
     }
 
     /// Writes the records, without a sync.
@@ -276,6 +296,7 @@ impl<T: Types> Log<T> {
 /// The flushing thread has a handle of the WAL, which would keep the directory locked for a moment longer.
 impl<T> Drop for Log<T> {
     fn drop(&mut self) {
+        self.owner.release(Claim::None);
         let _ = self.wal.clone().close(); // the WAL has logged a failure, and recovers at the next start
     }
 }

@@ -8,7 +8,8 @@ use oarlock_wal::{self as wal, RealVfs, Vfs};
 
 use crate::codec::{Codec, IMPORTING, Metadata, Types};
 use crate::log::{Log, blocking};
-use crate::{Encoding, Error, MessagePack};
+use crate::snapshots::Files;
+use crate::{Encoding, Error, Json, MessagePack};
 
 /// How to create, open or import a log.
 ///
@@ -63,12 +64,17 @@ impl<E: Encoding> Options<E> {
         dir: PathBuf,
         start: Start,
         reached: Option<T::LogId>,
+        snapshots: Option<Arc<Files>>,
     ) -> Result<Arc<Log<T>>, Error> {
         let options = self.log.clone();
         blocking(move || {
             let has_state = reached.is_some();
             let must_exist = start == Start::Later || has_state;
             let log = open(&options, &dir, Codec::new::<E>(), must_exist)?;
+            // This comes first, because the later refusals would blame the log for another one's snapshot.
+            if let Some(files) = snapshots {
+                log.owner.check(&files, log.is_unused()?, None)?;
+            }
             match log.is_unused()? {
                 true if has_state => Err(Error::LogMissing { dir }),
                 false if start == Start::First => Err(Error::LogExists { dir }),
@@ -92,7 +98,7 @@ impl<E: Encoding> Options<E> {
             // `LogStore::open` may have created the empty log, with another encoding.
             let is_blank = stored == BLANK_JSON || stored == blank_metadata(&codec)?;
             if stored == IMPORTING || is_blank && wal.last_index() == 0 {
-                Log::new(wal, codec).map(Arc::new)
+                Log::new(wal, &dir, codec).map(Arc::new)
             } else {
                 Err(Error::LogExists { dir })
             }
@@ -120,7 +126,7 @@ pub(crate) async fn open_or_create<T: Types>(
     dir: PathBuf,
 ) -> Result<Arc<Log<T>>, Error> {
     let must_exist = false;
-    blocking(move || open(&options, &dir, Codec::lenient_json(), must_exist)).await
+    blocking(move || open(&options, &dir, Codec::new::<Json>(), must_exist)).await
 }
 
 fn open<T: Types>(
@@ -140,5 +146,5 @@ fn open<T: Types>(
         return Err(Error::ImportUnfinished { dir: dir.into() });
     }
     (codec.decode_metadata)(&wal.metadata())?; // the log of another program stays as it is
-    Log::new(wal, codec).map(Arc::new)
+    Log::new(wal, dir, codec).map(Arc::new)
 }

@@ -3,13 +3,15 @@
 use std::io::{self, Cursor, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use oarlock_wal::vfs::Lock;
 use oarlock_wal::{Vfs, snapshot};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{decode, encode};
+use crate::codec::{decode, round_trip};
 use crate::log::blocking;
 use crate::{Error, MessagePack};
 
@@ -51,19 +53,49 @@ impl SnapshotBytes for Cursor<Vec<u8>> {
     }
 }
 
-/// The directory of the snapshots. Only saving changes it, so it can be read before the log has locked others out.
+/// How the log of a member holds the directory of its snapshots.
+#[derive(Debug)]
+pub(crate) enum Claim {
+    /// No log is open, so each save takes the lock.
+    None,
+    Held {
+        _lock: Box<dyn Lock>,
+    },
+    /// A build that outlasts `Raft::shutdown` must not take the lock from the next start.
+    Closed,
+}
+
+/// The directory of the snapshots. Reading changes nothing, so it needs no lock.
 #[derive(Debug)]
 pub(crate) struct Files {
-    disk: Arc<dyn Vfs>,
-    dir: PathBuf,
-    /// Orders a build against an installation, and keeps both from removing the file that is being read.
-    in_use: Mutex<()>,
+    pub(crate) disk: Arc<dyn Vfs>,
+    pub(crate) dir: PathBuf,
+    /// Also orders a build against an installation, and keeps both from removing the file that is being read.
+    pub(crate) claim: Mutex<Claim>,
+    /// The number of entries that a snapshot must cover. The state machine has them, so it can build one.
+    required: AtomicU64,
 }
 
 impl Files {
     pub(crate) fn new(disk: Arc<dyn Vfs>, dir: PathBuf) -> Result<Arc<Self>, Error> {
         let dir = disk.absolute(&dir).map_err(|source| Error::Snapshot { dir, source })?;
-        Ok(Arc::new(Self { disk, dir, in_use: Mutex::new(()) }))
+        Ok(Arc::new(Self { disk, dir, claim: Mutex::new(Claim::None), required: 0.into() }))
+    }
+
+    pub(crate) fn require(&self, next_index: u64) {
+        self.required.fetch_max(next_index, SeqCst);
+    }
+
+    pub(crate) fn required(&self) -> u64 {
+        self.required.load(SeqCst)
+    }
+
+    pub(crate) fn lock(&self) -> io::Result<Box<dyn Lock>> {
+        self.disk.create_dir_all(&self.dir)?;
+        match self.disk.lock(&self.dir.join(".lock")) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
+            locked => locked,
+        }
     }
 
     /// Makes the snapshot of the entries before `next_index` durable, unless a newer one is. Gives `data` back.
@@ -77,7 +109,7 @@ impl Files {
         Meta: Serialize + DeserializeOwned,
         Data: SnapshotBytes,
     {
-        let (files, meta) = (self.clone(), encode::<MessagePack, _>(meta)?);
+        let (files, meta) = (self.clone(), round_trip::<MessagePack, Meta>(meta, u64::MAX)?.bytes);
         blocking(move || {
             let data = data.into_bytes().map_err(Error::of_machine)?;
             files.write(next_index, &meta, &data).map_err(|error| files.failed(error))?;
@@ -86,7 +118,7 @@ impl Files {
         .await
     }
 
-    /// The newest snapshot. Damage is an error, because the log may not continue an older one.
+    /// The newest snapshot, if it covers the required entries. Damage is an error only if it covers more.
     pub(crate) async fn load<Meta, Data>(self: &Arc<Self>) -> Result<Option<(Meta, Data)>, Error>
     where
         Meta: DeserializeOwned + Send + 'static,
@@ -106,10 +138,15 @@ impl Files {
     }
 
     fn write(&self, next_index: u64, meta: &[u8], data: &[u8]) -> io::Result<()> {
-        let _in_use = self.in_use.lock();
+        let claim = self.claim.lock();
+        let _lock = match *claim {
+            Claim::None => Some(self.lock()?),
+            Claim::Held { .. } => None,
+            Claim::Closed => return Err(io::Error::other("its log is closed; open that again")),
+        };
         let store = snapshot::Options::new().vfs(self.disk.clone()).open(&self.dir)?;
-        if store.list().first().is_some_and(|newest| newest.index > next_index) {
-            return Ok(());
+        if let Some(newer) = store.list().first().filter(|newest| newest.index > next_index) {
+            return if newer.index <= self.required() { Ok(()) } else { Err(in_use()) };
         }
         let mut file = store.create(next_index, 0)?;
         file.hurry(); // an installation, or a follower that needs the snapshot, may wait for the lock
@@ -117,31 +154,59 @@ impl Files {
             file.write_all(part)?;
         }
         file.commit()?;
+        self.require(next_index);
         store.purge(next_index)?;
         Ok(())
     }
 
     fn read(&self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        let _in_use = self.in_use.lock();
+        let _in_use = self.claim.lock();
         let store =
             snapshot::Options::new().vfs(self.disk.clone()).read_only(true).open(&self.dir)?;
         let Some(&newest) = store.list().first() else { return Ok(None) };
         // A killed process may have left the file's name unsynced, and openraft will purge the entries that it covers.
         self.disk.sync_dir(&self.dir)?;
-        let mut file = store.open_file(newest.index, newest.term)?;
-        let (mut magic, mut len, mut meta, mut data) = (Vec::new(), [0; 8], Vec::new(), Vec::new());
-        file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
-        if magic != MAGIC {
-            let reason = "another program, or a later version, wrote it; use another directory";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        let mut content = Vec::new();
+        let read = match store.open_file(newest.index, newest.term) {
+            Err(error @ snapshot::Error::UnknownVersion { .. }) => return Err(error.into()),
+            Err(error) => Err(error.into()),
+            Ok(mut file) => file.read_to_end(&mut content),
+        };
+        if let Err(error) = read {
+            if newest.index <= self.required() {
+                log::error!(
+                    "a new snapshot will replace one that cannot be read: {error}; check the disk"
+                );
+                return Ok(None);
+            }
+            let reason = format!(
+                "{error} ({}). If the file is damaged, move it aside and start again: the member then replays its \
+                 log, or is refused if that lacks entries",
+                error.kind()
+            );
+            return Err(io::Error::new(error.kind(), reason));
         }
-        file.read_exact(&mut len)?;
-        file.by_ref().take(u64::from_le_bytes(len)).read_to_end(&mut meta)?;
-        file.read_to_end(&mut data)?;
-        Ok(Some((meta, data)))
+        let foreign = "another program, or a later version, wrote it; use another directory";
+        let parts =
+            split(content).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, foreign))?;
+        Ok((newest.index >= self.required()).then_some(parts))
     }
 
-    fn failed(&self, source: io::Error) -> Error {
+    pub(crate) fn failed(&self, source: io::Error) -> Error {
         Error::Snapshot { dir: self.dir.clone(), source }
     }
+}
+
+fn in_use() -> io::Error {
+    let reason = "another log or process uses it; give each log a directory of its own";
+    io::Error::new(io::ErrorKind::ResourceBusy, reason)
+}
+
+/// The metadata and the data in the content of a file.
+fn split(mut content: Vec<u8>) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (len, rest) = content.strip_prefix(&MAGIC)?.split_first_chunk()?;
+    let (meta, data) = rest.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
+    let (meta, start) = (meta.to_vec(), content.len() - data.len());
+    content.drain(..start);
+    Some((meta, content))
 }

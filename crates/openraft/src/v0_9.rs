@@ -2,11 +2,12 @@
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
-use std::ops::{Range, RangeBounds};
+use std::ops::RangeBounds;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use oarlock_wal::{self as wal, Stats};
+use oarlock_wal as wal;
+use openraft_0_9 as raft;
 use openraft_0_9::entry::FromAppData;
 use openraft_0_9::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft_0_9::{
@@ -15,14 +16,17 @@ use openraft_0_9::{
 use openraft_0_9::{Snapshot, SnapshotMeta, StorageError, StorageIOError, StoredMembership, Vote};
 use tokio::sync::watch;
 
+use crate::Error;
 use crate::codec::Types;
-use crate::import::{Outline, OutlineOf, Source, import};
 use crate::log::{Log, MAX_REPLICATION_BYTES, indexes};
-use crate::open::{Start, open_or_create};
-use crate::{Encoding, Error, Options};
+use crate::open::open_or_create;
+use crate::owner::announce;
+
+#[path = "each_version.rs"]
+mod each_version;
+pub use each_version::{DiskSnapshotBuilder, DiskSnapshots};
 
 mod snapshots;
-pub use snapshots::{DiskSnapshotBuilder, DiskSnapshots};
 
 type StorageResult<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
@@ -52,33 +56,16 @@ impl<C: RaftTypeConfig> Types for Of<C> {
     }
 }
 
-/// The store that is imported, and its reader.
-struct OldStore<'a, S, R> {
-    store: &'a mut S,
-    reader: R,
-}
+/// Whether openraft restores a state machine from its snapshot at a start.
+const RESTORES_SNAPSHOT: bool = false;
 
-impl<C: RaftTypeConfig, S: RaftLogStorage<C>, R: RaftLogReader<C>> Source<Of<C>>
-    for OldStore<'_, S, R>
-{
-    async fn outline(&mut self) -> Result<OutlineOf<Of<C>>, Error> {
-        let state = self.store.get_log_state().await.map_err(Error::of_source)?;
-        let vote = self.store.read_vote().await.map_err(Error::of_source)?;
-        let committed = self.store.read_committed().await.map_err(Error::of_source)?;
-        Ok(Outline { vote, committed, purged: state.last_purged_log_id, last: state.last_log_id })
-    }
+/// The state machine that the opening calls return.
+type Started<M> = Watched<M>;
 
-    async fn read(&mut self, indexes: Range<u64>) -> Result<Vec<C::Entry>, Error> {
-        self.reader.try_get_log_entries(indexes).await.map_err(Error::of_source)
-    }
-}
-
-/// The last entry in the current snapshot of `machine`.
-async fn covered<C: RaftTypeConfig>(
-    machine: &mut impl RaftStateMachine<C>,
-) -> Result<Option<LogId<C::NodeId>>, Error> {
-    let snapshot = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
-    Ok(snapshot.and_then(|snapshot| snapshot.meta.last_log_id))
+async fn read_vote<C: RaftTypeConfig>(
+    store: &mut impl RaftLogStorage<C>,
+) -> StorageResult<C, Option<Vote<C::NodeId>>> {
+    store.read_vote().await
 }
 
 /// A durable log for openraft. A clone is a handle to the same log.
@@ -104,107 +91,23 @@ pub struct Watched<M> {
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
-    /// Creates the log of a new member in `dir`, at its first start. While the log is empty, the call can be repeated.
-    ///
-    /// # Errors
-    /// [`Error::LogExists`] if the log is not empty. [`Error::LogMissing`], before anything is created, if `machine`
-    /// has applied entries or has a snapshot. Otherwise as [`open_existing`](Self::open_existing).
-    pub async fn create<E: Encoding, M: RaftStateMachine<C>>(
-        options: &Options<E>,
-        dir: impl Into<PathBuf>,
-        machine: M,
-    ) -> Result<(Self, Watched<M>), Error> {
-        Self::start(options, dir.into(), machine, Start::First).await
-    }
-
-    /// Opens the log in `dir` for the state machine `machine`, and never creates one.
-    ///
-    /// # Errors
-    /// [`Error::LogMissing`] and [`Error::ImportUnfinished`] if there is no whole log. [`Error::Compacted`] if
-    /// `machine` lacks purged entries, and [`Error::StateMachine`] if it fails. [`Error::WrongEncoding`].
-    /// [`Error::LogStale`] if the vote is older than the last entry of `machine`.
-    /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
-    pub async fn open_existing<E: Encoding, M: RaftStateMachine<C>>(
-        options: &Options<E>,
-        dir: impl Into<PathBuf>,
-        machine: M,
-    ) -> Result<(Self, Watched<M>), Error> {
-        Self::start(options, dir.into(), machine, Start::Later).await
-    }
-
-    async fn start<E: Encoding, M: RaftStateMachine<C>>(
-        options: &Options<E>,
-        dir: PathBuf,
-        mut machine: M,
-        start: Start,
-    ) -> Result<(Self, Watched<M>), Error> {
-        let (applied, _) = machine.applied_state().await.map_err(Error::of_machine)?;
-        let reached =
-            if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
-        let log = options.start::<Of<C>>(dir, start, reached).await?;
-        let first = log.last_purged()?.next_index();
-        // openraft 0.9 does not restore the state machine from its snapshot.
-        if applied.next_index() < first {
-            return Err(Error::Compacted { first });
-        }
-        Ok(Self::watching(log, machine))
-    }
-
-    fn watching<M>(log: Arc<Log<Of<C>>>, machine: M) -> (Self, Watched<M>) {
+    fn started<M>(log: Arc<Log<Of<C>>>, machine: M) -> (Self, Watched<M>) {
         let (applied, receiver) = watch::channel(None);
         (Self { log, applied: Some(receiver) }, Watched { machine, applied })
     }
 
-    /// Copies `source`, the log of a stopped member, into `dir`: its vote, its committed and purged log ids, and its
-    /// entries, a few at a time. Then start with [`open_existing`](Self::open_existing). The source is only read. An
-    /// interrupted import never opens as a log, and can be repeated.
-    ///
-    /// `machine` is the member's state machine, which keeps the members and the snapshot. If it is wrapped in
-    /// [`DiskSnapshots`], its current snapshot is on disk afterwards.
-    ///
-    /// **Never import as part of an ordinary start.** The source is stale once the member has run on this log. If the
-    /// log is lost after that, the member needs a new id.
-    ///
-    /// # Errors
-    /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import.
-    /// [`Error::SourceBehind`] and [`Error::Compacted`] if the source does not fit `machine`. [`Error::Source`] if it
-    /// fails, is empty, has too old a vote, still changes, or has an entry that the encoding cannot hold.
-    /// [`Error::StateMachine`], [`Error::Wal`].
-    pub async fn import<E: Encoding>(
-        options: &Options<E>,
-        dir: impl Into<PathBuf>,
-        source: &mut impl RaftLogStorage<C>,
-        machine: &mut impl RaftStateMachine<C>,
-    ) -> Result<(), Error> {
-        let (applied, _) = machine.applied_state().await.map_err(Error::of_machine)?;
-        let reader = source.get_log_reader().await;
-        let source = OldStore { store: source, reader };
-        import::<Of<C>, E>(options, dir.into(), source, applied, covered(machine)).await
-    }
-
-    /// Tells whether `request` can be stored. Call it before `Raft::client_write`, because openraft stops a leader
-    /// whose log refuses an entry. It encodes and decodes on the calling thread, and does not touch the disk. The
-    /// answer holds for every member with the same encoding and segment size.
-    ///
-    /// # Errors
-    /// [`Error::Encoding`], or with JSON also [`Error::Codec`], if the request is too deep or does not come back
-    /// unchanged. [`Error::Wal`] if it is too large. Refuse that request; the log is unharmed.
-    pub fn check_request(&self, request: &C::D) -> Result<(), Error> {
-        self.log.check_request(request)
-    }
-
-    /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one. It takes a lost log for that of a new
-    /// member, so prefer [`create`](Self::create) and [`open_existing`](Self::open_existing).
+    /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one.
     ///
     /// # Errors
     /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
     /// [`Error::WrongEncoding`], [`Error::ImportUnfinished`].
+    #[deprecated(note = "takes a lost log for a new one: use `create` and `open_existing`")]
     pub async fn open<M>(
         options: wal::Options,
         dir: impl Into<PathBuf>,
         machine: M,
     ) -> Result<(Self, Watched<M>), Error> {
-        Ok(Self::watching(open_or_create(options, dir.into()).await?, machine))
+        Ok(Self::started(open_or_create(options, dir.into()).await?, machine))
     }
 
     /// Lets purges go ahead of the state machine, so that a crash can lose entries. Only for tests such as openraft's
@@ -212,20 +115,6 @@ impl<C: RaftTypeConfig> LogStore<C> {
     #[must_use]
     pub fn unsafe_purge_without_waiting(self) -> Self {
         Self { applied: None, ..self }
-    }
-
-    /// What the log has done since it was opened.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        self.log.wal.stats()
-    }
-
-    /// Syncs the log and unlocks its directory. Dropping the last handle does so too, but blocks the thread.
-    ///
-    /// # Errors
-    /// [`Error::Wal`]. The directory is unlocked all the same.
-    pub async fn close(self) -> Result<(), Error> {
-        self.log.run(|log| Ok(log.wal.clone().close()?)).await
     }
 }
 
@@ -261,6 +150,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> StorageResult<C, LogState<C>> {
+        announce(|found| found.log = Some(self.log.owner.clone()));
         let ends = self.log.run(Log::ends).await;
         let (last_purged_log_id, last_log_id) = ends.map_err(StorageIOError::read_logs)?;
         Ok(LogState { last_purged_log_id, last_log_id })

@@ -18,7 +18,7 @@ pub(crate) type Snapshot = SnapshotOf<Types, Vec<u8>>;
 #[derive(Clone, Default)]
 pub(crate) struct Words {
     meta: SnapshotMetaOf<Types>,
-    words: BTreeSet<String>,
+    pub(crate) words: BTreeSet<String>,
 }
 
 impl RaftSnapshotBuilder<Types> for Words {

@@ -17,7 +17,7 @@ use std::{env, fs, thread};
 use oarlock_openraft::Options;
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use openraft::storage::RaftLogStorage;
-use openraft::{Config, LogIdOptionExt, Raft, SnapshotPolicy};
+use openraft::{Config, LogIdOptionExt, Raft, ReadPolicy, SnapshotPolicy};
 use serde_json::{Value, to_value};
 use tokio::runtime::{Handle, Runtime};
 
@@ -69,6 +69,13 @@ impl Member {
             Call::Add(word) => {
                 self.log.check_request(&word)?;
                 self.raft.client_write(word).await?.data.into()
+            }
+            Call::Read => {
+                self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?;
+                let words = self
+                    .raft
+                    .with_state_machine(|machine| Box::pin(async { machine.words.clone() }));
+                to_value(words.await?)?
             }
             Call::Purged => self.log.get_log_state().await?.last_purged_log_id.next_index().into(),
         })
@@ -160,5 +167,8 @@ fn main() -> Result {
     drop(three);
     let _one = start("restart", 1)?;
     add(28)?;
+    let words: BTreeSet<String> =
+        wait_for("a read", || (1..=3).find_map(|id| network.peer(id).call(&Call::Read).ok()))?;
+    assert_eq!(words, (1..=28).map(|number| format!("word {number}")).collect());
     Ok(writeln!(io::stdout(), "all 28 words have survived")?)
 }

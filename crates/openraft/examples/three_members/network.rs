@@ -24,6 +24,8 @@ pub(crate) enum Call {
     Vote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, SnapshotMetaOf<Types>, Vec<u8>),
     Add(String),
+    /// Asks the leader for all words.
+    Read,
     /// Asks for the number of purged entries.
     Purged,
 }

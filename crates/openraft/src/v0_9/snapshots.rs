@@ -8,39 +8,21 @@ use openraft_0_9::{
     LogIdOptionExt, RaftSnapshotBuilder, RaftTypeConfig, Snapshot, SnapshotMeta, StorageIOError,
 };
 
-use super::{Applied, StorageResult};
+use super::each_version::applied;
+use super::{Applied, DiskSnapshotBuilder, DiskSnapshots, StorageResult};
+use crate::owner::announce;
 use crate::snapshots::Files;
 use crate::{Error, Options, SnapshotBytes};
 
-/// Your state machine, whose state is in memory, with its newest snapshot on disk.
-///
-/// A snapshot that it builds or installs is durable before openraft learns of it, and so before the log is purged.
-/// Followers get the one on disk, so your own `get_current_snapshot` may return `None`.
-#[derive(Debug)]
-pub struct DiskSnapshots<M> {
-    machine: M,
-    files: Arc<Files>,
-    /// Whether the state machine came with a snapshot that is newer than the one on disk.
-    has_unsaved: bool,
-}
-
-/// The snapshot builder of [`DiskSnapshots`].
-#[derive(Debug)]
-pub struct DiskSnapshotBuilder<B> {
-    builder: B,
-    files: Arc<Files>,
-}
-
 impl<M> DiskSnapshots<M> {
-    /// Restores `machine` from the newest snapshot in `dir`, unless it has applied more. Use a directory beside that of
-    /// the log, and open the log with the result. This call creates nothing.
+    /// Restores `machine` from the newest snapshot in `dir`, unless it has applied more. This call creates nothing.
+    /// Open the log with the result: the directory then belongs to that log, and is locked until the log is closed.
     ///
-    /// If `machine` brings a newer snapshot from another store, that one is used, and the import or `Raft::new` saves
-    /// it.
+    /// If `machine` brings a newer state or snapshot from another store, the import or `Raft::new` saves that.
     ///
     /// # Errors
-    /// [`Error::Snapshot`] if the file is damaged or of another program, [`Error::Encoding`] if it was written with
-    /// other types, [`Error::StateMachine`].
+    /// [`Error::Snapshot`] if the file is of another program, or is damaged and newer than `machine`.
+    /// [`Error::Encoding`] if it was written with other types, [`Error::StateMachine`].
     pub async fn open<C, E>(
         options: &Options<E>,
         dir: impl Into<PathBuf>,
@@ -52,18 +34,16 @@ impl<M> DiskSnapshots<M> {
         C::SnapshotData: SnapshotBytes,
     {
         let files = Files::new(options.snapshot_disk.clone(), dir.into())?;
-        let stored = load::<C>(&files).await?;
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
-        let has_unsaved = own.as_ref().map(|own| &own.meta.last_log_id)
-            > stored.as_ref().map(|stored| &stored.meta.last_log_id);
-        let newest = if has_unsaved { own } else { stored };
-        let (applied, _) = machine.applied_state().await.map_err(Error::of_machine)?;
-        if let Some(Snapshot { meta, snapshot }) = newest
-            && meta.last_log_id > applied
+        let applied = applied(&mut machine).await?.next_index();
+        files.require(own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index()).max(applied));
+        if let Some(Snapshot { meta, snapshot }) = load::<C>(&files).await?.or(own)
+            && meta.last_log_id.next_index() > applied
         {
             machine.install_snapshot(&meta, snapshot).await.map_err(Error::of_machine)?;
+            files.require(meta.last_log_id.next_index());
         }
-        Ok(Self { machine, files, has_unsaved })
+        Ok(Self { machine, files })
     }
 }
 
@@ -105,6 +85,7 @@ where
     type SnapshotBuilder = DiskSnapshotBuilder<M::SnapshotBuilder>;
 
     async fn applied_state(&mut self) -> StorageResult<C, Applied<C>> {
+        announce(|found| found.snapshots = Some(self.files.clone()));
         self.machine.applied_state().await
     }
 
@@ -144,16 +125,13 @@ where
         Ok(())
     }
 
+    /// Builds a snapshot if the file is damaged, missing, or older than the state that was wrapped.
     async fn get_current_snapshot(&mut self) -> StorageResult<C, Option<Snapshot<C>>> {
-        if self.has_unsaved {
-            let own = self.machine.get_current_snapshot().await?;
-            if let Some(own) = own {
-                save::<C>(&self.files, own).await?;
-            }
-            self.has_unsaved = false;
+        let stored = load::<C>(&self.files).await;
+        let stored = stored.map_err(|error| StorageIOError::read_snapshot(None, error))?;
+        if stored.is_some() || self.files.required() == 0 {
+            return Ok(stored);
         }
-        Ok(load::<C>(&self.files)
-            .await
-            .map_err(|error| StorageIOError::read_snapshot(None, error))?)
+        self.get_snapshot_builder().await.build_snapshot().await.map(Some)
     }
 }

@@ -13,7 +13,8 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
-use serde::{Deserialize, Serialize};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::{DIR, TestResult, simulated};
@@ -26,6 +27,26 @@ enum Request {
     Float(f64),
     Untagged(Untagged),
     Chain(Option<Box<Self>>),
+    Labelled(Labels, Box<Self>),
+}
+
+/// Two labels as one text, in an order that varies from call to call, as in the bytes of a protobuf map.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "String")]
+struct Labels;
+
+static ORDER: Mutex<fastrand::Rng> = Mutex::new(fastrand::Rng::with_seed(0));
+
+impl From<String> for Labels {
+    fn from(_: String) -> Self {
+        Self
+    }
+}
+
+impl Serialize for Labels {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(if ORDER.lock().bool() { "zone owner" } else { "owner zone" })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -106,8 +127,9 @@ async fn store(
     assert_eq!(log.check_request(request).is_ok(), is_accepted);
     let log_id = openraft::testing::log_id::<Types>(1, 2, 0);
     let entry = EntryOf::<Types> { log_id, payload: EntryPayload::Normal(request.clone()) };
-    assert_eq!(log.blocking_append([entry.clone()]).await.is_ok(), is_accepted, "R8");
-    assert_eq!(log.try_get_log_entries(..).await?.pop(), is_accepted.then_some(entry), "R8");
+    let is_stored = log.blocking_append([entry.clone()]).await.is_ok();
+    let read = log.try_get_log_entries(..).await?.pop();
+    assert_eq!((read.is_some(), read == Some(entry)), (is_stored, is_accepted), "R8");
     Ok(is_accepted.then(|| log.stats().bytes))
 }
 
@@ -140,5 +162,44 @@ async fn a_request_comes_back_unchanged_or_its_check_fails() -> TestResult {
 async fn a_vector_of_bytes_takes_little_more_than_its_length() -> TestResult {
     let stored = store(simulated(&SimDisk::new()), &Request::Bytes(vec![0xff; 16_000])).await?;
     assert!(stored.is_some_and(|bytes| bytes < 16_500), "{stored:?}");
+    Ok(())
+}
+
+/// Appends requests whose serialization varies, if the check accepts them. Returns the sizes of those.
+async fn store_varying(
+    options: Options<impl oarlock_openraft::Encoding>,
+) -> TestResult<Vec<usize>> {
+    let (mut log, _) = LogStore::create(&options, DIR, Empty).await?;
+    log.save_vote(&Vote::new(1, 2)).await?;
+    let mut accepted = Vec::new();
+    for seed in 0..200 {
+        // The compact form would change the first, and only that form of the second fits a segment.
+        let (len, inner) = match seed % 2 {
+            0 => (4, Request::Untagged(Untagged::Bytes(b"text".into()))),
+            _ => (16_000, Request::Bytes(vec![0xff; 16_000])),
+        };
+        ORDER.lock().seed(seed);
+        let request = Request::Labelled(Labels, inner.into());
+        if let Err(error) = log.check_request(&request) {
+            assert!(len > 4 || error.to_string().contains("not deterministic"), "{error}");
+            continue;
+        }
+        let log_id = openraft::testing::log_id::<Types>(1, 2, accepted.len() as u64);
+        let entry = EntryOf::<Types> { log_id, payload: EntryPayload::Normal(request) };
+        let stored = log.blocking_append([entry.clone()]).await;
+        assert!(stored.is_ok(), "R8: seed {seed}: {stored:?}");
+        assert!(log.try_get_log_entries(log_id.index..).await? == [entry], "R8: seed {seed}");
+        accepted.push(len);
+    }
+    let imported = LogStore::import(&options, "/new", &mut log, &mut Empty).await;
+    assert!(imported.expect_err("R8").to_string().contains("not deterministic"));
+    Ok(accepted)
+}
+
+#[tokio::test]
+async fn an_accepted_request_is_stored_although_its_serialization_varies() -> TestResult {
+    let binary = store_varying(simulated(&SimDisk::new())).await?;
+    let json = store_varying(simulated(&SimDisk::new()).encoding::<Json>()).await?;
+    assert!(binary.contains(&4) && binary.contains(&16_000) && json.contains(&4));
     Ok(())
 }

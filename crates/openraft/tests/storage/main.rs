@@ -1,7 +1,9 @@
 //! The log under openraft's own suites, across restarts and power cuts, and inside a running member.
+#![expect(deprecated, reason = "`open` is released, and suits a test that restarts at any point")]
 
 mod encodings;
 mod moving;
+mod snapshots;
 mod v0_10;
 mod v0_9;
 #[path = "../../examples/three_members/machine.rs"]

@@ -14,15 +14,15 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
 use crate::words::{Types, Words};
 use crate::{DIR, TestResult, options, simulated};
 
-type Store = LogStore<Types>;
+pub(crate) type Store = LogStore<Types>;
 
-const SNAPSHOTS: &str = "/data/snap";
+pub(crate) const SNAPSHOTS: &str = "/data/snap";
 
-fn id(index: u64) -> LogIdOf<Types> {
+pub(crate) fn id(index: u64) -> LogIdOf<Types> {
     openraft::testing::log_id::<Types>(1, 2, index)
 }
 
-async fn install(
+pub(crate) async fn install(
     machine: &mut impl RaftStateMachine<Types, SnapshotData = Vec<u8>>,
     last: LogIdOf<Types>,
 ) -> TestResult {
@@ -30,14 +30,14 @@ async fn install(
     Ok(machine.install_snapshot(&meta, br#"["oar"]"#.into()).await?)
 }
 
-async fn machine_at(last: LogIdOf<Types>) -> TestResult<Words> {
+pub(crate) async fn machine_at(last: LogIdOf<Types>) -> TestResult<Words> {
     let mut machine = Words::default();
     install(&mut machine, last).await?;
     Ok(machine)
 }
 
 /// A JSON log of the entries 0 to 7, each with `len` bytes, committed up to 5.
-async fn source(len: usize, purged: Option<u64>) -> TestResult<Store> {
+pub(crate) async fn source(len: usize, purged: Option<u64>) -> TestResult<Store> {
     let mut log = Store::open(options(&SimDisk::new()), DIR).await?;
     let entry = |index| EntryOf::<Types> {
         log_id: id(index),
@@ -186,7 +186,7 @@ async fn the_newest_snapshot_survives_a_power_cut_and_a_late_build() -> TestResu
         (current.meta.last_log_id, &current.snapshot[..]),
         (Some(id(9)), &br#"["oar"]"#[..])
     );
-    assert_eq!(disk.list(SNAPSHOTS.as_ref())?.len(), 1);
+    assert_eq!(disk.list(SNAPSHOTS.as_ref())?.len(), 2, "the lock and one snapshot");
     Ok(())
 }
 

@@ -50,6 +50,13 @@ async fn imported_built_and_installed_snapshots_are_loaded_at_a_start() -> TestR
     let newer = own.build_snapshot().await?;
     machine.install_snapshot(&newer.meta, newer.snapshot).await?;
     assert_eq!(restore(&disk).await?.applied_state().await?.0, Some(log_id(1, 19)), "R9");
+
+    assert!(disk.tamper("/snap/0000000000000014-0000000000000000.snap", |bytes| bytes[99] ^= 1));
+    assert_eq!(machine.get_current_snapshot().await?.ok_or("R9")?.meta, newer.meta);
+    let other = options.log(crate::options(&disk).log_id(2));
+    LogStore::<Types>::create(&other, "/other", empty()?).await?;
+    let refused = LogStore::<Types>::open_existing(&other, "/other", restore(&disk).await?).await;
+    assert!(matches!(refused, Err(Error::SnapshotsOfOtherLog { .. })), "R10");
     Ok(())
 }
 

@@ -1,0 +1,204 @@
+//! The calls whose text is the same for both versions of openraft. Each version's module compiles this file for itself.
+#![allow(
+    clippy::duplicate_mod,
+    reason = "the versions have traits of the same names, but none in common"
+)]
+
+use std::ops::{Deref, DerefMut, Range};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use oarlock_wal::Stats;
+
+use super::raft::storage::{RaftLogStorage, RaftStateMachine};
+use super::raft::{LogIdOptionExt, RaftLogReader, RaftTypeConfig};
+use super::{LogStore, Of, RESTORES_SNAPSHOT, Started, read_vote};
+use crate::codec::Types;
+use crate::import::{Outline, OutlineOf, Source, import};
+use crate::open::Start;
+use crate::owner::discover;
+use crate::snapshots::{Claim, Files};
+use crate::{Encoding, Error, Options};
+
+type LogIdOf<C> = <Of<C> as Types>::LogId;
+
+impl<C: RaftTypeConfig> LogStore<C> {
+    /// Creates the log of a new member in `dir`, at its first start. While the log is empty, the call can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::LogExists`] if the log is not empty. [`Error::LogMissing`], before anything is created, if `machine`
+    /// has applied entries or has a snapshot. Otherwise as [`open_existing`](Self::open_existing).
+    pub async fn create<E: Encoding, M: RaftStateMachine<C>>(
+        options: &Options<E>,
+        dir: impl Into<PathBuf>,
+        machine: M,
+    ) -> Result<(Self, Started<M>), Error> {
+        Self::start(options, dir.into(), machine, Start::First).await
+    }
+
+    /// Opens the log in `dir` for the state machine `machine`, and never creates one.
+    ///
+    /// # Errors
+    /// [`Error::LogMissing`] and [`Error::ImportUnfinished`] if there is no whole log. [`Error::Compacted`] if
+    /// `machine` lacks purged entries, and [`Error::StateMachine`] if it fails. [`Error::WrongEncoding`].
+    /// [`Error::LogStale`] if the vote is older than the last entry of `machine`.
+    /// [`Error::SnapshotsOfOtherLog`], or [`Error::Snapshot`] if the directory of [`DiskSnapshots`] is in use.
+    /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
+    pub async fn open_existing<E: Encoding, M: RaftStateMachine<C>>(
+        options: &Options<E>,
+        dir: impl Into<PathBuf>,
+        machine: M,
+    ) -> Result<(Self, Started<M>), Error> {
+        Self::start(options, dir.into(), machine, Start::Later).await
+    }
+
+    async fn start<E: Encoding, M: RaftStateMachine<C>>(
+        options: &Options<E>,
+        dir: PathBuf,
+        mut machine: M,
+        start: Start,
+    ) -> Result<(Self, Started<M>), Error> {
+        let (applied, found) = discover(applied(&mut machine)).await;
+        let (applied, snapshots) = (applied?, found.snapshots);
+        let reached =
+            if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
+        let log = options.start::<Of<C>>(dir, start, reached, snapshots.clone()).await?;
+        let first = log.last_purged()?.next_index();
+        if applied.next_index() < first {
+            let will_restore = RESTORES_SNAPSHOT && snapshots.is_none(); // `DiskSnapshots` has done so
+            if !will_restore || covered(&mut machine).await?.next_index() < first {
+                return Err(Error::Compacted { first });
+            }
+        }
+        if let Some(files) = snapshots {
+            log.run(move |log| log.owner.claim(&files, log.is_unused()?, None)).await?;
+        }
+        Ok(Self::started(log, machine))
+    }
+
+    /// Copies `source`, the log of a stopped member, into `dir`: its vote, its committed and purged log ids, and its
+    /// entries, a few at a time. Then start with [`open_existing`](Self::open_existing). The source is only read. An
+    /// interrupted import never opens as a log, and can be repeated.
+    ///
+    /// `machine` is the member's state machine, which keeps the members and the snapshot. If it is wrapped in
+    /// [`DiskSnapshots`], its state is on disk afterwards, in a directory that belongs to the new log.
+    ///
+    /// **Never import as part of an ordinary start.** The source is stale once the member has run on this log. If the
+    /// log is lost after that, the member needs a new id.
+    ///
+    /// # Errors
+    /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import.
+    /// [`Error::SourceBehind`] and [`Error::Compacted`] if the source does not fit `machine`. [`Error::Source`] if it
+    /// fails, is empty, has too old a vote, still changes, or has an entry that does not fit the options.
+    /// [`Error::SnapshotsOfOtherLog`], [`Error::Snapshot`], [`Error::StateMachine`], [`Error::Wal`].
+    pub async fn import<E: Encoding>(
+        options: &Options<E>,
+        dir: impl Into<PathBuf>,
+        source: &mut impl RaftLogStorage<C>,
+        machine: &mut impl RaftStateMachine<C>,
+    ) -> Result<(), Error> {
+        let (applied, found) = discover(applied(machine)).await;
+        let reader = source.get_log_reader().await;
+        let source = OldStore { store: source, reader };
+        import::<Of<C>, E>(options, dir.into(), source, applied?, found.snapshots, covered(machine))
+            .await
+    }
+
+    /// Tells whether `request` can be stored. Call it before `Raft::client_write`, because openraft stops a leader
+    /// whose log refuses an entry. It encodes and decodes on the calling thread, and does not touch the disk. Every
+    /// member with the same encoding and segment size stores an accepted request.
+    ///
+    /// # Errors
+    /// [`Error::Encoding`], or with JSON also [`Error::Codec`], if the request is too deep or does not come back
+    /// unchanged, for which a serialization that is not deterministic can be the cause. [`Error::Wal`] if it is too
+    /// large. Refuse that request; the log is unharmed.
+    pub fn check_request(&self, request: &C::D) -> Result<(), Error> {
+        self.log.check_request(request)
+    }
+
+    /// What the log has done since it was opened.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        self.log.wal.stats()
+    }
+
+    /// Syncs the log, and unlocks it and its snapshots. Dropping the last handle does so too, but blocks the thread.
+    ///
+    /// # Errors
+    /// [`Error::Wal`]. The directory is unlocked all the same.
+    pub async fn close(self) -> Result<(), Error> {
+        let closed = self.log.run(|log| {
+            log.owner.release(Claim::Closed);
+            Ok(log.wal.clone().close()?)
+        });
+        closed.await
+    }
+}
+
+/// The store that is imported, and its reader.
+struct OldStore<'a, S, R> {
+    store: &'a mut S,
+    reader: R,
+}
+
+impl<C: RaftTypeConfig, S: RaftLogStorage<C>, R: RaftLogReader<C>> Source<Of<C>>
+    for OldStore<'_, S, R>
+{
+    async fn outline(&mut self) -> Result<OutlineOf<Of<C>>, Error> {
+        let state = self.store.get_log_state().await.map_err(Error::of_source)?;
+        let vote = read_vote(self.store).await.map_err(Error::of_source)?;
+        let committed = self.store.read_committed().await.map_err(Error::of_source)?;
+        Ok(Outline { vote, committed, purged: state.last_purged_log_id, last: state.last_log_id })
+    }
+
+    async fn read(&mut self, indexes: Range<u64>) -> Result<Vec<C::Entry>, Error> {
+        self.reader.try_get_log_entries(indexes).await.map_err(Error::of_source)
+    }
+}
+
+/// The last entry in the current snapshot of `machine`.
+async fn covered<C: RaftTypeConfig>(
+    machine: &mut impl RaftStateMachine<C>,
+) -> Result<Option<LogIdOf<C>>, Error> {
+    let snapshot = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
+    Ok(snapshot.and_then(|snapshot| snapshot.meta.last_log_id))
+}
+
+/// The last entry that `machine` has applied.
+pub(super) async fn applied<C: RaftTypeConfig>(
+    machine: &mut impl RaftStateMachine<C>,
+) -> Result<Option<LogIdOf<C>>, Error> {
+    Ok(machine.applied_state().await.map_err(Error::of_machine)?.0)
+}
+
+/// Your state machine, whose state is in memory, with its newest snapshot on disk.
+///
+/// A snapshot that it builds or installs is durable before openraft learns of it, and so before the log is purged.
+/// Followers get the one on disk, so your own `get_current_snapshot` may return `None`. The wrapper dereferences to
+/// your state machine.
+#[derive(Debug)]
+pub struct DiskSnapshots<M> {
+    pub(super) machine: M,
+    pub(super) files: Arc<Files>,
+}
+
+/// The snapshot builder of [`DiskSnapshots`].
+#[derive(Debug)]
+pub struct DiskSnapshotBuilder<B> {
+    pub(super) builder: B,
+    pub(super) files: Arc<Files>,
+}
+
+impl<M> Deref for DiskSnapshots<M> {
+    type Target = M;
+
+    fn deref(&self) -> &M {
+        &self.machine
+    }
+}
+
+impl<M> DerefMut for DiskSnapshots<M> {
+    fn deref_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+}

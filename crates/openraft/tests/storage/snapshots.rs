@@ -1,0 +1,184 @@
+//! Which log a directory of snapshots belongs to, and what becomes of a damaged file.
+
+use std::path::Path;
+
+use oarlock_openraft::v0_10::DiskSnapshots;
+use oarlock_openraft::{Error, Json, Options};
+use oarlock_wal::Vfs;
+use oarlock_wal::testing::{SimDisk, Unsynced};
+use openraft::Vote;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+
+use crate::moving::{SNAPSHOTS, Store, id, install, machine_at, source};
+use crate::words::Words;
+use crate::{TestResult, options, simulated};
+
+const OWNER: &str = "/data/snap/.owner";
+/// The snapshot of the entries up to 3.
+const FILE: &str = "/data/snap/0000000000000004-0000000000000000.snap";
+
+type Member = (Store, DiskSnapshots<Words>);
+
+/// A new log in `/a` gets another id than one in `/b`.
+fn options_of(disk: &SimDisk, log: &str) -> Options {
+    simulated(disk).log(options(disk).log_id(log.as_bytes()[1].into()))
+}
+
+async fn wrap(disk: &SimDisk, snapshots: &str) -> Result<DiskSnapshots<Words>, Error> {
+    DiskSnapshots::open(&simulated(disk), snapshots, Words::default()).await
+}
+
+async fn create(disk: &SimDisk, log: &str, snapshots: &str) -> Result<Member, Error> {
+    Store::create(&options_of(disk, log), log, wrap(disk, snapshots).await?).await
+}
+
+async fn restart(disk: &SimDisk, log: &str, snapshots: &str) -> Result<Member, Error> {
+    Store::open_existing(&simulated(disk), log, wrap(disk, snapshots).await?).await
+}
+
+/// The log `/a`, which is purged up to its snapshot at entry 3, and `/b`, with one at entry 9 in `/other`.
+async fn two_groups() -> TestResult<SimDisk> {
+    let disk = SimDisk::new();
+    for (log, snapshots, last) in [("/a", SNAPSHOTS, 3), ("/b", "/other", 9)] {
+        let (mut log, mut machine) = create(&disk, log, snapshots).await?;
+        log.save_vote(&Vote::new(1, 2)).await?;
+        install(&mut machine, id(last)).await?;
+        log.purge(id(last)).await?;
+    }
+    Ok(disk)
+}
+
+fn copy(disk: &SimDisk, from: &str, to: &str) -> TestResult {
+    disk.create_dir_all(to.as_ref())?;
+    for name in disk.list(from.as_ref())? {
+        let bytes = disk.contents(Path::new(from).join(&name)).ok_or("no file")?;
+        disk.create_new(&Path::new(to).join(name))?.write_all_at(&bytes, 0)?;
+    }
+    Ok(())
+}
+
+fn is_owned_by<T>(result: Result<T, Error>, log: &str) -> bool {
+    matches!(result, Err(Error::SnapshotsOfOtherLog { owner, .. }) if owner == log)
+}
+
+#[tokio::test]
+async fn the_snapshots_of_another_log_are_refused() -> TestResult {
+    let disk = two_groups().await?.after(Unsynced::Lost);
+    assert_eq!(disk.contents(OWNER), Some(include_bytes!("../golden/owner-v1.txt").into()));
+    assert!(is_owned_by(restart(&disk, "/a", "/other").await, "/b"), "R10");
+    assert!(is_owned_by(restart(&disk, "/b", SNAPSHOTS).await, "/a"), "R10");
+    let (mut old, mut machine) = (source(1, None).await?, wrap(&disk, SNAPSHOTS).await?);
+    let imported = Store::import(&options_of(&disk, "/i"), "/i", &mut old, &mut machine).await;
+    assert!(is_owned_by(imported, "/a"), "R10");
+    restart(&disk, "/a", SNAPSHOTS).await?;
+
+    // A refused start claims nothing, and a first one does so before any snapshot.
+    assert!(matches!(restart(&disk, "/a", "/new").await, Err(Error::Compacted { .. })));
+    create(&disk, "/c", "/new").await?;
+    assert!(is_owned_by(create(&disk, "/d", "/new").await, "/c"), "R10");
+    create(&disk, "/d", "/its-own").await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copy_of_the_log_gets_the_snapshots_only_when_the_log_is_closed() -> TestResult {
+    let disk = two_groups().await?;
+    copy(&disk, "/a", "/copy")?;
+    copy(&disk, SNAPSHOTS, "/copied-snapshots")?;
+    let (log, mut machine) = restart(&disk, "/a", SNAPSHOTS).await?;
+    restart(&disk, "/copy", "/copied-snapshots").await?;
+    assert!(matches!(restart(&disk, "/copy", SNAPSHOTS).await, Err(Error::Snapshot { .. })), "R10");
+    assert!(install(&mut wrap(&disk, SNAPSHOTS).await?, id(5)).await.is_err(), "R10");
+    log.clone().close().await?;
+    assert!(install(&mut machine, id(5)).await.is_err(), "R10");
+    let _running = Store::open_existing(&simulated(&disk), "/copy", machine).await?;
+    drop(log);
+    assert!(restart(&disk, "/a", SNAPSHOTS).await.is_err(), "R10");
+    Ok(())
+}
+
+#[tokio::test]
+async fn without_a_log_the_newer_snapshot_of_another_group_is_an_error() -> TestResult {
+    let disk = SimDisk::new();
+    let (mut busy, mut quiet) = (wrap(&disk, SNAPSHOTS).await?, wrap(&disk, SNAPSHOTS).await?);
+    install(&mut busy, id(9)).await?;
+    assert!(install(&mut quiet, id(3)).await.is_err(), "R10");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_directory_without_an_owner_is_adopted_through_any_crash() -> TestResult {
+    for is_damaged in [false, true] {
+        let disk = two_groups().await?;
+        if is_damaged {
+            assert!(disk.tamper(OWNER, |bytes| bytes[3] ^= 1));
+        } else {
+            disk.remove(OWNER.as_ref())?;
+            disk.sync_dir(SNAPSHOTS.as_ref())?;
+        }
+        disk.record();
+        restart(&disk, "/a", SNAPSHOTS).await?;
+        for point in disk.crash_points() {
+            for outcome in point.disk.outcomes(1) {
+                let disk = point.disk.after(outcome);
+                assert!(restart(&disk, "/a", SNAPSHOTS).await?.1.words.contains("oar"));
+                assert!(is_owned_by(restart(&disk, "/b", SNAPSHOTS).await, "/a"), "R10");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_import_takes_over_the_snapshots_of_its_source_or_of_a_deleted_import() -> TestResult {
+    let disk = two_groups().await?;
+    let (mut old, mut machine) = restart(&disk, "/a", SNAPSHOTS).await?;
+    for attempt in ["/first", "/second"] {
+        let json = options_of(&disk, attempt).encoding::<Json>();
+        Store::import(&json, "/json", &mut old, &mut machine).await?;
+        Store::open_existing(&json, "/json", wrap(&disk, SNAPSHOTS).await?).await?;
+        for name in disk.list("/json".as_ref())? {
+            disk.remove(&Path::new("/json").join(name))?;
+        }
+    }
+    old.close().await?;
+    assert!(is_owned_by(restart(&disk, "/a", SNAPSHOTS).await, "/json"), "R10");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_import_saves_a_state_that_has_no_snapshot() -> TestResult {
+    for is_loaded_late in [false, true] {
+        let (disk, mut old) = (SimDisk::new(), source(1, Some(2)).await?);
+        let first = if is_loaded_late { Words::default() } else { machine_at(id(3)).await? };
+        let mut machine = DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, first).await?;
+        *machine = machine_at(id(3)).await?;
+        Store::import(&simulated(&disk), "/a", &mut old, &mut machine).await?;
+        let (_, machine) = restart(&disk.after(Unsynced::Lost), "/a", SNAPSHOTS).await?;
+        assert!(machine.words.contains("oar"), "R7");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_damaged_snapshot_is_built_again_if_the_state_is_whole() -> TestResult {
+    let disk = two_groups().await?;
+    let (_log, mut machine) = restart(&disk, "/a", SNAPSHOTS).await?;
+    let whole = disk.contents(FILE).ok_or("no file")?;
+    for at in 0..whole.len() {
+        disk.tamper(FILE, |bytes| if at % 3 == 0 { bytes.truncate(at) } else { bytes[at] ^= 1 });
+        let refusal = wrap(&disk, SNAPSHOTS).await.err().ok_or("R9: the state is lost")?;
+        assert!(refusal.to_string().contains("move it aside"), "byte {at}: {refusal}");
+        DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, machine.clone()).await?;
+        assert_eq!(
+            machine.get_current_snapshot().await?.ok_or("R9")?.meta.last_log_id,
+            Some(id(3))
+        );
+        assert_eq!(disk.contents(FILE).as_ref(), Some(&whole), "R9: byte {at}");
+    }
+    disk.remove(FILE.as_ref())?;
+    assert!(matches!(restart(&disk.fork(), "/a", SNAPSHOTS).await, Err(Error::Compacted { .. })));
+    machine.get_current_snapshot().await?;
+    assert_eq!(disk.contents(FILE), Some(whole), "R9");
+    Ok(())
+}
