@@ -1,11 +1,13 @@
-//! Asks the other members for their member lists.
+//! Sends a query to several members at the same time.
 
 use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_membership::Cluster;
-use oarlock_transport::{QUERY_MEMBERS, QueryError, TcpOptions, query_with};
+use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query_with};
+
+use crate::network::{Network, Query};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";
 
@@ -48,7 +50,7 @@ pub(crate) fn in_parallel<M: Sync, A: Send>(members: &[M], ask: impl Fn(&M) -> A
     })
 }
 
-pub(crate) fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
+fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
     let answer = answer
         .map_err(|error| log::debug!(target: LOG_TARGET, "a member does not answer: {error}"))
         .ok()?;
@@ -59,4 +61,62 @@ pub(crate) fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
         .ok()?;
     let has_any = cluster.members().len() > 0;
     has_any.then_some(cluster)
+}
+
+/// The result of a query. It is `Ok(None)` if the peer runs and has no answer, as an earlier release has none for a
+/// later query.
+pub(crate) type Reply<T = Bytes> = Result<Option<T>, QueryError>;
+
+/// Sends queries, each with the same timeout.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker<'a> {
+    pub(crate) network: &'a dyn Network,
+    pub(crate) timeout: Duration,
+}
+
+impl Asker<'_> {
+    /// How long to wait for a peer that only has to finish its start, or for an election.
+    pub(crate) fn patience(self) -> Duration {
+        5 * self.timeout
+    }
+
+    /// Asks at all URLs at the same time.
+    pub(crate) async fn ask_each(
+        self,
+        urls: &[String],
+        kind: &'static str,
+        payload: Bytes,
+    ) -> Vec<Reply> {
+        let query = |url: &String| Query {
+            urls: vec![url.clone()],
+            kind,
+            payload: payload.clone(),
+            timeout: self.timeout,
+        };
+        let answers = self.network.ask(urls.iter().map(query).collect()).await;
+        let reply = |answer: Result<Bytes, QueryError>| match answer {
+            Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(None),
+            answer => answer.map(Some),
+        };
+        answers.into_iter().map(reply).collect()
+    }
+
+    /// Asks at the URLs that come with `true`, so that a silent peer costs one timeout only. The result has `Ok(None)`
+    /// for the other URLs.
+    pub(crate) async fn follow_up<'u>(
+        self,
+        urls: impl Iterator<Item = (&'u String, bool)> + Clone,
+        kind: &'static str,
+    ) -> Vec<Reply> {
+        let chosen = urls.clone().filter(|(_, is_chosen)| *is_chosen);
+        let chosen: Vec<_> = chosen.map(|(url, _)| url.clone()).collect();
+        let mut replies = self.ask_each(&chosen, kind, Bytes::new()).await.into_iter();
+        let reply = |(_, is_chosen)| if is_chosen { replies.next() } else { None };
+        urls.map(reply).map(|reply| reply.unwrap_or(Ok(None))).collect()
+    }
+}
+
+/// Decodes a list of members. One that cannot be read counts as no answer.
+pub(crate) fn as_cluster(reply: Reply) -> Reply<Cluster> {
+    Ok(reply?.and_then(|answer| Cluster::decode(&answer).ok()))
 }

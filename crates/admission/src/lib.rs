@@ -12,6 +12,9 @@ pub use ask::{ask_all, ask_members, ask_members_with};
 mod fitness;
 pub use fitness::Fitness;
 
+mod founding;
+mod rounds;
+
 pub mod markers;
 
 pub mod network;

@@ -63,12 +63,6 @@ pub trait Network {
 /// Answers a query by its kind and its payload; `None` if it has no answer.
 pub type Responder = Arc<dyn Fn(&str, &[u8]) -> Option<Bytes> + Send + Sync>;
 
-/// A responder with a fixed answer for each of some kinds of queries.
-pub(crate) fn fixed_answers(answers: Vec<(&'static str, Bytes)>) -> Responder {
-    let answers = BTreeMap::from_iter(answers);
-    Arc::new(move |kind, _| answers.get(kind).cloned())
-}
-
 /// The peer port of a member that has no node yet.
 pub trait PeerPort {
     /// Answers queries and refuses all peers, until the listener is dropped.

@@ -2,24 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome};
-use oarlock_membership::Cluster;
-use oarlock_transport::{Identity, QUERY_MEMBERS, TcpError, TcpOptions, TcpTransport};
+use oarlock_core::bootstrap::{Admission, Unwelcome};
+use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
-use crate::ask::members_in;
-use crate::network::{Diallers, Listener, Network, PeerPort, Query, answer_timeout, fixed_answers};
+use crate::ask::Asker;
+use crate::founding;
+use crate::network::answer_timeout;
+use crate::rounds::{LOG_TARGET, Rounds};
 use crate::tcp::{TcpNetwork, TcpPort, block_on};
 
-const LOG_TARGET: &str = "oarlock_raftnode::survey";
-
-/// The query for the cluster that a founder waits to bootstrap. The query for the members cannot serve for this, since
-/// a joiner would join the planned cluster, and a member with data would conclude that its data belongs to another
-/// cluster.
-pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries a starting member's peers until its [`Admission`] has decided whether the member may start. `NodeSetup` does
 /// that by itself. Use [`Admission::found`] only if the log is not
@@ -73,9 +65,8 @@ impl Survey {
         self
     }
 
-    /// How long the only initial member of a cluster listens before it bootstraps. If that member has lost its
-    /// directory after its cluster has grown, it knows no peer to ask, but the other members dial it. Zero skips that
-    /// guard.
+    /// How long an initial member listens before it bootstraps. If it has lost its directory, it does not know the
+    /// members that were added later, but those dial it. Zero skips that guard.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
@@ -91,112 +82,27 @@ impl Survey {
         admission: &mut Admission,
         bind: impl Fn(Identity) -> Result<TcpTransport, TcpError>,
     ) -> Result<(), SurveyError> {
-        let surveyor = Surveyor {
-            network: &TcpNetwork::new(self.options.clone()),
-            port: &TcpPort(bind),
-            answer_timeout: answer_timeout(Duration::ZERO),
-            timeout: self.timeout,
-            founding_delay: self.founding_delay,
-        };
-        block_on(surveyor.run(admission, None))
-    }
-}
-
-/// A [`Survey`] on any network.
-pub(crate) struct Surveyor<'a> {
-    pub(crate) network: &'a dyn Network,
-    pub(crate) port: &'a dyn PeerPort,
-    pub(crate) answer_timeout: Duration,
-    pub(crate) timeout: Duration,
-    pub(crate) founding_delay: Duration,
-}
-
-impl Surveyor<'_> {
-    /// Asks until `admission` has decided. The `listener` holds the port until the member has a plan to announce.
-    pub(crate) async fn run(
-        &self,
-        admission: &mut Admission,
-        mut listener: Option<Box<dyn Listener>>,
-    ) -> Result<(), SurveyError> {
-        let mut is_dialled = false;
-        if let Some((id, _)) = admission.planned()
-            && admission.peers().is_empty()
-            && !self.founding_delay.is_zero()
-        {
-            let diallers = self.listen().await?;
-            check_expected(id, &diallers)?;
-            is_dialled = !diallers.is_empty();
-        }
-        let deadline = self.network.after(self.timeout);
-        let mut last_reason = None;
-        loop {
-            let is_waiting = last_reason.is_some();
-            let mut answers = self.answers(admission.peers(), is_waiting).await;
-            answers.extend(is_dialled.then_some(Answer::Remembers));
-            let Decision::Wait { reason: Some(reason), .. } = admission.decide(&answers)? else {
-                return Ok(());
-            };
-            if self.network.now() >= deadline {
-                return Err(reason.into());
-            }
-            // Without this, the first two founders would wait for each other.
-            if !is_waiting && let Some((id, cluster)) = admission.planned() {
-                drop(listener.take());
-                let plan = fixed_answers(vec![(QUERY_PLAN, cluster.encode().into())]);
-                listener = Some(self.port.listen(Identity::new(id, cluster.id()), plan)?);
-            }
-            if last_reason.as_ref() != Some(&reason) {
-                log::warn!(target: LOG_TARGET, "{reason}; waiting for up to {} s", self.timeout.as_secs());
-                last_reason = Some(reason);
-            }
-            self.network.sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    async fn answers(&self, peers: &[Vec<String>], is_waiting: bool) -> Vec<Answer> {
-        let mut plans =
-            self.ask(if is_waiting { peers } else { &[] }, QUERY_PLAN).await.into_iter();
-        let members = self.ask(peers, QUERY_MEMBERS).await.into_iter();
-        let answer = |known: Option<_>| {
-            let planned = plans.next().flatten().map_or(Answer::Silent, Answer::Planned);
-            known.map_or(planned, Answer::Member)
-        };
-        members.map(answer).collect()
-    }
-
-    /// Sends all peers a query whose answer is a list of members.
-    pub(crate) async fn ask(
-        &self,
-        peers: &[Vec<String>],
-        kind: &'static str,
-    ) -> Vec<Option<Cluster>> {
-        let timeout = self.answer_timeout;
-        let query =
-            |urls: &Vec<String>| Query { urls: urls.clone(), kind, payload: Bytes::new(), timeout };
-        let answers = self.network.ask(peers.iter().map(query).collect()).await;
-        answers.into_iter().map(members_in).collect()
-    }
-
-    /// Listens until a member of any cluster dials this address, or the founding delay has passed.
-    async fn listen(&self) -> Result<Diallers, TcpError> {
-        let listener = self.port.listen(Identity::new(1, 0), fixed_answers(Vec::new()))?;
+        let (network, port) = (&TcpNetwork::new(self.options.clone()), TcpPort(bind));
+        let asker = Asker { network, timeout: answer_timeout(Duration::ZERO) };
         let delay = self.founding_delay;
-        log::info!(
-            target: LOG_TARGET,
-            "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
-        );
-        let deadline = self.network.after(delay);
-        while listener.diallers().is_empty() && self.network.now() < deadline {
-            self.network.sleep(POLL_INTERVAL).await;
-        }
-        Ok(listener.diallers())
+        let rounds = Rounds::new(asker, &port, self.timeout).surveying(admission, delay);
+        block_on(rounds.run(async |evidence, _| {
+            founding::decide(admission, &evidence, delay, SurveyError::Unwelcome)
+        }))
     }
 }
 
-/// Refuses the founder `id` if a cluster expects another member at its address.
-pub(crate) const fn check_expected(id: u64, diallers: &Diallers) -> Result<(), Unwelcome> {
-    match diallers.misdirected {
-        Some((theirs, expected)) if expected != id => Err(Unwelcome::dialled(theirs, expected)),
-        _ => Ok(()),
+impl Rounds<'_> {
+    /// The rounds for an `admission` with this founding `delay`.
+    pub(crate) fn surveying(mut self, admission: &Admission, delay: Duration) -> Self {
+        self.urls = admission.peers().concat();
+        let Some((id, cluster)) = admission.planned() else { return self };
+        if !delay.is_zero() {
+            log::info!(
+                target: LOG_TARGET,
+                "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
+            );
+        }
+        if delay.is_zero() && self.urls.is_empty() { self } else { self.planning(id, cluster) }
     }
 }

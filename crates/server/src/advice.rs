@@ -30,8 +30,7 @@ fn steps(remedy: Remedy) -> String {
         Remedy::PutBack => format!("give this member's own --data-dir; if that is lost, {}", steps(Remedy::Replace)),
         Remedy::Upgrade => "start the version of oarlock that wrote it, or a later one".into(),
         Remedy::StartAsUsual => "start without --force-new-cluster, and replace the members that are lost; to rescue \
-            this one all the same, which ends the others, run `oarlock rescue`. --skip-rescue-check would have done \
-            that, and now needs a start without --force-new-cluster first"
+            this one all the same, which ends the others, run `oarlock rescue`"
             .into(),
         Remedy::StopOthers => "if this member's data is wanted, stop those processes, and run `oarlock rescue`".into(),
         Remedy::JoinSurvivor => format!(
@@ -40,6 +39,10 @@ fn steps(remedy: Remedy) -> String {
             steps(Remedy::Join)
         ),
         Remedy::Rescue => "if the majority is lost for good, stop this member, and run `oarlock rescue`".into(),
+        Remedy::CorrectFounders => "give all founders the same --initial-cluster and --initial-cluster-token, or \
+            restore all from the same backup. If that founder's flags were wrong, also stop it, and move its data \
+            directory aside: the flags do not change a member that has started"
+            .into(),
         other => other.to_string(),
     }
 }

@@ -78,6 +78,22 @@ impl From<SetupError> for Failure {
             (SetupError::Founders(_) | SetupError::NotAFounder { .. }, _) => {
                 return Self::from_error(Kind::Usage, &error);
             }
+            (SetupError::RescueOfCopy { .. }, _) => {
+                return Self::from_error(Kind::NotMember, &error).help(
+                    "to make a cluster of its own from this directory, as in a drill, add --skip-rescue-check. Take \
+                     --force-new-cluster out only if this is the real member, which has moved: a copy would take \
+                     that member's place in its cluster",
+                );
+            }
+            (SetupError::RestoredBesideOther { .. }, _) => {
+                return Self::from_error(Kind::NotMember, &error).help(
+                    "give each `oarlock snapshot restore` its member's --name, --initial-advertise-peer-urls and \
+                     --initial-cluster, and start without --force-new-cluster",
+                );
+            }
+            (SetupError::NoCluster { .. }, _) => {
+                return Self::from_error(Kind::InUse, &error).help("correct that, and start again");
+            }
             (_, None) => return Self::from_error(Kind::Io, &error),
             (_, Some(Remedy::Wait)) => (Kind::InUse, Remedy::Wait),
             (_, Some(remedy)) => (Kind::NotMember, remedy),
@@ -317,6 +333,10 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
             let help = "for a new cluster, remove that member from the old one (etcdctl member remove), or skip this \
                         check with --founding-delay=0s; the rest of this advice is for staying in the old one";
             return failure.help(help).remedy(error.remedy());
+        }
+        Unwelcome::PeerHasData { .. } => {
+            return failure
+                .help("that member's log says what it waits for; `oarlock rescue` rescues it");
         }
         Unwelcome::ListedElsewhere { .. } => {
             "to found a cluster, give all founders the same --initial-cluster and --initial-cluster-token"

@@ -7,6 +7,7 @@ mod damage;
 mod deploy;
 mod distance;
 mod founding;
+mod histories;
 mod locks;
 mod members;
 mod mistakes;

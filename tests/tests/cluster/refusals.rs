@@ -6,16 +6,16 @@ use oarlock_tests::{Cluster, Member, Outcome, Scratch, eventually, scenario, ser
 use std::fs;
 use std::process::Command;
 
-const FORCE: &str = "--force-new-cluster";
+pub(crate) const FORCE: &str = "--force-new-cluster";
 
-fn settled(scratch: &Scratch, flags: &[&str]) -> Outcome<Cluster> {
+pub(crate) fn settled(scratch: &Scratch, flags: &[&str]) -> Outcome<Cluster> {
     let cluster = Cluster::start_with(scratch, 3, flags)?;
     await_history(&cluster)?;
     cluster.members.iter().try_for_each(|member| write_through(&member.client()?))?;
     Ok(cluster)
 }
 
-fn with_flags<'a>(member: &'a mut Member, flags: &[&str]) -> &'a mut Member {
+pub(crate) fn with_flags<'a>(member: &'a mut Member, flags: &[&str]) -> &'a mut Member {
     member.kill();
     member.flags.extra = flags.iter().map(ToString::to_string).collect();
     member
@@ -33,13 +33,13 @@ fn exits(member: &mut Member, code: i32, words: &str) -> Outcome {
     Ok(())
 }
 
-fn is_refused(member: &mut Member, code: i32, words: &str) -> Outcome {
+pub(crate) fn is_refused(member: &mut Member, code: i32, words: &str) -> Outcome {
     member.kill();
     member.spawn()?;
     exits(member, code, words)
 }
 
-fn tool(args: &[&str], member: &Member) -> Outcome {
+pub(crate) fn tool(args: &[&str], member: &Member) -> Outcome {
     let output = Command::new(server_binary()?)
         .args(args)
         .arg("--data-dir")

@@ -90,6 +90,20 @@ impl Markers {
         if self.is_rescue_marked()? { Ok(()) } else { self.write(&self.rescued, &[]) }
     }
 
+    /// Records that the rescue of `log` was refused, unless the order is marked already.
+    pub(crate) fn mark_refusal(&self, log: &LogState) -> Result<(), FileError> {
+        if self.is_rescue_marked()? {
+            Ok(())
+        } else {
+            self.write_json(&self.rescued, &stored_rescues(log))
+        }
+    }
+
+    /// Whether such a refusal is recorded, and `log` has not been rescued since.
+    pub(crate) fn is_rescue_refused(&self, log: &LogState) -> Result<bool, FileError> {
+        Ok(self.read_json(&self.rescued)? == Some(stored_rescues(log)))
+    }
+
     /// Records the URLs of the members that the rescue removes.
     pub(crate) fn set_former_urls(&self, urls: &[String]) -> Result<(), FileError> {
         self.write_json(&self.rescued, &urls)

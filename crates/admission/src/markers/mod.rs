@@ -3,14 +3,14 @@
 //! | file | exists if | holds |
 //! |---|---|---|
 //! | `duplicate` | a sole founder has found its real cluster running | nothing |
-//! | `rescued` | the last start was asked to rescue | nothing, or the URLs of the removed members |
+//! | `rescued` | the last start was asked to rescue | nothing, the removed members' URLs, or the rescues so far |
 //! | `restarted` | a rescued server has started as usual | its number of rescues at that time |
 //! | `owner` | the member has run with self-repair | its ids, which a damaged log cannot tell |
 //! | `repairing` | a repair may have removed the member | the cluster that has confirmed the owner |
 //!
 //! While `rescued` exists, no further rescue takes place. `NodeSetup` creates it before its first question, and
-//! the server at a refusal. A normal start deletes it, and the server then writes `restarted`. A log that counts more
-//! rescues than that file was rescued since, perhaps by an earlier release.
+//! the server writes its number of rescues there at a refusal. A normal start deletes it, and the server then writes
+//! `restarted`. A log that counts more rescues than that file was rescued since, perhaps by an earlier release.
 //!
 //! A rescue invalidates `owner` before it changes the log, and the next boot rewrites the file. So the old majority
 //! cannot confirm a rescued directory.

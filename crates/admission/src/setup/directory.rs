@@ -53,6 +53,10 @@ pub(super) struct Directory {
     pub(super) is_duplicate: bool,
     /// Whether the start before this one was asked to rescue. It is read only for a rescue.
     pub(super) follows_rescue: bool,
+    /// Whether that rescue was refused, and the member runs at URLs that its log does not record.
+    pub(super) is_refused_copy: bool,
+    /// Whether the member was restored, has never had a leader, and has yet to ask its peers.
+    pub(super) is_newly_restored: bool,
     /// Whether a repair was interrupted.
     pub(super) is_repairing: bool,
     /// The data that a repair has set aside.

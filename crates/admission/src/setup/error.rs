@@ -14,7 +14,8 @@ use oarlock_wal::{Error as WalError, snapshot::Error as FileError};
 use crate::{SurveyError, markers};
 
 /// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).
-const RETRY: &str = "before another rescue, start this member as usual, or delete the file `rescued` in its directory";
+const RETRY: &str =
+    "to repeat this order, first delete the file `rescued` in this member's directory";
 
 /// Why a member was not started. `Debug` shows the message with all its causes, so `main` can return it.
 #[derive(thiserror::Error)]
@@ -156,16 +157,12 @@ pub enum SetupError {
     },
     /// No member has admitted this one in time, and not all peers have answered that they are about to bootstrap with
     /// the same list. The directory still holds no member, so the call is safe to retry.
-    #[error(
-        "no cluster was joined or bootstrapped in time: {}; to bootstrap one, start all peers together with the same \
-         list; to join one, start a majority of its members, or rescue a survivor if that is lost",
-        reasons.join("; ")
-    )]
+    #[error("no cluster was joined or bootstrapped in time: {}", reasons.join("; "))]
     #[non_exhaustive]
     NoCluster {
         /// The URLs of the peers that did not answer.
         silent: Vec<String>,
-        /// The URL of each peer that prevents the start, with the reason.
+        /// The URL of each peer that prevents the start, with the reason; then any cause that they have in common.
         reasons: Vec<String>,
     },
     /// The directory is empty, or its member was still joining.
@@ -190,7 +187,7 @@ pub enum SetupError {
     /// The member was not rescued, because another survivor has a newer log, or has an equal log and is being rescued.
     #[error(
         "the survivor at {url} has a newer log, or is being rescued: rescue that one, move this directory aside, and \
-         let this one join it with an empty directory; {RETRY}"
+         let this one join it with an empty directory"
     )]
     SurvivorAhead {
         /// The URL of that survivor.
@@ -198,8 +195,7 @@ pub enum SetupError {
     },
     /// The member was not rescued, because another member has already been rescued.
     #[error(
-        "the member at {url} has been rescued already: move this directory away, and join it with an empty one; \
-         {RETRY}"
+        "the member at {url} has been rescued already: move this directory away, and join it with an empty one"
     )]
     RescuedElsewhere {
         /// The URL of that member.
@@ -285,6 +281,52 @@ pub enum SetupError {
         /// The URL of the other survivor.
         url: String,
     },
+    /// The member was not rescued, because other survivors have diverged from each other.
+    #[error(
+        "the survivors at {} have diverged from each other, so each may hold the only copy of acknowledged writes: \
+         keep their directories, stop them, and rescue the member whose data is wanted; {RETRY}",
+        urls.join(", ")
+    )]
+    #[non_exhaustive]
+    SurvivorsDiverged {
+        /// The URLs of those survivors.
+        urls: Vec<String>,
+    },
+    /// The member was not rescued, because a survivor that waits for its repair cannot tell where its log ends.
+    #[error(
+        "the survivor at {url} has damaged data, which may hold newer writes than this member's: stop it, repair a \
+         copy of its log (oarlock wal repair), and rescue the member whose log then ends later; {RETRY}"
+    )]
+    #[non_exhaustive]
+    SurvivorDamaged {
+        /// The URL of that survivor.
+        url: String,
+    },
+    /// The rescue was refused, and the member may be a copy, which must not restart. `NodeSetup` never returns this.
+    #[error(
+        "the rescue is refused, because other members have answered at this start or an earlier one. This directory \
+         may be a copy: it runs at {url}, and its log records {}",
+        recorded.join(", ")
+    )]
+    #[non_exhaustive]
+    RescueOfCopy {
+        /// This member's URL.
+        url: String,
+        /// The member's URLs in its log.
+        recorded: Vec<String>,
+    },
+    /// A restored member has not begun to serve, because a second cluster could then acknowledge writes.
+    #[error(
+        "this member was restored, and does not serve beside the other cluster that runs, or was restored, at {}. To \
+         get one cluster, stop all members, and restore each with its own name and URL and the same list of members; \
+         or keep one member's data, and let the others join it with empty directories",
+        urls.join(", ")
+    )]
+    #[non_exhaustive]
+    RestoredBesideOther {
+        /// The URLs of the other cluster's members.
+        urls: Vec<String>,
+    },
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
@@ -314,7 +356,7 @@ impl SetupError {
             Self::Open { source, .. } => return remedy_for_store(source),
             Self::Boot { source, .. } => return source.remedy(),
             Self::Unwelcome(reason) => reason.remedy(),
-            Self::InUse { .. } => Remedy::Replace,
+            Self::InUse { .. } | Self::RestoredBesideOther { .. } => Remedy::Replace,
             Self::Superseded { .. } | Self::NotRepaired { .. } => Remedy::SaveAndReplace,
             Self::OtherMembers(JoinError::AlreadyStarted { .. }) => Remedy::PutBack,
             Self::NotInvited { .. } | Self::OtherMembers(_) => Remedy::Join,
@@ -326,8 +368,10 @@ impl SetupError {
             Self::SurvivorAhead { .. } | Self::RescuedElsewhere { .. } => Remedy::JoinSurvivor,
             Self::SurvivorNotAsked { .. }
             | Self::SurvivorDiverged { .. }
+            | Self::SurvivorsDiverged { .. }
+            | Self::SurvivorDamaged { .. }
             | Self::OtherHistoryAnswers { .. } => Remedy::StopOthers,
-            Self::RescueRepeated { .. } => Remedy::Rescue,
+            Self::RescueRepeated { .. } | Self::RescueOfCopy { .. } => Remedy::Rescue,
             _ => return None,
         })
     }
@@ -353,6 +397,7 @@ fn advice(objection: &Unwelcome) -> String {
         | Unwelcome::OtherCluster { .. }
         | Unwelcome::OtherHistory { .. }
         | Unwelcome::NotJoined { .. }
+        | Unwelcome::PeerHasData { .. }
         | Unwelcome::Verdict { .. } => String::new(),
         _ => format!("; {}", objection.remedy()),
     }

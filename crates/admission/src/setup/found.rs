@@ -3,16 +3,16 @@
 
 use oarlock_core::SnapshotView;
 use oarlock_core::bootstrap::{
-    Admission, Answer, Boot, Decision, Place, Recovered, Unwelcome, check_welcome,
+    Admission, Answer, Boot, Place, Recovered, Unwelcome, check_welcome, has_run,
 };
 use oarlock_membership::Cluster;
-use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
 
-use super::peers::StartingMember;
-use super::rounds::{self, Rounds};
+use super::peers::{LONG_TIMEOUT, StartingMember};
+use super::waits::Applicant;
 use super::{Disk, SetupError};
-use crate::network::fixed_answers;
-use crate::survey::{self, Surveyor};
+use crate::founding;
+use crate::rounds::{Evidence, Next, Peer};
+use crate::survey::DEFAULT_TIMEOUT;
 
 impl StartingMember<'_> {
     /// This member's id, and the listed founders at level 0.0.
@@ -32,10 +32,6 @@ impl StartingMember<'_> {
         disk: &Disk,
     ) -> Result<Boot, SetupError> {
         let (id, founders) = self.founders()?;
-        let others = self.intent.others();
-        let mut answers: Vec<_> = others.iter().map(|_| Ok(())).collect();
-        self.check_applications(&others, &mut answers).await?;
-
         let at = |levels| founders.clone().founded_at(levels);
         let cluster = at(self.intent.founding_levels);
         let mut admission = match backup {
@@ -45,14 +41,13 @@ impl StartingMember<'_> {
             None => Admission::found(id, &cluster)
                 .or_any_of(self.intent.adoptable_levels.iter().copied().map(at)),
         };
-        // Founders whose ports are open would otherwise wait for each other's answers until they time out.
-        let listener = match admission.planned().filter(|_| !others.is_empty()) {
-            Some((id, planned)) => {
-                Some(self.port.listen(Identity::new(id, planned.id()), fixed_answers(Vec::new()))?)
-            }
-            None => None,
+        let delay = self.intent.founding_delay;
+        let rounds = self.rounds(DEFAULT_TIMEOUT).surveying(&admission, delay);
+        let decide = async |mut evidence: Evidence, _: &mut _| {
+            self.check_applications(&mut evidence.peers).await?;
+            founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)
         };
-        self.surveyor().run(&mut admission, listener).await?;
+        rounds.run(decide).await?;
 
         let needed = admission.planned().map_or(cluster.levels(), |(_, begun)| begun.levels());
         if !self.intent.reads.covers(needed) {
@@ -61,74 +56,54 @@ impl StartingMember<'_> {
         Ok(Boot::New { id, cluster: at(needed) })
     }
 
-    /// Asks the listed members until one admits this one. If it `may_found`, it does so once all are fellow founders.
-    pub(super) async fn enter(&self, may_found: bool) -> Result<Boot, SetupError> {
-        let deadline = self.deadline(rounds::DEFAULT_TIMEOUT);
-        let join =
-            async |url: &str, _: &Cluster| self.request_join(url, self.intent.replaces).await;
-        if !may_found {
-            return Rounds::begin(self, None, deadline)?.until_granted(join).await;
-        }
+    /// Asks the listed members until one admits this one, or all are fellow founders and [`founding`] has no objection.
+    pub(super) async fn join_or_found(&self) -> Result<Boot, SetupError> {
         let (id, founders) = self.founders()?;
         let cluster = founders.founded_at(self.intent.founding_levels);
-        let mut rounds = Rounds::begin(self, Some((id, cluster.clone())), deadline)?;
-        let listened_at = self.asker.network.after(self.intent.founding_delay);
-        loop {
-            // Read before the answers: a fellow that dials has founded, and so answers as a member afterwards.
-            let has_listened = self.has_passed(listened_at);
-            let diallers = rounds.listener.diallers();
-            let is_dialled = !diallers.is_empty();
-            let answers = rounds.probe().await?;
-            if let Some(fellows) = all_fellows(&answers, &cluster) {
-                let has_begun = fellows.iter().any(|fellow| matches!(fellow, Answer::Member(_)));
-                if is_dialled && !has_begun {
-                    // A survivor outside the list has dialled.
-                    survey::check_expected(id, &diallers).map_err(SetupError::Unwelcome)?;
-                    return Err(SetupError::InUse { url: self.intent.url() });
-                }
-                if Admission::found(id, &cluster).decide(&fellows) == Ok(Decision::Start) {
-                    if has_begun || has_listened {
-                        return Ok(Boot::New { id, cluster });
-                    }
-                    self.asker.pause().await;
-                    continue;
-                }
+        let refusal = |objection| match objection {
+            Unwelcome::AlreadyBootstrapped { .. } => SetupError::InUse { url: self.intent.url() },
+            other => SetupError::Unwelcome(other),
+        };
+        let decide = async |mut evidence: Evidence, _: &mut _| {
+            self.check_applications(&mut evidence.peers).await?;
+            // A silent peer may be the only one with data.
+            if !evidence.peers.iter().all(|peer| is_fellow(peer, id, &cluster)) {
+                let join = async |url: &str, _: &Evidence| {
+                    self.request_join(url, self.intent.replaces).await
+                };
+                return self.try_members(evidence, Applicant::Founder(cluster.id()), join).await;
             }
-            if let Some(how) = rounds.try_members(answers, &join).await? {
-                return Ok(how);
-            }
-        }
+            // The wait for the last founder has left time for dials, even without a delay.
+            founding::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
+            let (admission, delay) =
+                (&mut Admission::found(id, &cluster), self.intent.founding_delay);
+            Ok(match founding::decide(admission, &evidence, delay, refusal)? {
+                Next::Done(()) => Next::Done(Boot::New { id, cluster: cluster.clone() }),
+                Next::Listen => Next::Listen,
+                Next::Wait(reason, error) => Next::Wait(reason, error),
+            })
+        };
+        self.rounds(LONG_TIMEOUT).planning(id, &cluster).run(decide).await
     }
 
     /// Asks the listed members once about a restarted one. Returns whether its URL is free of other members.
     pub(super) async fn check_belongs(&self, recovered: &Recovered) -> Result<bool, SetupError> {
         let urls = &self.intent.urls;
-        let mut admission = Admission::rejoin(recovered, urls, &self.intent.others());
-        let reports = self.surveyor().ask(admission.peers(), QUERY_MEMBERS).await;
-        let answers: Vec<_> = reports.iter().flatten().cloned().map(Answer::Member).collect();
-        admission.decide(&answers).map_err(SetupError::Unwelcome)?;
-        let place = Place::new(recovered.cluster.id(), recovered.id, urls);
-        Ok(!matches!(check_welcome(place, &reports), Err(Unwelcome::NotItsPlace { .. })))
-    }
-
-    fn surveyor(&self) -> Surveyor<'_> {
-        Surveyor {
-            network: self.asker.network,
-            port: self.port,
-            answer_timeout: self.asker.timeout,
-            timeout: self.intent.timeout.unwrap_or(survey::DEFAULT_TIMEOUT),
-            founding_delay: self.intent.founding_delay,
-        }
+        let decide = async |evidence: Evidence, others: &mut Vec<String>| {
+            let answers: Vec<_> = evidence.clusters().cloned().map(Answer::Member).collect();
+            let mut admission = Admission::rejoin(recovered, urls, others);
+            admission.decide(&answers).map_err(SetupError::Unwelcome)?;
+            let reports: Vec<_> = evidence.clusters().cloned().map(Some).collect();
+            let checked =
+                check_welcome(Place::new(recovered.cluster.id(), recovered.id, urls), &reports);
+            Ok(Next::Done(!matches!(checked, Err(Unwelcome::NotItsPlace { .. }))))
+        };
+        self.rounds(DEFAULT_TIMEOUT).run(decide).await
     }
 }
 
-/// The answers, if every peer plans or runs the `planned` cluster. A silent peer may be the only one with data.
-fn all_fellows(answers: &[Result<Answer, QueryError>], planned: &Cluster) -> Option<Vec<Answer>> {
-    let fellow = |answer: &Result<Answer, QueryError>| match answer {
-        Ok(answer @ (Answer::Member(theirs) | Answer::Planned(theirs))) => {
-            (theirs.id() == planned.id()).then(|| answer.clone())
-        }
-        _ => None,
-    };
-    answers.iter().map(fellow).collect()
+/// Whether the peer plans or runs the `planned` cluster, and knows no earlier run of the founder `id`.
+fn is_fellow(peer: &Peer, id: u64, planned: &Cluster) -> bool {
+    let Ok(Answer::Member(theirs) | Answer::Planned(theirs)) = &peer.answer else { return false };
+    theirs.id() == planned.id() && !has_run(theirs, id) && !theirs.is_removed(id)
 }

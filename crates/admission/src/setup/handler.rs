@@ -13,12 +13,13 @@ use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_ur
 use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
-use super::log_end::{Exclusion, LogEnd, QUERY_LOG_END};
-use super::peers::{Asker, QUERY_APPLICATION, as_cluster, as_json, json};
+use super::log_end::{Exclusion, LogEnd};
+use super::peers::{QUERY_APPLICATION, as_json, json};
 use super::repair::{EntryId, QUERY_HOLDS};
 use super::{Application, Intent, LOG_TARGET};
+use crate::ask::{Asker, as_cluster};
 use crate::network::{BoxFuture, Network};
-use crate::survey::QUERY_PLAN;
+use crate::rounds::{QUERY_LOG_END, QUERY_PLAN};
 
 /// The node through which a [`JoinHandler`] admits members. An error is a reason for the joiner to ask again.
 #[expect(clippy::missing_errors_doc, reason = "the trait's documentation covers all methods")]

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use oarlock_core::bootstrap::Standalone;
-use oarlock_membership::{Levels, same_url};
+use oarlock_membership::{Levels, Member, same_url};
 use serde::{Deserialize, Serialize};
 
 use crate::Survey;
-use crate::network::answer_timeout;
+use crate::network::{MAX_PEERS, answer_timeout};
 
 /// Members by name, each with its peer URLs.
 pub type MemberList = Vec<(String, Vec<String>)>;
@@ -98,7 +98,8 @@ pub enum Recheck {
 pub enum RescueGuard {
     /// The member restarts once a majority answers, and is refused otherwise. A sole voter is never rescued.
     AwaitMajority,
-    /// The order is ignored, and the member restarts at once.
+    /// The order is ignored, and the member restarts at once. If the last order was refused, a member at URLs that its
+    /// log does not record is refused again, unless the order asks no peer.
     Ignore,
 }
 
@@ -150,6 +151,23 @@ impl Intent {
 
     pub(super) fn is_own(&self, url: &str) -> bool {
         self.urls.iter().any(|own| same_url(own, url))
+    }
+
+    pub(super) fn is_at(&self, member: &Member) -> bool {
+        member.peer_urls.iter().any(|url| self.is_own(url))
+    }
+
+    /// Adds other members' URLs to those that are `known`. The limit lets questions end, whatever the answers name.
+    pub(super) fn learn<'a>(
+        &self,
+        known: &mut Vec<String>,
+        urls: impl Iterator<Item = &'a String>,
+    ) {
+        for url in urls.filter(|url| !self.is_own(url)) {
+            if known.len() < MAX_PEERS && !known.iter().any(|known| same_url(known, url)) {
+                known.push(url.clone());
+            }
+        }
     }
 
     /// The URLs of the other listed members.

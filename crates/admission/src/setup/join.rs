@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::ops::Not;
-use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Boot, has_run};
@@ -10,15 +9,15 @@ use oarlock_membership::{Cluster, JoinError, Levels, match_peers};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal};
 use serde::{Deserialize, Serialize};
 
-use super::peers::{Reply, StartingMember, as_json, json};
+use super::peers::{LONG_TIMEOUT, StartingMember, as_json, json};
+use super::waits::{self, Applicant};
 use super::{Goal, LOG_TARGET, SetupError};
+use crate::rounds::{Evidence, Next, Rounds};
+use crate::survey::DEFAULT_TIMEOUT;
 
 pub(super) const QUERY_JOIN: &str = "oarlock.join";
 /// Asks whether a member id has acknowledged anything. Only a leader answers, after a read index.
 pub(super) const QUERY_ACKNOWLEDGED: &str = "oarlock.acknowledged";
-
-/// How long a joiner repeats its request.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct JoinRequest {
@@ -47,73 +46,104 @@ pub(super) enum JoinAnswer {
 }
 
 impl StartingMember<'_> {
-    /// Asks the listed members until one lists this URL, one refuses it for good, or the time has passed. They do not
-    /// apply an addition at the same time.
+    /// Asks the listed members until one lists this URL. They do not apply an addition at the same time.
     pub(super) async fn join(&self) -> Result<Boot, SetupError> {
-        self.join_until(is_final).await
+        let is_enter = matches!(self.intent.goal, Goal::Enter { .. });
+        let rounds = self.rounds(if is_enter { LONG_TIMEOUT } else { DEFAULT_TIMEOUT });
+        let join = async |url: &str, evidence: &Evidence| {
+            self.join_at(url, evidence, is_enter && self.intent.replaces).await
+        };
+        self.until_granted(rounds, Applicant::Joiner, join).await
     }
 
-    async fn join_until(&self, gives_up: fn(&SetupError) -> bool) -> Result<Boot, SetupError> {
-        let others = self.intent.others();
-        let deadline = self.deadline(DEFAULT_TIMEOUT);
-        let mut is_logged = false;
-        loop {
-            let failure = match self.join_any(&others).await {
-                Err(error) if !gives_up(&error) && !self.has_passed(deadline) => error,
-                result => return result,
-            };
-            if !is_logged {
-                is_logged = true;
-                let reason = match failure {
-                    SetupError::Unreachable(_) => {
-                        format!("no other member answers at {}", others.join(", "))
-                    }
-                    other => other.to_string(),
-                };
-                let seconds = self.intent.timeout.unwrap_or(DEFAULT_TIMEOUT).as_secs();
-                log::warn!(target: LOG_TARGET, "{reason}; trying again for {seconds} s");
-            }
-            self.asker.pause().await;
+    /// Repeats [`try_members`](Self::try_members) until a member grants the `request`.
+    pub(super) async fn until_granted<T>(
+        &self,
+        rounds: Rounds<'_>,
+        applicant: Applicant,
+        request: impl AsyncFn(&str, &Evidence) -> Result<T, SetupError>,
+    ) -> Result<T, SetupError> {
+        if rounds.urls.is_empty() {
+            return Err(SetupError::NoMembers);
         }
+        let decide = async |mut evidence: Evidence, _: &mut _| {
+            self.check_applications(&mut evidence.peers).await?;
+            self.try_members(evidence, applicant, &request).await
+        };
+        rounds.planning(1, &Cluster::new(0)).run(decide).await
     }
 
-    /// One round of a join: asks all for their members, and then those that have answered for admission.
-    async fn join_any(&self, others: &[String]) -> Result<Boot, SetupError> {
-        let mut replies = self.asker.ask_each(others, QUERY_MEMBERS, Bytes::new()).await;
-        self.check_applications(others, &mut replies).await?;
-        let reports: Vec<_> =
-            others.iter().zip(replies).map(|(url, reply)| members_in(reply, url)).collect();
-        let clusters: Vec<_> = reports.iter().flatten().cloned().collect();
-        let mut failure = SetupError::NoMembers;
-        for (url, report) in others.iter().zip(reports) {
-            let joined = match report {
-                Ok(cluster) if self.intent.goal == Goal::JoinAsListed => {
-                    self.find_in(cluster, &clusters).await
-                }
-                Ok(_) => self.request_join(url, false).await,
-                Err(error) => Err(error),
+    /// Makes the `request` of each peer that runs a cluster, until one grants it.
+    pub(super) async fn try_members<T>(
+        &self,
+        evidence: Evidence,
+        applicant: Applicant,
+        request: impl AsyncFn(&str, &Evidence) -> Result<T, SetupError>,
+    ) -> Result<Next<T, SetupError>, SetupError> {
+        // A damaged member knows which cluster is its own.
+        if applicant != Applicant::Damaged
+            && let Some(reason) = waits::two_clusters(&evidence)
+        {
+            let error = SetupError::NoCluster { silent: Vec::new(), reasons: vec![reason.clone()] };
+            return Ok(Next::Wait(format!("waiting, because {reason}"), error));
+        }
+        let only_joins = applicant == Applicant::Joiner
+            && matches!(self.intent.goal, Goal::Join | Goal::JoinAsListed);
+        let (mut silent, mut reasons, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        for peer in evidence.peers.iter().filter(|peer| peer.cluster().is_some()) {
+            let error = match request(&peer.url, &evidence).await {
+                Ok(granted) => return Ok(Next::Done(granted)),
+                Err(error @ SetupError::InUse { .. }) if only_joins => return Err(error),
+                Err(error) => error,
             };
-            match joined {
-                // An answer says more than a member that is down.
-                Err(SetupError::Unreachable(_)) if !matches!(failure, SetupError::NoMembers) => {}
-                Err(error) if !is_final(&error) => failure = error,
-                result => return result,
+            let Some(reason) = waits::of_failure(&error) else { return Err(error) };
+            reasons.push(format!("{} {reason}", peer.url));
+            silent.extend(matches!(error, SetupError::Unreachable(_)).then(|| peer.url.clone()));
+            failures.push(error);
+        }
+        if !failures.is_empty() && failures.iter().all(|it| matches!(it, SetupError::InUse { .. }))
+        {
+            return Err(failures.remove(0));
+        }
+        let advice = waits::advice(&evidence, &self.intent, applicant);
+        for peer in evidence.peers.into_iter().filter(|peer| peer.cluster().is_none()) {
+            let reason = waits::without_cluster(&peer, applicant);
+            reasons.extend(reason.map(|reason| format!("{} {reason}", peer.url)));
+            if let Err(error) = peer.answer {
+                silent.push(peer.url);
+                failures.push(SetupError::Unreachable(error));
+            } else if self.intent.goal == Goal::Join {
+                failures.push(no_node(&peer.url));
             }
         }
-        Err(failure)
+        reasons.extend(advice.map(String::from));
+        let text = format!("waiting to join or found a cluster: {}", reasons.join("; "));
+        // A plain join reports one peer's error. An answer says more than a member that is down.
+        let failure =
+            failures.into_iter().min_by_key(|it| matches!(it, SetupError::Unreachable(_)));
+        let error = failure.filter(|_| only_joins);
+        Ok(Next::Wait(text, error.unwrap_or(SetupError::NoCluster { silent, reasons })))
     }
 
-    /// Finds this member in a `cluster` that has exactly the listed members. That report may be outdated, so none of
-    /// the other `reports` may show that the member has run.
-    async fn find_in(&self, cluster: Cluster, reports: &[Cluster]) -> Result<Boot, SetupError> {
+    /// Asks the member at `url` for admission. As in etcd, [`Goal::JoinAsListed`] only finds this member in a cluster
+    /// that has exactly the listed members.
+    async fn join_at(
+        &self,
+        url: &str,
+        evidence: &Evidence,
+        replace: bool,
+    ) -> Result<Boot, SetupError> {
+        if self.intent.goal != Goal::JoinAsListed {
+            return self.request_join(url, replace).await;
+        }
+        let cluster = cluster_at(url, evidence)?;
         let find = |cluster: &Cluster| {
             let members: Vec<_> = cluster.members().cloned().collect();
             match_peers(&self.intent.members, &members, &self.intent.name)
         };
-        let knows_more = |report: &&Cluster| {
-            report.id() == cluster.id() && find(&cluster).is_ok_and(|own| has_run(report, own.id))
-        };
-        let cluster = reports.iter().find(knows_more).cloned().unwrap_or(cluster);
+        // That report may be outdated, so no other one may show that the member has run.
+        let knows_more = |report: &&Cluster| find(cluster).is_ok_and(|own| has_run(report, own.id));
+        let cluster = evidence.clusters().find(knows_more).unwrap_or(cluster).clone();
         match find(&cluster) {
             Ok(own) => Ok(Boot::Join { id: own.id, cluster }),
             // A founder has its name from the beginning, whether it has run or not (M15).
@@ -128,26 +158,19 @@ impl StartingMember<'_> {
     /// Whether the cluster expects a member at this URL that is not among the `earlier` members, and of which a leader
     /// confirms that it has never run.
     pub(super) async fn is_expected(&self, earlier: Option<&Cluster>) -> bool {
-        let is_in_use = |error: &SetupError| {
-            is_final(error)
-                || matches!(error, SetupError::OtherMembers(JoinError::AlreadyStarted { .. }))
-        };
-        let Ok(Boot::Join { id, cluster }) = self.join_until(is_in_use).await else { return false };
-        let deadline = self.short_deadline();
-        let confirmed = loop {
-            match self.confirm_unused(id, &cluster).await {
-                Err(_) if !self.has_passed(deadline) => self.asker.pause().await,
-                confirmed => break confirmed,
+        let ask = async |url: &str, evidence: &Evidence| match self
+            .join_at(url, evidence, false)
+            .await
+        {
+            Ok(Boot::Join { id, cluster }) => {
+                Ok(self.confirm_unused(id, &cluster).await?.is_some()
+                    && earlier.is_none_or(|earlier| earlier.member(id).is_none()))
             }
+            Ok(_) | Err(SetupError::OtherMembers(JoinError::AlreadyStarted { .. })) => Ok(false),
+            Err(error) => Err(error),
         };
-        matches!(confirmed, Ok(Some(_)))
-            && earlier.is_none_or(|earlier| earlier.member(id).is_none())
-    }
-
-    /// The deadline of a question that only needs the cluster to elect a leader.
-    pub(super) fn short_deadline(&self) -> Duration {
-        let limit = 5 * self.asker.timeout;
-        self.deadline(limit).min(self.asker.network.after(limit))
+        let rounds = self.rounds(DEFAULT_TIMEOUT);
+        self.until_granted(rounds, Applicant::Joiner, ask).await.unwrap_or(false)
     }
 
     /// Asks one member for admission, also as a late founder, or as a member that is to `replace` its predecessor.
@@ -259,27 +282,21 @@ impl StartingMember<'_> {
     }
 
     pub(super) async fn members_of(&self, member: &str) -> Result<Cluster, SetupError> {
-        members_in(self.asker.ask(member, QUERY_MEMBERS, Bytes::new()).await, member)
+        let reply = self.asker.ask(member, QUERY_MEMBERS, Bytes::new()).await;
+        let listed = reply.map_err(SetupError::Unreachable)?.ok_or_else(|| no_node(member))?;
+        Cluster::decode(&listed).map_err(|error| not_admitted(member, &error))
     }
 }
 
-/// Reads the reply of `member` to the query for the members. A process without a node counts as silent.
-fn members_in(reply: Reply, member: &str) -> Result<Cluster, SetupError> {
-    let no_node = || QueryError::Refused { url: member.to_owned(), refusal: Refusal::NoAnswer };
-    let listed = reply.and_then(|listed| listed.ok_or_else(no_node));
-    Cluster::decode(&listed.map_err(SetupError::Unreachable)?)
-        .map_err(|error| not_admitted(member, &error))
+/// The cluster that the member at `url` has reported in this round.
+pub(super) fn cluster_at<'a>(url: &str, evidence: &'a Evidence) -> Result<&'a Cluster, SetupError> {
+    let peer = evidence.peers.iter().find(|peer| peer.url == url);
+    peer.and_then(|peer| peer.cluster()).ok_or_else(|| no_node(url))
 }
 
-/// Whether another round cannot change this refusal.
-const fn is_final(error: &SetupError) -> bool {
-    matches!(
-        error,
-        SetupError::InUse { .. }
-            | SetupError::Level { .. }
-            | SetupError::OtherApplication { .. }
-            | SetupError::NoMembers
-    )
+/// A process without a node counts as silent.
+fn no_node(url: &str) -> SetupError {
+    SetupError::Unreachable(QueryError::Refused { url: url.to_owned(), refusal: Refusal::NoAnswer })
 }
 
 pub(super) fn not_admitted(member: &str, reason: &dyn Display) -> SetupError {

@@ -10,11 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::peers::json;
 use super::repair::EntryId;
 use crate::network::Responder;
+use crate::rounds::Peer;
 
-/// Asks for a [`LogEnd`]. The payload is an [`AskerLog`]; earlier releases send none.
-pub(super) const QUERY_LOG_END: &str = "oarlock.log-end";
-
-/// The entries of the asker's log that the other member compares with its own.
+/// The entries of the asker's log that the other member compares with its own. Earlier releases send none.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct AskerLog {
     /// The last committed entry.
@@ -63,6 +61,8 @@ pub(super) enum Exclusion {
     /// The member's log is only too short, or its cluster has been rescued without it, so it can be compared with the
     /// others.
     Behind,
+    /// The member cannot read its data, so the end of its log is unknown.
+    Damaged,
     /// The member has committed entries that a leader has replaced.
     #[serde(other)]
     Diverged,
@@ -100,9 +100,18 @@ impl LogEnd {
 
     /// Answers the query for a member without a node.
     pub(super) fn responder(self, log: Arc<dyn LogReader>, commit: u64) -> Responder {
-        Arc::new(move |kind, payload| {
-            (kind == QUERY_LOG_END).then(|| json(&self.answer(payload, &*log, commit)))
-        })
+        Arc::new(move |_, payload| Some(json(&self.answer(payload, &*log, commit))))
+    }
+
+    /// Answers the query for a member that cannot read its data.
+    pub(super) fn of_damaged(cluster: u64, member: u64) -> Responder {
+        let end = Self { cluster, member, out: Some(Exclusion::Damaged), ..Self::default() };
+        Arc::new(move |_, _| Some(json(&end)))
+    }
+
+    /// The peer's answer, if it has given one that can be read.
+    pub(super) fn told_by(peer: &Peer) -> Option<Self> {
+        serde_json::from_slice(peer.log_end.as_ref()?).ok()
     }
 
     /// The answer to the query with this `payload`.
@@ -162,7 +171,8 @@ mod tests {
             r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"lacks":true"#,
             r#","birth":5,"replays":true,"out":"behind""#
         );
-        for text in [format!("{released}}}"), format!("{released}{added}}}")] {
+        let damaged = format!(r#"{released},"out":"damaged"}}"#);
+        for text in [damaged, format!("{released}}}"), format!("{released}{added}}}")] {
             let end: LogEnd = serde_json::from_str(&text).expect("an answer");
             assert_eq!(json(&end), text);
         }

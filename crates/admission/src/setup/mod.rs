@@ -30,7 +30,8 @@ mod log_end;
 mod peers;
 mod repair;
 mod rescue;
-mod rounds;
+mod restored;
+mod waits;
 
 mod handler;
 pub use handler::{AdmittingNode, JoinHandler, JoinRules, Replacement};
@@ -38,4 +39,4 @@ pub use handler::{AdmittingNode, JoinHandler, JoinRules, Replacement};
 mod replay;
 pub use replay::NoState;
 
-const LOG_TARGET: &str = "oarlock_raftnode::setup";
+use crate::rounds::LOG_TARGET;

@@ -59,7 +59,9 @@ pub(super) enum Question {
     /// Does any member admit this one (M10)?
     Join,
     /// Does a member admit this one, or are all its fellow founders (M15)?
-    Enter { may_found: bool },
+    JoinOrFound,
+    /// Could another history serve beside this restored member, or beside the result of its rescue (M3)?
+    Restored { is_rescue: bool },
     /// Does the cluster expect a member at this URL that has never run (M15)?
     ExpectsNewMember,
     /// Does the directory belong to the cluster of the listed members (M13)?
@@ -91,6 +93,7 @@ pub(super) enum Obstacle {
     Duplicate,
     NothingToRescue,
     NotEmpty,
+    RefusedCopy,
     /// The data cannot be used, and the program does not repair it.
     Fault,
     /// A repair has no peer to ask.
@@ -160,18 +163,17 @@ pub(super) fn next(intent: &Intent, directory: &Directory, progress: &Progress) 
             restart_as_standalone_node(rescue, intent.rescue_guard, directory, progress)
         }
         (Log::HoldsMember, Goal::Restore) => Step::Refuse(Obstacle::NotEmpty),
-        (Log::HoldsMember, _) => restart_node(),
+        (Log::HoldsMember, _) => restart_node(directory),
         (Log::Lost, goal) if directory.has_import && !goal.is_rescue() => Step::SetSnapshotsAside,
         (Log::Lost | Log::Missing, _) if directory.has_import => Step::CreateLog,
         (Log::Empty, _) if directory.has_import => Step::Import,
         (_, Goal::Rescue(_)) => Step::Refuse(Obstacle::NothingToRescue),
         (log, Goal::Found | Goal::Restore) => start_node(Question::Found, intent, log, progress),
-        (log, Goal::Join | Goal::JoinAsListed) => start_node(Question::Join, intent, log, progress),
-        (log, Goal::Enter { may_found }) => {
-            // The data that was set aside proves that the cluster exists.
-            let may_found = may_found && !progress.is_repaired;
-            start_node(Question::Enter { may_found }, intent, log, progress)
+        // The data that was set aside proves that the cluster exists.
+        (log, Goal::Enter { may_found: true }) if !progress.is_repaired => {
+            start_node(Question::JoinOrFound, intent, log, progress)
         }
+        (log, _) => start_node(Question::Join, intent, log, progress),
     }
 }
 
@@ -200,7 +202,10 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
 }
 
 /// A member with data continues from its log, whatever the program says about a new cluster. It needs no peer.
-fn restart_node() -> Step {
+fn restart_node(directory: &Directory) -> Step {
+    if directory.is_newly_restored {
+        return Step::Ask(Question::Restored { is_rescue: false });
+    }
     Step::Boot(Box::new(Boot::Restart))
 }
 
@@ -211,8 +216,11 @@ fn restart_as_standalone_node(
     directory: &Directory,
     progress: &Progress,
 ) -> Step {
+    if directory.is_refused_copy && rescue.asks {
+        return Step::Refuse(Obstacle::RefusedCopy);
+    }
     if guard == RescueGuard::Ignore && directory.follows_rescue {
-        return restart_node();
+        return restart_node(directory);
     }
     if !progress.is_checked {
         return Step::CheckLocally;
@@ -222,10 +230,15 @@ fn restart_as_standalone_node(
     if guard == RescueGuard::AwaitMajority && progress.marked.is_none() {
         return Step::Mark(Marker::RescueOrdered);
     }
+    if directory.is_newly_restored && rescue.asks {
+        return Step::Ask(Question::Restored { is_rescue: true });
+    }
     let former_urls = match &progress.rescue_need {
         None if rescue.asks => return Step::Ask(Question::NeedsRescue),
-        Some(RescueNeed::Restart) => return restart_node(),
-        Some(RescueNeed::Alone) if guard == RescueGuard::AwaitMajority => return restart_node(),
+        Some(RescueNeed::Restart) => return restart_node(directory),
+        Some(RescueNeed::Alone) if guard == RescueGuard::AwaitMajority => {
+            return restart_node(directory);
+        }
         Some(RescueNeed::Rescue { former_urls }) => former_urls.clone(),
         None | Some(RescueNeed::Alone) => Vec::new(),
     };

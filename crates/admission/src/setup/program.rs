@@ -40,6 +40,12 @@ pub trait Program {
         Ok(())
     }
 
+    /// Whether the order to rescue is a command, which cannot have been left in the settings. It then rescues after an
+    /// earlier rescue or refusal too.
+    fn is_order_explicit(&self) -> bool {
+        false
+    }
+
     /// The order to rescue follows another one, so the member is not rescued.
     fn rescue_is_repeated(&mut self) {}
 

@@ -4,18 +4,21 @@
 //! know of the member's own rescues. A repair that was interrupted goes on only with a peer of the history that has
 //! confirmed it, which lists the old member or knows of its removal.
 
+use std::cell::Cell;
+
 use oarlock_core::bootstrap::{has_run, inspect};
 use oarlock_logstore::{LogReader, LogStore, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
-use super::join::not_admitted;
+use super::join::{cluster_at, not_admitted};
 use super::log_end::{Exclusion, LogEnd};
-use super::peers::{StartingMember, as_json, json};
-use super::rounds::{DEFAULT_TIMEOUT, Rounds};
+use super::peers::{LONG_TIMEOUT, StartingMember, as_json, json};
+use super::waits::Applicant;
 use super::{DataFault, Disk, LOG_TARGET, SetupError};
 use crate::markers::{Confirmation, Owner};
 use crate::network::Responder;
+use crate::rounds::Evidence;
 
 /// Asks whether the cluster has the entry with an [`EntryId`]. A member answers after a read index.
 pub(super) const QUERY_HOLDS: &str = "oarlock.holds";
@@ -118,23 +121,11 @@ enum ClaimMatch {
 impl StartingMember<'_> {
     /// Waits until a member with a majority confirms the claim. The cluster does not change.
     pub(super) async fn confirm_owner(&self, claim: &Claim) -> Result<Confirmed, SetupError> {
-        let deadline = match claim.fault {
-            DataFault::Damaged => {
-                let (damage, id) = (&claim.damage, claim.owner.member);
-                log::warn!(
-                    target: LOG_TARGET,
-                    "{damage}; member {id:x} repairs itself, once a majority runs without it"
-                );
-                self.deadline(DEFAULT_TIMEOUT)
-            }
-            // Most removals are intended, and their members have to end soon.
-            DataFault::Removed => self.short_deadline(),
-        };
-        let confirm = async |url: &str, theirs: &Cluster| self.confirm(claim, url, theirs).await;
-        let confirmed = Rounds::begin_with(self, None, claim.log_end.clone(), deadline)?
-            .until_granted(confirm)
-            .await;
-        confirmed.map_err(|error| claim.explain(error))
+        if claim.fault == DataFault::Damaged {
+            let (damage, id) = (&claim.damage, claim.owner.member);
+            log::warn!(target: LOG_TARGET, "{damage}; member {id:x} repairs itself, once a majority runs without it");
+        }
+        self.present(claim, claim.fault == DataFault::Removed, async |_| Ok(())).await
     }
 
     /// Waits until a member that confirms the claim has added a new member in the owner's place.
@@ -144,17 +135,36 @@ impl StartingMember<'_> {
         confirmed: Confirmed,
     ) -> Result<(), SetupError> {
         let claim = &Claim { confirmed: Some(confirmed.by), ..claim };
-        let deadline = if confirmed.has_successor {
-            self.short_deadline()
-        } else {
-            self.deadline(DEFAULT_TIMEOUT)
+        let replace = async |url: &str| self.request_join(url, true).await.map(drop);
+        self.present(claim, confirmed.has_successor, replace).await.map(drop)
+    }
+
+    /// Waits until a member confirms the claim, and then grants the `request`.
+    async fn present(
+        &self,
+        claim: &Claim,
+        is_removed: bool,
+        request: impl AsyncFn(&str) -> Result<(), SetupError>,
+    ) -> Result<Confirmed, SetupError> {
+        let mut rounds = self.rounds(LONG_TIMEOUT);
+        if is_removed {
+            // Most removals are intended, and their members have to end soon.
+            rounds.timeout = rounds.timeout.min(self.asker.patience());
+        }
+        let damaged = || LogEnd::of_damaged(claim.owner.cluster, claim.owner.member);
+        rounds.log = Some((json(&()), claim.log_end.clone().unwrap_or_else(damaged)));
+        let cause = Cell::new("");
+        let ask = async |url: &str, evidence: &Evidence| {
+            let theirs = cluster_at(url, evidence)?;
+            cause.set(claim.mismatch(theirs));
+            let confirmed = self.confirm(claim, url, theirs).await?;
+            cause.set("the other members lack self-repair, or do not have its URL in their lists");
+            request(url).await.map(|()| confirmed)
         };
-        let replace = async |url: &str, theirs: &Cluster| {
-            self.confirm(claim, url, theirs).await?;
-            self.request_join(url, true).await.map(drop)
-        };
-        let rounds = Rounds::begin_with(self, None, claim.log_end.clone(), deadline)?;
-        rounds.until_granted(replace).await.map_err(|error| claim.explain(error))
+        match self.until_granted(rounds, Applicant::Damaged, ask).await {
+            Err(SetupError::InUse { .. }) => Err(refusal(&claim.damage, cause.get())),
+            result => result,
+        }
     }
 
     /// Checks the claim with the member at `url`, which has reported the cluster `theirs`.
@@ -270,13 +280,13 @@ impl Claim {
                 .is_some_and(|listed| has_run(theirs, listed.id) || theirs.awaits_promotion(listed.id))
     }
 
-    /// Turns a refusal by all members into the error of a refused repair.
-    fn explain(&self, error: SetupError) -> SetupError {
-        let reason = "it was removed or left out of a rescue, the data is another member's, or the others \
-                      replace nobody";
-        match error {
-            SetupError::InUse { .. } => refusal(&self.damage, reason),
-            other => other,
+    /// The cause, if a peer's report does not [`fit`](Self::fit).
+    fn mismatch(&self, theirs: &Cluster) -> &'static str {
+        match (theirs.id() == self.owner.cluster, theirs.is_removed(self.owner.member)) {
+            (true, true) => "the cluster has removed it",
+            (false, true) if theirs.epoch() > 0 => "it was left out of a rescue",
+            (false, _) => "its data is of another cluster than that of its peers",
+            (true, false) => "the cluster knows another data directory at its URL",
         }
     }
 }

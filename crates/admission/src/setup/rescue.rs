@@ -12,28 +12,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{RunningMember, Unwelcome, inspect, stored_verdict};
+use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
-use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError};
+use oarlock_transport::{Identity, QueryError};
 use oarlock_wire::LogSummary;
 
-use super::log_end::{AskerLog, Exclusion, LogEnd, QUERY_LOG_END};
-use super::peers::{Reply, StartingMember, as_cluster, as_json, json};
+use super::log_end::{AskerLog, Exclusion, LogEnd};
+use super::peers::{LONG_TIMEOUT, StartingMember, json};
 use super::replay::Members;
-use super::{Disk, LOG_TARGET, RescueGuard, SetupError};
+use super::{Disk, Intent, LOG_TARGET, RescueGuard, SetupError};
 use crate::Fitness;
-use crate::network::MAX_PEERS;
-
-/// How long a repeated rescue waits for a majority.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::rounds::{Evidence, Next, Peer};
 
 /// What the other members have answered so far, by their URLs. An earlier release does not tell where its log ends.
 #[derive(Default)]
 struct Survivors {
-    /// The URLs to ask.
-    urls: BTreeSet<String>,
     /// The URLs at which a process runs that the last round could not ask, with the reasons.
     unasked: BTreeMap<String, String>,
     fellows: BTreeMap<String, Option<LogEnd>>,
@@ -47,8 +42,10 @@ struct Survivors {
     quarantined: BTreeMap<String, Option<LogEnd>>,
     /// The peers that may have acknowledged other writes than this member, so that neither log is the newer one.
     diverged: BTreeSet<String>,
-    /// A fellow that has diverged from another one, while neither side has a majority.
-    split: Option<String>,
+    /// The fellows that have diverged from each other, while neither side has a majority.
+    split: Vec<String>,
+    /// A peer that cannot read its log, which may be the newest.
+    damaged: Option<String>,
 }
 
 /// What the log of a member that is to be rescued says.
@@ -146,6 +143,15 @@ impl Survivor {
         theirs.contradicts || is_contradicted || newer_lacks_commit || has_verdict || is_unexplained
     }
 
+    /// The refusal for a member that runs at none of the URLs that its log records for it, as a copy does.
+    pub(super) fn as_copy(&self, intent: &Intent) -> Option<SetupError> {
+        let records = self.last.all().chain(self.committed.all());
+        let records: Vec<_> = records.filter(|member| member.id == self.end.member).collect();
+        let recorded = records.first()?.peer_urls.clone();
+        let is_elsewhere = !records.iter().any(|member| intent.is_at(member));
+        is_elsewhere.then(|| SetupError::RescueOfCopy { url: intent.url(), recorded })
+    }
+
     /// The levels at the end of the log.
     pub(super) fn levels(&self) -> Levels {
         self.last.cluster.levels()
@@ -167,59 +173,73 @@ impl StartingMember<'_> {
         };
         let mut survivors = Survivors::default();
         let (is_alone, is_repeated) = (has_majority(&survivors), earlier.is_some());
-        if is_alone && (is_repeated || self.intent.rescue_guard == RescueGuard::AwaitMajority) {
+        let guard = self.intent.rescue_guard;
+        if is_alone && (is_repeated || guard == RescueGuard::AwaitMajority) {
             return Ok(RescueNeed::Alone); // it only restarts
         }
         // Survivors that are all told to rescue have to find each other.
-        let answers = own.end.responder(Arc::clone(&own.log), own.commit);
-        let listener = self.port.listen(Identity::new(own.end.member, own.end.cluster), answers)?;
-        survivors.learn(members.into_iter().flat_map(Members::urls).chain(&self.intent.others()));
-        let deadline = match is_repeated {
-            true => self.deadline(DEFAULT_TIMEOUT),
-            false => self.asker.network.after(self.intent.founding_delay),
-        };
-        loop {
-            let known = survivors.urls.len();
-            survivors.ask(self, own).await;
-            let diallers = listener.diallers();
-            survivors.hear(&diallers.fellows);
-            survivors.compare(own, &diallers.summaries);
-            if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
-                survivors.learn(&diallers.misdirected_urls); // it looks for this member's successor
+        let mut rounds = self.rounds(LONG_TIMEOUT);
+        let proposal = own.end.proposal;
+        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
+        rounds.identity = Some(Identity::new(own.end.member, own.end.cluster));
+        rounds.log = Some((json(&question), own.end.responder(Arc::clone(&own.log), own.commit)));
+        self.intent.learn(&mut rounds.urls, members.into_iter().flat_map(Members::urls));
+        let time = if is_repeated { rounds.timeout } else { self.intent.founding_delay };
+        let gather = async |evidence: Evidence, urls: &mut Vec<String>| {
+            let running = evidence.peers.iter().map(|peer| (&peer.url, peer.cluster().is_some()));
+            let fitnesses = self.asker.follow_up(running, Fitness::QUERY).await;
+            survivors.unasked.clear();
+            for (peer, fitness) in evidence.peers.iter().zip(fitnesses) {
+                survivors.classify(own, peer, fitness.transpose().and_then(|it| Fitness::of(&it)));
             }
-            if is_repeated && has_majority(&survivors) {
-                log::warn!(
-                    target: LOG_TARGET,
-                    "a majority runs, so this member restarts: take the rescue out of the program"
-                );
-                return Ok(RescueNeed::Restart);
+            let diallers = &evidence.diallers;
+            self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
+            survivors.compare(own, &diallers.summaries);
+            let listed = survivors.lists.values().flat_map(Cluster::members);
+            self.intent.learn(urls, listed.flat_map(|member| &member.peer_urls));
+            if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
+                self.intent.learn(urls, diallers.misdirected_urls.iter()); // it looks for this member's successor
             }
             // A process that cannot be asked is tried a little longer, because it may be starting or stopping.
             let grace =
                 if survivors.unasked.is_empty() { Duration::ZERO } else { self.asker.timeout };
-            if survivors.urls.len() == known && self.has_passed(deadline.saturating_add(grace)) {
-                break;
-            }
-            self.asker.pause().await;
-        }
-        if is_alone {
+            let is_complete = urls.len() == evidence.peers.len()
+                && evidence.listened >= time.saturating_add(grace);
+            let is_done = is_complete || is_repeated && has_majority(&survivors);
+            Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
+        };
+        rounds.run(gather).await?;
+        if is_repeated && has_majority(&survivors) {
+            log::warn!(
+                target: LOG_TARGET,
+                "a majority runs, so this member restarts: take the rescue out of the program"
+            );
+            Ok(RescueNeed::Restart)
+        } else if is_alone {
             survivors.check_sole_voter(own, self.intent.url())
         } else if let Some(url) = survivors.rescued {
             Err(SetupError::RescuedElsewhere { url })
         } else if let Some(marker) = earlier {
             Err(SetupError::RescueRepeated { marker: marker.to_owned() })
-        } else if has_majority(&survivors) && own.end.out.is_some() && survivors.split.is_none() {
+        } else if has_majority(&survivors) && own.end.out.is_some() && survivors.split.is_empty() {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) && survivors.fellows_agree() {
-            Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
+            // An ordinary start, which the second error advises, would let a copy take its member's place.
+            let copy = own.as_copy(&self.intent).filter(|_| guard == RescueGuard::Ignore);
+            let urls = survivors.fellows.into_keys().collect();
+            Err(copy.unwrap_or(SetupError::MajorityAnswers { urls }))
         } else if !survivors.other_history.is_empty() {
             Err(SetupError::OtherHistoryAnswers {
                 urls: survivors.other_history.into_iter().collect(),
             })
-        } else if let Some(url) = survivors.diverged.pop_first().or(survivors.split.take()) {
+        } else if let Some(url) = survivors.diverged.pop_first() {
             Err(SetupError::SurvivorDiverged { own: self.intent.url(), url })
+        } else if !survivors.split.is_empty() {
+            Err(SetupError::SurvivorsDiverged { urls: survivors.split })
         } else if let Some(url) = survivors.newest_before(&own.end) {
             Err(SetupError::SurvivorAhead { url })
+        } else if let Some(url) = survivors.damaged {
+            Err(SetupError::SurvivorDamaged { url })
         } else if let Some((url, reason)) = survivors.unasked.pop_first() {
             Err(SetupError::SurvivorNotAsked { url, reason })
         } else {
@@ -290,12 +310,14 @@ impl Survivors {
             .any(|end| end.committed.is_some_and(|entry| entry.is_in(&*own.log) == Some(false)));
         match self.newest_before(&own.end) {
             Some(url) if lacks_commit => Err(SetupError::SurvivorAhead { url }),
-            _ => Ok(RescueNeed::Alone),
+            _ => self
+                .damaged
+                .map_or(Ok(RescueNeed::Alone), |url| Err(SetupError::SurvivorDamaged { url })),
         }
     }
 
     fn fellows_agree(&self) -> bool {
-        self.split.is_none() && self.fellows.keys().all(|url| !self.diverged.contains(url))
+        self.split.is_empty() && self.fellows.keys().all(|url| !self.diverged.contains(url))
     }
 
     /// The URL of the survivor with the newest log, if that goes before the log that ends at `own`.
@@ -328,28 +350,21 @@ impl Survivors {
         })
     }
 
-    /// Adds URLs to ask. The limit lets the questions end, whatever the answers name.
-    fn learn<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>) {
-        for url in urls {
-            if self.urls.len() < MAX_PEERS && !self.urls.iter().any(|known| same_url(known, url)) {
-                self.urls.insert(url.clone());
-            }
-        }
-    }
-
-    /// Takes note of the members that have dialled. This member's log may be too old to have them.
-    fn hear(&mut self, diallers: &BTreeMap<u64, Vec<String>>) {
+    /// Takes note of the diallers that have not answered, and returns their URLs. This log may be too old to have them.
+    fn hear<'a>(&mut self, diallers: &'a BTreeMap<u64, Vec<String>>) -> Vec<&'a String> {
+        let mut to_ask = Vec::new();
         for (id, urls) in diallers {
             let is_known = urls
                 .iter()
                 .any(|url| self.quarantined.keys().any(|quarantined| same_url(quarantined, url)));
             if !self.has_answered(*id, urls) && !is_known {
-                self.learn(urls);
+                to_ask.extend(urls);
                 let url = urls.first().cloned().unwrap_or_else(|| "an unknown URL".into());
                 let reason = || format!("member {id:x} dials this one, and does not answer");
                 self.unasked.entry(url).or_insert_with(reason);
             }
         }
+        to_ask
     }
 
     /// Compares the summaries of the fellows that have dialled. They reach back beyond a compaction (M20).
@@ -384,67 +399,40 @@ impl Survivors {
         };
         let is_split =
             self.fellows.values().all(Option::is_some) && !disputed.keys().any(has_majority);
-        self.split = disputed.into_values().next().filter(|_| is_split).cloned();
+        self.split = disputed.into_values().filter(|_| is_split).cloned().collect();
     }
 
-    async fn ask(&mut self, member: &StartingMember<'_>, own: &Survivor) {
-        let (asker, cluster, ours) = (member.asker, own.end.cluster, &own.last);
-        let others: Vec<_> =
-            self.urls.iter().filter(|url| !member.intent.is_own(url)).cloned().collect();
-        let proposal = own.end.proposal;
-        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
-        let ends = asker.ask_each(&others, QUERY_LOG_END, json(&question)).await;
-        let lists = asker.follow_up(&others, &ends, Result::is_ok, QUERY_MEMBERS).await;
-        let has_node = |list: &Reply| matches!(list, Ok(Some(_)));
-        let fitnesses = asker.follow_up(&others, &lists, has_node, Fitness::QUERY).await;
-        let combine = |((end, list), fitness): ((Reply, Reply), Reply)| {
-            let end = as_json::<LogEnd>(end)?;
-            let fitness = fitness.transpose().and_then(|answer| Fitness::of(&answer));
-            match as_cluster(list) {
-                Err(_) if end.is_some() => Ok((end, None, None)),
-                theirs => Ok((end, theirs?, fitness)),
+    /// Takes note of what one peer is to this member.
+    fn classify(&mut self, own: &Survivor, peer: &Peer, fitness: Option<Fitness>) {
+        let (url, end, theirs) = (peer.url.clone(), LogEnd::told_by(peer), peer.cluster());
+        if let (Err(error), None) = (&peer.answer, end) {
+            if !matches!(error, QueryError::Unreachable { .. } | QueryError::Url(_)) {
+                self.unasked.insert(url, error.to_string());
             }
-        };
-        let answers = ends.into_iter().zip(lists).zip(fitnesses).map(combine);
-        self.unasked.clear();
-        for (url, answer) in others.iter().zip(answers) {
-            let (end, theirs, fitness) = match answer {
-                Ok(answer) => answer,
-                Err(QueryError::Unreachable { .. } | QueryError::Url(_)) => continue,
-                Err(error) => {
-                    self.unasked.insert(url.clone(), error.to_string());
-                    continue;
-                }
-            };
-            // During its replay, a rescued member has the new cluster's id, and still reports the old epoch.
-            let has_left = end.is_some_and(|end| ours.all().any(|member| member.id == end.member));
-            let is_same_cluster =
-                end.map(|end| end.cluster).or(theirs.as_ref().map(Cluster::id)) == Some(cluster);
-            let peer = end.map_or(0, |end| end.member);
-            if is_same_cluster
-                && theirs
-                    .as_ref()
-                    .is_some_and(|theirs| own.running.objection(peer, theirs).is_some())
+            return;
+        }
+        let id = end.map_or(0, |end| end.member);
+        // During its replay, a rescued member has the new cluster's id, and still reports the old epoch.
+        let has_left = own.last.all().any(|member| member.id == id);
+        let is_later = theirs.is_some_and(|theirs| theirs.epoch() > own.last.cluster.epoch());
+        let objects = theirs.is_some_and(|theirs| own.running.objection(id, theirs).is_some());
+        if end.is_some_and(|end| end.out == Some(Exclusion::Damaged)) {
+            self.damaged = Some(url);
+        } else if end.map(|end| end.cluster).or(theirs.map(Cluster::id)) != Some(own.end.cluster) {
+            let is_restored = matches!(peer.answer, Ok(Answer::Planned(_)));
+            if has_left && (is_restored || end.is_some_and(|end| own.is_no_source_of(&end, theirs)))
             {
-                match theirs.is_some_and(|theirs| theirs.epoch() > ours.cluster.epoch()) {
-                    true => self.rescued = Some(url.clone()),
-                    false => _ = self.other_history.insert(url.clone()),
-                }
-            } else if is_same_cluster && end.is_some_and(|end| own.knows_other_directory(&end)) {
-                self.other_history.insert(url.clone());
-            } else if is_same_cluster {
-                self.add(own, url, end, fitness);
-                self.learn(
-                    theirs.iter().flat_map(Cluster::members).flat_map(|member| &member.peer_urls),
-                );
-                self.lists.extend(theirs.map(|list| (url.clone(), list)));
-            } else if has_left && end.is_some_and(|end| own.is_no_source_of(&end, theirs.as_ref()))
-            {
-                self.other_history.insert(url.clone());
-            } else if has_left || theirs.is_some_and(|theirs| theirs.epoch() > ours.cluster.epoch())
-            {
-                self.rescued = Some(url.clone());
+                self.other_history.insert(url);
+            } else if has_left || is_later {
+                self.rescued = Some(url);
             }
+        } else if objects && is_later {
+            self.rescued = Some(url);
+        } else if objects || end.is_some_and(|end| own.knows_other_directory(&end)) {
+            self.other_history.insert(url);
+        } else {
+            self.add(own, &url, end, fitness);
+            self.lists.extend(theirs.map(|list| (url, list.clone())));
         }
     }
 }
@@ -492,7 +480,7 @@ mod tests {
         };
         assert!(compare(&own).fellows_agree(), "a gives either of them a majority");
         own.end.out = Some(Exclusion::Behind);
-        assert!(compare(&own).split.is_some(), "M18: b and c count as a majority");
+        assert_eq!(compare(&own).split.len(), 2, "M18: b and c count as a majority");
         own.summary = with_term_at(4);
         assert_eq!(compare(&own).diverged, [urls[2].to_owned()].into(), "M18");
     }

@@ -5,10 +5,10 @@ use std::fmt;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{Boot, BootError, Recovered, boot, found_from_backup, inspect};
-use oarlock_logstore::{LogStore, WalStore};
+use oarlock_logstore::{LogState, LogStore, WalStore};
 
 use super::directory::{Directory, Log};
-use super::peers::{Asker, StartingMember};
+use super::peers::StartingMember;
 use super::plan::{self, Booted, Marker, Obstacle, Progress, Question, Step};
 use super::repair::{Claim, HAS_ONLY_COPY};
 use super::rescue::{RescueNeed, Survivor};
@@ -16,6 +16,7 @@ use super::{
     Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, Program, Refused, Rescue,
     RescueGuard, SetupError, Started,
 };
+use crate::ask::Asker;
 use crate::markers::{self, FileError};
 use crate::network::{Network, PeerPort};
 
@@ -132,22 +133,39 @@ impl<'a, P: Program> Start<'a, P> {
         let holds_member = self.directory.log == Log::HoldsMember;
         self.directory.has_import =
             self.program.find_import(holds_member).map_err(Cause::Program)?;
-        if holds_member && self.member.intent.goal.is_rescue() {
-            self.directory.follows_rescue = self.follows_rescue()?;
-            if self.directory.follows_rescue {
-                self.program.rescue_is_repeated();
-            }
+        if holds_member {
+            self.inspect_member()?;
         }
         Ok(())
     }
 
-    fn follows_rescue(&self) -> Result<bool, SetupError> {
-        let markers = self.disk.markers();
-        let state = self.log.as_ref().expect(IN_ORDER).state().map_err(StartError::from)?;
-        Ok(match self.member.intent.rescue_guard {
+    /// Finds out what has happened to the member before this start.
+    fn inspect_member(&mut self) -> Result<(), SetupError> {
+        let (state, markers, intent) = (self.state()?, self.disk.markers(), &self.member.intent);
+        // A restore writes a snapshot at index 1, and the first leader appends an entry.
+        self.directory.is_newly_restored = state.snapshot.is_some() && state.last_index == 1;
+        if !intent.goal.is_rescue() || self.program.is_order_explicit() {
+            return Ok(());
+        }
+        if intent.rescue_guard == RescueGuard::Ignore && markers.is_rescue_refused(&state)? {
+            let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
+            self.directory.is_refused_copy = survivor.as_copy(intent).is_some();
+            self.survivor = Some(survivor).filter(|_| self.directory.is_refused_copy);
+        }
+        self.directory.follows_rescue = match intent.rescue_guard {
             RescueGuard::AwaitMajority => markers.is_rescue_marked()?,
-            RescueGuard::Ignore => !markers.has_restarted(&state)?,
-        })
+            RescueGuard::Ignore => {
+                !self.directory.is_refused_copy && !markers.has_restarted(&state)?
+            }
+        };
+        if self.directory.follows_rescue {
+            self.program.rescue_is_repeated();
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> Result<LogState, StartError> {
+        Ok(self.log.as_ref().expect(IN_ORDER).state()?)
     }
 
     fn check_locally(&mut self) -> Result<(), Cause<P::Error>> {
@@ -166,14 +184,11 @@ impl<'a, P: Program> Start<'a, P> {
     }
 
     fn check_survivor(&mut self, rescue: Rescue) -> Result<(), SetupError> {
-        let log = self.log.as_ref().expect(IN_ORDER);
-        if !rescue.asks {
-            // Data that cannot be rescued must stay fit for a repair.
-            return inspect(log, &*log.snapshots())
-                .map(drop)
-                .map_err(|error| self.disk.not_booted(error));
-        }
-        let survivor = Survivor::read(log, &self.disk)?;
+        let survivor = match Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
+            // Only the questions need the members, and the rescue may discard the entry that is at fault.
+            Ok(_) | Err(SetupError::Replay { .. }) if !rescue.asks => return Ok(()),
+            read => read?,
+        };
         // With `RescueGuard::Ignore`, the program lets a member run above its cap, as at any restart.
         if self.member.intent.rescue_guard == RescueGuard::AwaitMajority {
             self.member.check_reads(survivor.levels())?;
@@ -202,8 +217,23 @@ impl<'a, P: Program> Start<'a, P> {
                 progress.admitted = Some(member.found(self.program.backup(), disk).await?.into());
             }
             Question::Join => progress.admitted = Some(member.join().await?.into()),
-            Question::Enter { may_found } => {
-                progress.admitted = Some(member.enter(may_found).await?.into());
+            Question::JoinOrFound => progress.admitted = Some(member.join_or_found().await?.into()),
+            Question::Restored { is_rescue } => {
+                // A restart does not depend on the lookup of the list.
+                if member.intent.members.is_empty()
+                    && let Ok(Some(members)) = self.program.check(false)
+                {
+                    member.intent.set_members(members);
+                }
+                let log = self.log.as_ref().expect(IN_ORDER);
+                let own =
+                    inspect(log, &*log.snapshots()).map_err(|error| disk.not_booted(error))?;
+                let checked = member.check_restored(&own, log, is_rescue).await;
+                if is_rescue && checked.is_err() {
+                    self.mark_refusal()?;
+                }
+                checked?;
+                self.directory.is_newly_restored = false;
             }
             Question::ExpectsNewMember => {
                 let earlier = disk.members_in_snapshot();
@@ -220,9 +250,9 @@ impl<'a, P: Program> Start<'a, P> {
                 let earlier = self.directory.follows_rescue.then_some(&*markers.rescued);
                 let need = member.check_rescue(&survivor, earlier).await;
                 if matches!(need, Ok(RescueNeed::Restart) | Err(_)) {
-                    markers.mark_rescue()?;
+                    self.mark_refusal()?;
                 }
-                progress.rescue_need = Some(need?);
+                self.progress.rescue_need = Some(need?);
             }
             Question::ConfirmOwner => {
                 let damage = self.damage.as_ref().expect(IN_ORDER);
@@ -237,6 +267,10 @@ impl<'a, P: Program> Start<'a, P> {
             }
         }
         Ok(())
+    }
+
+    fn mark_refusal(&self) -> Result<(), SetupError> {
+        Ok(self.disk.markers().mark_refusal(&self.state()?)?)
     }
 
     fn mark(&mut self, marker: Marker) -> Result<(), FileError> {
@@ -298,6 +332,7 @@ impl<'a, P: Program> Start<'a, P> {
     fn import(&mut self) -> Result<(), Cause<P::Error>> {
         self.program.import(self.log.as_mut().expect(IN_ORDER)).map_err(Cause::Program)?;
         self.directory.log = Log::HoldsMember;
+        self.directory.is_newly_restored = true;
         Ok(())
     }
 
@@ -378,6 +413,11 @@ impl<'a, P: Program> Start<'a, P> {
             }
             Obstacle::NothingToRescue => SetupError::NothingToRescue { dir },
             Obstacle::NotEmpty => SetupError::NotEmpty { dir },
+            Obstacle::RefusedCopy => self
+                .survivor
+                .take()
+                .and_then(|own| own.as_copy(&self.member.intent))
+                .expect(IN_ORDER),
             Obstacle::Fault => return self.unrepaired(None),
             Obstacle::Alone => return self.unrepaired(Some("it knows no other member".into())),
             Obstacle::EarlierRepair(earlier) => {

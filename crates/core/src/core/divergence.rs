@@ -5,8 +5,9 @@
 //! answered it. It then *rejects* the peer's log in its heartbeats, and the peer goes into quarantine.
 //!
 //! For a leader, it is also a conflict if a peer of its own or an earlier term has committed beyond the end of its log.
-//! A voter that has another leader, or leads, accepts no proof from a conflicting peer, but a sole voter does. No
-//! member votes for a candidate whose committed entry contradicts its own.
+//! A voter that has another leader, or leads, accepts no proof from a conflicting peer. No member votes for a
+//! candidate whose committed entry contradicts its own. A sole voter needs no rejection: a hello shows whether it is an
+//! older copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,6 +162,25 @@ impl Core {
                 disputes.remove(id);
             }
         }
+        if led_term.is_some() && self.is_outdated_sole_voter() {
+            self.note_divergence();
+        }
+    }
+
+    /// Whether this is the only voter up to the end of its log, and a peer has committed entries that the log lacks or
+    /// contradicts. Nothing is committed without a sole voter, so it then runs on an older copy of its data.
+    fn is_outdated_sole_voter(&self) -> bool {
+        let Some(Summaries { own, peers, .. }) = self.summaries.as_deref() else { return false };
+        let log = &self.raw.raft.raft_log;
+        let shows_more = |peer: &PeerLog| {
+            let mut common = own.clone();
+            common.commit = own.commit.min(peer.summary.commit);
+            self.history().settled() == Some(peer.history)
+                && (peer.summary.commit > log.last_index() || common.conflicts_with(&peer.summary))
+        };
+        self.is_sole_voter()
+            && self.raw.store().last_change(self.applied + 1..log.last_index() + 1).is_none()
+            && peers.values().any(shows_more)
     }
 
     pub(super) fn is_disputed(&self, peer: u64) -> bool {
@@ -168,13 +188,10 @@ impl Core {
     }
 
     /// Whether this node is on the side of a leader that does not depend on `peer`. Only a voter with check-quorum can
-    /// tell, because others never forget their leader. A sole voter may be a copy from before its cluster grew.
+    /// tell, because others never forget their leader.
     pub(super) fn has_majority_without(&self, peer: u64) -> bool {
         let raft = &self.raw.raft;
-        raft.check_quorum
-            && raft.promotable()
-            && !self.is_sole_voter()
-            && ![0, peer].contains(&raft.leader_id)
+        raft.check_quorum && raft.promotable() && ![0, peer].contains(&raft.leader_id)
     }
 
     /// Returns whether the messages of `peer` have to be refused, and then begins the wait for its next hello.
@@ -242,10 +259,7 @@ impl Core {
     /// connections, so that both sides send new hellos.
     #[doc(hidden)]
     pub fn poll_disputed_peer(&mut self) -> Option<u64> {
-        // A sole voter reconnects sooner, because it keeps serving during the dispute, and the peer may have only a
-        // hello from before the logs diverged.
-        let timeouts = if self.is_sole_voter() { 1 } else { HELLO_TIMEOUTS };
-        let due = Some(timeouts * self.raw.raft.election_timeout());
+        let due = Some(HELLO_TIMEOUTS * self.raw.raft.election_timeout());
         let disputes = &mut self.summaries.as_mut()?.disputes;
         let (peer, dispute) =
             disputes.iter_mut().find(|(_, dispute)| dispute.refused_ticks >= due)?;

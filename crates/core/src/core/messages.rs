@@ -171,8 +171,6 @@ impl Core {
         if let Err(refused) = validate(from, message, &view) {
             if let Refused::LogLost { commit, last } = refused {
                 self.note_lost_entries(commit, last, has_same_history.then_some(from));
-            } else if is_rejected && self.is_sole_voter() && self.history().is_settled {
-                self.note_divergence(); // a copy may lead the very term that its grown cluster is in
             }
             return Err(refused.into());
         }

@@ -147,8 +147,8 @@ pub fn check_hello(
         let name = |state: HistoryState| state.history.map_or("none".into(), |it| it.to_string());
         return Err(Refusal::rejected(format!(
             "the two data directories are of different histories ({} on the refused member, {} on the other), because \
-             the cluster was bootstrapped, restored or rescued twice: replace the member that differs from the \
-             majority",
+             the cluster was bootstrapped, restored or rescued twice: keep both directories, and replace the member \
+             whose data is not wanted",
             name(theirs),
             name(known.history)
         )));

@@ -29,6 +29,8 @@ pub enum Remedy {
     JoinSurvivor,
     /// Ask for the rescue explicitly, if the majority is lost for good.
     Rescue,
+    /// Give all founders the same list, token and backup. Move aside the directory of each that has begun with others.
+    CorrectFounders,
 }
 
 /// The steps in the library's terms.
@@ -51,6 +53,10 @@ impl fmt::Display for Remedy {
             Self::StopOthers => "if this member's data is wanted, stop them, and rescue it",
             Self::JoinSurvivor => "rescue that one unless it is done, and join it with an empty directory",
             Self::Rescue => "if the majority is lost for good, rescue a survivor",
+            Self::CorrectFounders => {
+                "give all founders the same; if that founder's were wrong, also stop it, and move its directory aside, \
+                 because the directory keeps them"
+            }
         })?;
         if matches!(self, Self::Join | Self::Replace | Self::PutBack | Self::JoinSurvivor) {
             f.write_str(

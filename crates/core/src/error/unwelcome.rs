@@ -119,6 +119,26 @@ pub enum Unwelcome {
         /// The id of that member.
         expected: u64,
     },
+    /// A member with data runs without serving, so this founder bootstraps no cluster.
+    #[error(
+        "a member at {} has data, and does not serve yet, so no new cluster is bootstrapped: if its majority is lost, \
+         rescue it, and let this one join; for a new cluster, stop it, and move its directory aside",
+        url.as_deref().unwrap_or("an address that is not listed")
+    )]
+    #[non_exhaustive]
+    PeerHasData {
+        /// The URL of that member, if it is a listed one.
+        url: Option<String>,
+    },
+    /// Another founder has bootstrapped a different cluster, which lists this member and has had no leader.
+    #[error(
+        "the founder at {url} has begun with another list of members, token or backup than this one"
+    )]
+    #[non_exhaustive]
+    OtherFounder {
+        /// The URL of that founder.
+        url: String,
+    },
 }
 
 impl Unwelcome {
@@ -130,6 +150,8 @@ impl Unwelcome {
             Self::AlreadyBootstrapped { .. } | Self::MaxLearners { .. } => Remedy::Replace,
             Self::NotItsPlace { .. } | Self::Dialled { .. } => Remedy::PutBack,
             Self::OtherCluster { .. } => Remedy::Wait,
+            Self::PeerHasData { .. } => Remedy::Rescue,
+            Self::OtherFounder { .. } => Remedy::CorrectFounders,
             Self::Strangers { .. } | Self::OtherHistory { .. } | Self::NotJoined { .. } => {
                 Remedy::SaveAndReplace
             }
@@ -142,6 +164,20 @@ impl Unwelcome {
     #[must_use]
     pub const fn dialled(theirs: u64, expected: u64) -> Self {
         Self::Dialled { theirs, expected }
+    }
+
+    /// The error of a founder beside a member that has data, and does not serve.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn peer_has_data(url: Option<String>) -> Self {
+        Self::PeerHasData { url }
+    }
+
+    /// The error of a founder whose fellow at `url` has bootstrapped another cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn other_founder(url: String) -> Self {
+        Self::OtherFounder { url }
     }
 
     /// The error that stops member `id` because of `verdict`.

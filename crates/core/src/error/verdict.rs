@@ -20,8 +20,8 @@ pub enum Verdict {
         /// The end of the log.
         last_index: u64,
     },
-    /// The member has committed entries that its leader lacks, because the other members were reverted.
-    #[error("has diverged (its leader lacks entries that it has committed, up to {commit})")]
+    /// The member has committed entries that others lack, because it or they were reverted.
+    #[error("has diverged (other members lack entries that it has committed, up to {commit})")]
     #[non_exhaustive]
     Diverged {
         /// The member's commit index.

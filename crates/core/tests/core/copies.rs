@@ -4,7 +4,9 @@ use oarlock_core::bootstrap::{Boot, Verdict, stored_verdict};
 use oarlock_logstore::{LogStore, MemSnapshots};
 use oarlock_membership::{Change, ChangeEntry, Levels};
 use oarlock_sim::harness::{Loss, MemDisk, Member};
+use oarlock_wire::history::stamp;
 use oarlock_wire::{HelloExtension, Window};
+use raft::eraftpb::{Message, MessageType};
 
 use crate::support::member;
 use crate::support::sim::{Sim, elected};
@@ -225,10 +227,46 @@ fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
             sim.member(2).crash(0);
             restart(&mut sim, 2);
             run(&mut sim);
+            assert_eq!(diverged(&mut sim), [1], "M20: one later member is enough");
             restart(&mut sim, 3);
         }
         run(&mut sim);
         assert_eq!(diverged(&mut sim), [1], "M20: remembered: {is_remembered}");
+    }
+}
+
+#[test]
+fn a_diverged_log_does_not_count_as_one_that_is_only_too_short() {
+    let (mut sim, _) = parted("123456");
+    restart(&mut sim, 3);
+    let acknowledged = sim.core(1).vitals().commit;
+    greet(&mut sim, 1, 3, acknowledged);
+    sim.work(3);
+    assert_eq!(diverged(&mut sim), [3], "M20");
+}
+
+/// The sole voter of an earlier release goes on leading beside its grown cluster.
+#[test]
+fn the_rejection_by_a_sole_voter_ends_no_voter() {
+    for (is_sole_voter, ended) in [(true, &[][..]), (false, &[3])] {
+        let (mut sim, _) = parted("123456");
+        restart(&mut sim, 3);
+        let core = sim.core(3);
+        let (index, log_term) = (core.log_summary().expect("a summary").id, is_sole_voter.into());
+        let mut rejection = Message {
+            from: 1,
+            to: 3,
+            term: 3,
+            reject: true,
+            index,
+            log_term,
+            ..Message::default()
+        };
+        rejection.set_msg_type(MessageType::MsgHeartbeat);
+        stamp(&mut rejection, core.history().history);
+        core.handle_message(1, rejection).expect_err("the logs have diverged");
+        sim.work(3);
+        assert_eq!(diverged(&mut sim), ended, "M20");
     }
 }
 

@@ -160,7 +160,7 @@ pub struct ServeFlags {
     /// most members have moved, until `etcdctl member update` has told the cluster.
     #[arg(long, value_name = "MEMBERS")]
     pub moved_members: Option<String>,
-    /// How long the only member of a new cluster first listens for members that know it, in case it has lost its data.
+    /// How long a founder of a new cluster first listens for members that know it, in case it has lost its data.
     /// --force-new-cluster listens as long.
     /// Defaults to 2.5s with --initial-cluster or --initial-advertise-peer-urls, and otherwise to 0.
     #[arg(long, value_parser = go::duration, value_name = "TIME")]

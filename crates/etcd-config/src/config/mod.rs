@@ -108,7 +108,7 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// The name or id, and the new peer URLs, of each member that has moved.
     pub moved_members: Vec<(String, Vec<String>)>,
-    /// How long a sole founder listens for a cluster that knows it; `None` for the usual time.
+    /// How long a founder listens for a cluster that knows it; `None` for the usual time.
     pub founding_delay: Option<Duration>,
     /// What a member without data does.
     pub initial_state: InitialState,

@@ -149,10 +149,9 @@ impl NodeSetup {
         self
     }
 
-    /// How long the only initial member of a cluster listens before it bootstraps. If that member has lost its
-    /// directory after its cluster has grown, it knows no peer to ask, but the other members dial it. Defaults to 2.5
-    /// s, since they dial at least every two seconds. With [`start`](Self::start), every initial member listens this
-    /// long, and so does a member before its rescue.
+    /// How long a member listens before it bootstraps a cluster, or is rescued. If it has lost its directory, it does
+    /// not know the members that were added later, but those dial it. Defaults to 2.5 s, since they dial at least every
+    /// two seconds.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self

@@ -75,9 +75,12 @@ impl NodeSetup {
                 log::warn!("{reason}; for a new cluster beside it, set `founding_delay` to zero");
                 in_use
             }
+            SetupError::Unwelcome(Unwelcome::PeerHasData { .. }) => error,
             SetupError::Unwelcome(_) if intent.goal.may_join() => superseded,
             SetupError::Unwelcome(
-                Unwelcome::AlreadyBootstrapped { .. } | Unwelcome::ListedElsewhere { .. },
+                Unwelcome::AlreadyBootstrapped { .. }
+                | Unwelcome::ListedElsewhere { .. }
+                | Unwelcome::OtherFounder { .. },
             ) if expects_new_url => in_use,
             other => other,
         }

@@ -79,7 +79,8 @@ mod tests {
         }
 
         fn ask(&self, queries: Vec<Query>) -> BoxFuture<'_, Vec<Result<Bytes, QueryError>>> {
-            let answers = self.0.iter().take(queries.len()).map(|known| {
+            let answers = queries.iter().map(|query| {
+                let known = &self.0[usize::from(query.urls == ["http://c:1"])];
                 known.as_ref().map(|cluster| cluster.encode().into()).ok_or(QueryError::Unsupported)
             });
             Box::pin(ready(answers.collect()))
@@ -106,6 +107,7 @@ mod tests {
         let urls = ["a", "b", "c"].map(|name| format!("http://{name}:1"));
         let intent = Intent {
             token: "t".into(),
+            founding_delay: Duration::ZERO,
             founding_levels: levels(max_levels),
             adoptable_levels: POSSIBLE.into(),
             ..Intent::new(Goal::Found, &urls[0], &urls, max_levels)

@@ -22,7 +22,7 @@ pub(crate) fn of(config: &Config) -> Intent {
     Intent {
         goal,
         name: config.name.clone(),
-        urls: config.advertise_peer.clone(),
+        urls: own_urls(config),
         members: config.initial_cluster.clone(),
         token: config.token.clone(),
         founding_levels: founding::levels(config.max_levels),
@@ -41,6 +41,18 @@ pub(crate) fn of(config: &Config) -> Intent {
         timeout: (goal != Goal::JoinAsListed).then_some(REPLACEMENT_TIMEOUT),
         answer_timeout: answer_timeout(config.election_timeout()),
     }
+}
+
+/// A rescue must also recognize the member at its other ports: a voter may have been added with one of them by mistake,
+/// and a restart need not advertise a peer URL.
+fn own_urls(config: &Config) -> Vec<String> {
+    let mut urls = config.advertise_peer.clone();
+    if config.force_new.is_some() {
+        let peer = config.listen_peer.iter().filter(|_| config.claimed_peer.is_empty());
+        urls.extend(peer.chain(&config.listen_client).map(|listen| listen.url.clone()));
+        urls.extend_from_slice(&config.advertise_client);
+    }
+    urls
 }
 
 fn goal(config: &Config) -> Goal {

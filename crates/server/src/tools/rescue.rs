@@ -3,13 +3,17 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use oarlock_admission::setup::{Disk, SetupError};
-use oarlock_etcd_config::{Config, ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
-use oarlock_membership::StandalonePlan;
-use oarlock_raftnode::{
-    LogStore, WalOptions, WalStoreError, WalView,
-    bootstrap::{Boot, Standalone, boot, plan_standalone},
+use oarlock_admission::setup::{
+    Disk, Goal, Intent, MemberList, Program, Rescue, RescueGuard, SetupError, Start,
 };
+use oarlock_admission::tcp::{TcpNetwork, TcpPort, block_on};
+use oarlock_etcd_config::{Config, ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
+use oarlock_membership::{Levels, StandalonePlan};
+use oarlock_raftnode::{
+    LogStore, WalStoreError, WalView,
+    bootstrap::{Standalone, plan_standalone},
+};
+use oarlock_transport::{TcpError, TcpOptions};
 
 use crate::{
     cluster::{
@@ -37,22 +41,50 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     if force.dry_run {
         return show_plan(&WalView::open(&dir).map_err(failed)?, order);
     }
-    let mut store = WalOptions::new(&dir).open().map_err(failed)?;
-    // Data that cannot be rescued must stay fit for a repair.
-    plan_standalone(&store, &*store.snapshots(), order).map_err(|error| fault::boot(&error))?;
     // With `--wal-dir`, this is a link into that directory.
     let log_dir = dir.join("wal").read_link().unwrap_or_default();
     let is_wal_dir =
         |given: &&Path| given.is_absolute() && wal_dir::log_dir(&flags.data_dir, given) == log_dir;
     let given = log_dir.ancestors().filter(is_wal_dir).last();
-    let markers = repair::disk(&flags.data_dir, given).markers();
-    markers.suspend_repairs().map_err(SetupError::from)?;
-    let snapshots = store.snapshots();
-    let recovered = boot(&mut store, &*snapshots, &Boot::Standalone(order))
-        .map_err(|error| fault::boot(&error))?;
-    let closed = Box::new(store).close();
-    closed.map_err(|error| fault::boot(&error.into()))?;
-    print(recovered.rescued.as_ref())
+    let mut command = Command(repair::disk(&flags.data_dir, given));
+    let goal = Goal::Rescue(Rescue { options: order, applied: None, asks: false });
+    let intent =
+        Intent { rescue_guard: RescueGuard::Ignore, ..Intent::new(goal, "", &[], Levels::ALL) };
+    // A rescue that asks no peer uses neither of these.
+    let network = TcpNetwork::new(TcpOptions::new());
+    let port = TcpPort(|_| {
+        Err(TcpError::Listen { address: String::new(), source: io::ErrorKind::Unsupported.into() })
+    });
+    let started = block_on(Start::new(intent, &mut command, &network, &port).run());
+    let started = started.map_err(|refused| match SetupError::from(refused) {
+        error @ SetupError::NothingToRescue { .. } => match WalView::open(&dir) {
+            Ok(_) => Failure::from_error(Kind::Usage, &error)
+                .help("this member had not finished joining: give the --data-dir of a survivor"),
+            Err(no_log) => failed(no_log),
+        },
+        error => error.into(),
+    })?;
+    Box::new(started.log).close().map_err(|error| fault::boot(&error.into()))?;
+    print(started.recovered.rescued.as_ref())
+}
+
+/// `oarlock rescue`, as a start sees it.
+struct Command(Disk);
+
+impl Program for Command {
+    type Error = SetupError;
+
+    fn disk(&self) -> Disk {
+        self.0.clone()
+    }
+
+    fn check(&mut self, _: bool) -> Result<Option<MemberList>, SetupError> {
+        Ok(None)
+    }
+
+    fn is_order_explicit(&self) -> bool {
+        true
+    }
 }
 
 /// Prints what a start with `--force-new-cluster` would do.

@@ -187,7 +187,8 @@ fn who_cannot_join_yet_says_whom_it_asks() {
         flags.initial_cluster_state = "existing";
         let mut member = Member::new(scratch, flags)?;
         member.spawn()?;
-        let expected = format!("no other member answers at http://{nobody}; trying again");
+        let expected =
+            format!("waiting to join or found a cluster: http://{nobody} does not answer");
         eventually("it says whom it asks", BOUND, || {
             member.log_text().contains(&expected).then_some(())
         })?;

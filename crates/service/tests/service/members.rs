@@ -104,7 +104,7 @@ fn wiped_founder(sites: &Sites) -> [Node<Tally>; 2] {
     others
 }
 
-/// A sole founder does not found beside its own cluster (M9).
+/// A founder does not found beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     let sites = Sites::new(3);
@@ -121,7 +121,7 @@ fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
 }
 
-/// A sole founder does not found beside its own cluster (M9).
+/// A founder does not found beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     let sites = Sites::new(3);

@@ -194,8 +194,9 @@ impl MembershipCheck {
         for peer in objectors.difference(&earlier) {
             log::warn!(
                 "the data directory at the address of member {} is of another cluster or history than this member's, \
-                 which goes on: the one that differs from the majority needs its own directory back, or has to be \
-                 removed and added as a new member; while a cluster is restored or moved, go on with the others",
+                 which goes on. Keep both directories, because either may hold the only copy of acknowledged writes. \
+                 The member whose data is not wanted needs its own directory back, or has to be replaced; while a \
+                 cluster is restored or moved, go on with the others",
                 shared.member_label(*peer)
             );
         }

@@ -1,0 +1,196 @@
+//! The one loop in which a member without a node asks its peers, and answers them meanwhile.
+//!
+//! Each round collects the same [`Evidence`]. A bootstrap, a join, a repair and a rescue differ in what they decide
+//! from it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use oarlock_core::bootstrap::Answer;
+use oarlock_membership::{Cluster, same_url};
+use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError, TcpError};
+
+use crate::ask::{Asker, Reply, as_cluster};
+use crate::network::{Diallers, PeerPort, Responder};
+
+pub(crate) const LOG_TARGET: &str = "oarlock_raftnode::setup";
+
+/// Asks for the cluster that a member waits to bootstrap; a joiner answers with cluster 0. The query for the members
+/// cannot serve for this, since a joiner would join the planned cluster.
+pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
+/// Asks where a member's log ends. Only a member that waits for its rescue or its repair sends a payload.
+pub(crate) const QUERY_LOG_END: &str = "oarlock.log-end";
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A shorter wait is usual while members start, and is no reason for a warning.
+const USUAL_WAIT: Duration = Duration::from_secs(10);
+
+/// The settings of the loop.
+pub(crate) struct Rounds<'a> {
+    pub(crate) asker: Asker<'a>,
+    pub(crate) port: &'a dyn PeerPort,
+    /// The URLs to ask.
+    pub(crate) urls: Vec<String>,
+    /// The identity with which the member listens; `None` leaves the port closed.
+    pub(crate) identity: Option<Identity>,
+    /// The member's fixed answers, by the kinds of the queries.
+    pub(crate) answers: Vec<(&'static str, Bytes)>,
+    /// If the member has a log: the payload of its [`QUERY_LOG_END`], and its responder for that query.
+    pub(crate) log: Option<(Bytes, Responder)>,
+    pub(crate) timeout: Duration,
+}
+
+/// What one round has shown.
+pub(crate) struct Evidence {
+    pub(crate) peers: Vec<Peer>,
+    /// The members that dialled before the questions, so that their answers are newer than their dials.
+    pub(crate) diallers: Diallers,
+    /// How long the member had listened by then.
+    pub(crate) listened: Duration,
+    /// The value of `listened` when a member that waits for its rescue or its repair last asked this one.
+    pub(crate) survivor_asked: Option<Duration>,
+    /// Whether a process accepts connections without answering, as a server does while it reads its log. After
+    /// [`Asker::patience`] it counts as silent.
+    pub(crate) is_peer_busy: bool,
+}
+
+/// The answers at one URL.
+pub(crate) struct Peer {
+    pub(crate) url: String,
+    /// The cluster that the process runs or plans. It is [`Answer::Silent`] if the process names none.
+    pub(crate) answer: Result<Answer, QueryError>,
+    pub(crate) log_end: Option<Bytes>,
+}
+
+/// What follows a round that has not refused the member.
+pub(crate) enum Next<T, E> {
+    Done(T),
+    /// Another round, whatever the timeout is.
+    Listen,
+    /// Another round. The text is logged, and the error is returned once the timeout has passed.
+    Wait(String, E),
+}
+
+impl<'a> Rounds<'a> {
+    /// Rounds in which the member does not listen.
+    pub(crate) fn new(asker: Asker<'a>, port: &'a dyn PeerPort, timeout: Duration) -> Self {
+        let (urls, answers) = Default::default();
+        Self { asker, port, urls, identity: None, answers, log: None, timeout }
+    }
+
+    /// Lets the member listen as `id`, and announce that it plans `cluster`.
+    pub(crate) fn planning(mut self, id: u64, cluster: &Cluster) -> Self {
+        self.identity = Some(Identity::new(id, cluster.id()));
+        self.answers.push((QUERY_PLAN, cluster.encode().into()));
+        self
+    }
+
+    /// Asks until `decide` has a result. It may add URLs to ask.
+    pub(crate) async fn run<T, E: From<TcpError>>(
+        mut self,
+        mut decide: impl AsyncFnMut(Evidence, &mut Vec<String>) -> Result<Next<T, E>, E>,
+    ) -> Result<T, E> {
+        let (network, is_asked) = (self.asker.network, Arc::new(AtomicBool::new(false)));
+        let listener = match self.identity.take() {
+            Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
+            None => None,
+        };
+        let (began, mut survivor_asked, mut logged) = (network.now(), None, None);
+        loop {
+            let listened = network.now().saturating_sub(began);
+            let diallers = listener.as_ref().map(|port| port.diallers()).unwrap_or_default();
+            let peers = self.ask().await;
+            if is_asked.swap(false, Ordering::Relaxed) {
+                survivor_asked = Some(listened);
+            }
+            let is_peer_busy = listened < self.asker.patience()
+                && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
+            let evidence = Evidence { peers, diallers, listened, survivor_asked, is_peer_busy };
+            let next = decide(evidence, &mut self.urls).await?;
+            let left = began.saturating_add(self.timeout).saturating_sub(network.now());
+            match next {
+                Next::Done(result) => return Ok(result),
+                Next::Listen => {}
+                Next::Wait(_, error) if left.is_zero() => return Err(error),
+                Next::Wait(reason, _) => {
+                    let (is_long, seconds) = (listened > USUAL_WAIT, left.as_secs_f64().ceil());
+                    let line = format!("{reason}; trying again for {seconds} s");
+                    let wait = Some((reason, is_long));
+                    if logged != wait && is_long {
+                        log::warn!(target: LOG_TARGET, "{line}");
+                    } else if logged != wait {
+                        log::info!(target: LOG_TARGET, "{line}");
+                    }
+                    logged = wait;
+                }
+            }
+            network.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn responder(&self, is_asked: &Arc<AtomicBool>) -> Responder {
+        let (answers, log, is_asked) = (self.answers.clone(), self.log.clone(), is_asked.clone());
+        Arc::new(move |kind, payload| {
+            if kind != QUERY_LOG_END {
+                return Some(answers.iter().find(|(known, _)| *known == kind)?.1.clone());
+            }
+            is_asked.fetch_or(!payload.is_empty(), Ordering::Relaxed);
+            log.as_ref().and_then(|(_, responder)| responder(kind, payload))
+        })
+    }
+
+    async fn ask(&self) -> Vec<Peer> {
+        let Self { asker, urls, log, .. } = self;
+        let question = log.as_ref().map(|(question, _)| question.clone()).unwrap_or_default();
+        let ends = asker.ask_each(urls, QUERY_LOG_END, question).await;
+        let lists = asker.follow_up(urls.iter().zip(ends.iter().map(Result::is_ok)), QUERY_MEMBERS);
+        let lists = lists.await;
+        let has_no_node = ends.iter().zip(&lists).map(|both| matches!(both, (Ok(_), Ok(None))));
+        let plans = asker.follow_up(urls.iter().zip(has_no_node), QUERY_PLAN).await;
+        let mut peers = Vec::new();
+        for (((url, end), list), plan) in urls.iter().zip(ends).zip(lists).zip(plans) {
+            let log_end = end.as_ref().ok().cloned().flatten();
+            let answer = end.and_then(|_| answer_of(list, plan));
+            peers.push(Peer { url: url.clone(), answer, log_end });
+        }
+        peers
+    }
+}
+
+fn answer_of(list: Reply, plan: Reply) -> Result<Answer, QueryError> {
+    Ok(match as_cluster(list)?.filter(|cluster| cluster.members().len() > 0) {
+        Some(cluster) => Answer::Member(cluster),
+        None => as_cluster(plan)?.map_or(Answer::Silent, Answer::Planned),
+    })
+}
+
+impl Evidence {
+    /// The clusters that the peers run.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Cluster> {
+        self.peers.iter().filter_map(Peer::cluster)
+    }
+
+    /// The cluster that the member with these `urls` runs, or waits to bootstrap.
+    pub(crate) fn answer_at(&self, urls: &[String]) -> Answer {
+        let peers = self.peers.iter().filter(|peer| peer.is_at(urls));
+        let mut answers = peers.flat_map(|peer| &peer.answer);
+        let is_joiner = |answer: &Answer| matches!(answer, Answer::Planned(plan) if plan.id() == 0);
+        answers.find(|answer| !is_joiner(answer)).cloned().unwrap_or(Answer::Silent)
+    }
+}
+
+impl Peer {
+    /// The cluster that the peer runs.
+    pub(crate) const fn cluster(&self) -> Option<&Cluster> {
+        match &self.answer {
+            Ok(Answer::Member(cluster)) => Some(cluster),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_at(&self, urls: &[String]) -> bool {
+        urls.iter().any(|url| same_url(url, &self.url))
+    }
+}

@@ -1,0 +1,75 @@
+//! Keeps a restored member from beginning to serve beside another history (M3).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use oarlock_core::bootstrap::{Answer, Recovered};
+use oarlock_logstore::{LogStore, WalStore};
+use oarlock_membership::Cluster;
+
+use super::log_end::LogEnd;
+use super::peers::{LONG_TIMEOUT, StartingMember};
+use super::{SetupError, waits};
+use crate::rounds::{Evidence, Next, Peer};
+
+impl StartingMember<'_> {
+    /// Waits until no peer of the list or of the data runs, or was restored for, a cluster that could serve beside this
+    /// member's. Founders without data do not count, because they wait for this member.
+    pub(super) async fn check_restored(
+        &self,
+        own: &Recovered,
+        log: &WalStore,
+        is_rescue: bool,
+    ) -> Result<(), SetupError> {
+        let ours = &own.cluster.clone().with_births([(own.id, own.birth)].into());
+        let (commit, delay) = (own.hard_state.commit, self.intent.founding_delay);
+        let mut rounds = self.rounds(LONG_TIMEOUT).planning(own.id, ours);
+        let is_list_longer = rounds.urls.iter().any(|url| ours.member_by_peer_url(url).is_none());
+        self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
+        rounds.log = LogEnd::of(ours.id(), own.id, &*log.reader(), commit)
+            .map(|end| (Bytes::new(), end.responder(log.reader(), commit)));
+        // The URL of each rival, and whether its cluster is the one that the restore replaces.
+        let mut rivals = BTreeMap::new();
+        let decide = async |evidence: Evidence, _: &mut _| {
+            // The old cluster is expected to stop. Any other rival that falls silent may only be restarting.
+            rivals.retain(|_, is_replaced: &mut bool| !*is_replaced);
+            for peer in &evidence.peers {
+                if let Some(theirs) = rival(peer, ours, is_rescue) {
+                    let is_replaced = theirs.members().any(|member| self.intent.is_at(member));
+                    rivals.insert(peer.url.clone(), is_replaced && theirs.members().len() > 1);
+                } else if matches!(peer.answer, Ok(Answer::Member(_) | Answer::Planned(_))) {
+                    rivals.remove(&peer.url);
+                }
+            }
+            let error = SetupError::RestoredBesideOther { urls: rivals.keys().cloned().collect() };
+            let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
+            let is_undecided = ends
+                .any(|end| end.rescues || end.replays && end.cluster != ours.id())
+                && evidence.listened < delay.saturating_add(self.asker.patience());
+            let must_listen = is_list_longer && evidence.listened < delay;
+            match rivals.is_empty() {
+                false if is_rescue => Err(error),
+                false => Ok(Next::Wait(error.to_string(), error)),
+                true if is_undecided || must_listen || evidence.is_peer_busy => Ok(Next::Listen),
+                true => Ok(Next::Done(())),
+            }
+        };
+        rounds.run(decide).await
+    }
+}
+
+/// The peer's cluster, if it is of another history, and both it and `ours` could have a majority.
+fn rival<'a>(peer: &'a Peer, ours: &Cluster, is_rescue: bool) -> Option<&'a Cluster> {
+    let theirs = match &peer.answer {
+        Ok(Answer::Planned(restored)) if peer.log_end.is_some() => restored,
+        _ => peer.cluster()?,
+    };
+    // A member that was restored alone has no fellow before it has served.
+    let is_other = waits::differ(ours, theirs) || theirs.epoch() > 0 || ours.members().len() == 1;
+    let is_ours = |url: &String| ours.member_by_peer_url(url).is_some();
+    let elsewhere = theirs.voters().filter(|voter| !voter.peer_urls.iter().any(is_ours)).count();
+    let majority = |cluster: &Cluster| cluster.voters().count() / 2 + 1;
+    let both_fit = majority(ours) + majority(theirs) <= ours.voters().count() + elsewhere;
+    let is_apart = is_rescue || ours.members().len() == 1 || !is_ours(&peer.url);
+    (is_other && (both_fit || is_apart)).then_some(theirs)
+}

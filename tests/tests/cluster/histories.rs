@@ -1,0 +1,214 @@
+//! Mistakes at a start that could begin a second history, or lose the first.
+
+use crate::refusals::{FORCE, is_refused, settled, tool, with_flags};
+use crate::repair::{copy, damage};
+use crate::util::{EX_CONFIG, EX_USAGE, SOON, accepted, has_applied, joiner, put_eventually};
+use oarlock_tests::{Cluster, Flags, Member, Outcome, Scratch, scenario, server_binary};
+use std::fs;
+use std::process::Command;
+
+const REPAIR: &str = "--self-repair";
+
+fn wipe(member: &mut Member) -> Outcome {
+    member.kill();
+    Ok(fs::remove_dir_all(&member.flags.data_dir)?)
+}
+
+/// Starts the member, which has to wait with these `words` in its log.
+fn waits(member: &mut Member, words: &str) -> Outcome {
+    member.spawn()?.wait_for_log(words, SOON)?;
+    assert!(!member.log_text().contains("serving peers"), "{}", member.log_text());
+    Ok(())
+}
+
+/// Three stopped members, each restored from one backup with the members that `list_of` gives it.
+fn restored(scratch: &Scratch, list_of: fn(&Flags) -> String) -> Outcome<Cluster> {
+    let mut cluster = settled(scratch, &[])?;
+    let backup = scratch.path().join("backup.db").to_string_lossy().into_owned();
+    cluster.members[0].kill();
+    tool(&["snapshot", "export", &backup], &cluster.members[0])?;
+    for member in &mut cluster.members {
+        wipe(member)?;
+        let flags = &member.flags;
+        let name = format!("--name={}", flags.name);
+        let url = format!("--initial-advertise-peer-urls={}", flags.peer_url());
+        let list = format!("--initial-cluster={}", list_of(flags));
+        tool(&["snapshot", "restore", &backup, &name, &url, &list], member)?;
+    }
+    Ok(cluster)
+}
+
+/// A founder does not found beside its own cluster (M9).
+#[test]
+fn wiped_founders_yield_to_a_later_member_that_dials_or_waits_for_its_rescue() {
+    scenario("later member", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        let (mut later, client) = (joiner(scratch, &cluster, "later")?, cluster.client(0)?);
+        accepted("the addition", || client.member_add(&later.flags.peer_url(), false))?;
+        later.start()?;
+        cluster.members.iter_mut().try_for_each(wipe)?;
+        let founder = with_flags(&mut cluster.members[0], &["--founding-delay=1m"]);
+        founder.flags.has_founding_delay = true;
+        is_refused(founder, EX_CONFIG, "already been bootstrapped")?;
+
+        later.flags.has_founding_delay = true;
+        with_flags(&mut later, &[FORCE, "--founding-delay=1m"]).spawn()?;
+        waits(founder, "an address that is not listed has data")
+    });
+}
+
+/// One decision admits a start (M13). A rescue names a survivor whose log it cannot compare (M18).
+#[test]
+fn a_damaged_survivor_holds_back_founders_and_a_rescue() {
+    scenario("damaged survivor", |scratch| {
+        let mut cluster = settled(scratch, &[REPAIR])?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        b.stop(SOON)?;
+        a.kill();
+        wipe(c)?;
+        damage(b)?;
+        waits(b, "this directory may hold the newest writes")?;
+        let url = b.flags.peer_url();
+        waits(with_flags(c, &[]), &format!("{url} has data"))?;
+        is_refused(with_flags(a, &[FORCE]), EX_CONFIG, &format!("{url} has damaged data"))?;
+        tool(&["rescue"], a)?;
+        a.start()?;
+        has_applied(&a.client()?, "own/19", "x")
+    });
+}
+
+/// A member without data joins nobody while its peers answer for two clusters (M15).
+#[test]
+fn an_empty_member_joins_only_once_the_stray_cluster_is_gone() {
+    scenario("stray cluster", |scratch| {
+        let mut cluster = settled(scratch, &[REPAIR])?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        wipe(a)?;
+        a.flags.initial_cluster = a.flags.as_initial();
+        a.start()?;
+        a.kill();
+        a.flags.initial_cluster.clone_from(&b.flags.initial_cluster);
+        a.start()?;
+        wipe(b)?;
+        waits(b, "answer for two clusters")?;
+        wipe(a)?;
+        c.kill();
+        tool(&["rescue"], c)?;
+        c.start()?;
+        b.wait_healthy(SOON)?;
+        has_applied(&b.client()?, "own/19", "x")
+    });
+}
+
+/// A cluster that is founded from a backup is a new one (M3).
+#[test]
+fn of_members_that_were_each_restored_alone_one_serves_and_takes_empty_ones() {
+    scenario("restored alone", |scratch| {
+        let mut cluster = restored(scratch, Flags::as_initial)?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        wipe(c)?;
+        waits(with_flags(c, &[REPAIR]), "does not answer")?;
+        with_flags(a, &[REPAIR]).start()?;
+        c.wait_healthy(SOON)?;
+        waits(b, "does not serve beside the other cluster")?;
+        is_refused(with_flags(b, &[FORCE]), EX_CONFIG, &a.flags.peer_url())?;
+        has_applied(&c.client()?, "own/19", "x")
+    });
+}
+
+/// A cluster that is founded from a backup is a new one (M3).
+#[test]
+fn restored_members_form_no_majority_beside_one_that_was_forced() {
+    scenario("restored and forced", |scratch| {
+        let mut cluster = restored(scratch, |flags| flags.initial_cluster.clone())?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        with_flags(a, &[FORCE, "--keep-cluster-id"]).start()?;
+        let words = format!("was restored, at {}.", a.flags.peer_url());
+        waits(b, &words)?;
+        waits(c, &words)
+    });
+}
+
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
+#[test]
+fn the_refused_rescue_of_a_copy_never_becomes_a_restart() {
+    scenario("drill", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        let mut drill = Member::new(scratch, Flags::new(scratch.path(), "drill")?)?;
+        cluster.members[0].kill();
+        copy(&cluster.members[0].flags.data_dir, &drill.flags.data_dir)?;
+        is_refused(with_flags(&mut drill, &[FORCE]), EX_CONFIG, "may be a copy")?;
+        for member in &mut cluster.members {
+            member.kill();
+        }
+        is_refused(&mut drill, EX_CONFIG, "add --skip-rescue-check")?;
+        let marker = drill.flags.data_dir.join("member/rescued");
+        assert_eq!(fs::read_to_string(&marker)?, "0");
+        fs::write(&marker, "")?; // as earlier releases write it
+        drill.spawn()?.wait_for_log("restarted from its log", SOON)?;
+        drill.kill();
+        fs::write(&marker, "0")?;
+
+        cluster.start_all()?;
+        with_flags(&mut drill, &[FORCE, "--skip-rescue-check"]).start()?;
+        put_eventually(&drill.client()?, "drill", "x", SOON)?;
+        let rescued = drill.client()?.status()?.cluster_id;
+        drill.kill();
+        drill.start()?;
+        assert_eq!(drill.client()?.status()?.cluster_id, rescued, "M18: it is rescued twice");
+        put_eventually(&cluster.client(0)?, "real", "x", SOON)?;
+        assert_eq!(cluster.client(0)?.get_serializable("drill")?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_rescue_command_refuses_a_joiner_that_has_received_nothing() {
+    scenario("empty joiner", |scratch| {
+        let mut cluster = Cluster::start_with(scratch, 1, &["--strict-reconfig-check=false"])?;
+        let (mut empty, client) = (joiner(scratch, &cluster, "empty")?, cluster.client(0)?);
+        let first = &mut cluster.members[0];
+        // The second voter never runs, because its peer URL is the client URL of the first.
+        accepted("a learner", || client.member_add(&empty.flags.peer_url(), true))?;
+        accepted("a voter", || client.member_add(&first.flags.client_url(), false))?;
+        first.stop(SOON)?;
+        first.spawn()?;
+        empty.flags.initial_cluster += &format!(",lost={}", first.flags.client_url());
+        empty.spawn()?.wait_for_log("joins cluster", SOON)?;
+        empty.kill();
+        let mut rescue = Command::new(server_binary()?);
+        let output = rescue.args(["rescue", "--data-dir"]).arg(&empty.flags.data_dir).output()?;
+        assert_eq!(output.status.code(), Some(EX_USAGE), "{output:?}");
+        with_flags(first, &[FORCE]).start()
+    });
+}
+
+/// Every refusal has a remedy that works (M21).
+#[test]
+fn a_first_founder_with_another_token_is_named() {
+    scenario("wrong token", |scratch| {
+        let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
+        let [a, b, _] = &mut cluster.members[..] else { unreachable!("three members") };
+        a.flags.token = "tpyo".into();
+        a.spawn()?.wait_for_log("serving peers", SOON)?;
+        is_refused(b, EX_CONFIG, &format!("the founder at {} has begun", a.flags.peer_url()))?;
+        wipe(a)?;
+        a.flags.token.clone_from(&b.flags.token);
+        cluster.start_all()
+    });
+}
+
+/// Every refusal has a remedy that works (M21).
+#[test]
+fn empty_members_that_may_only_join_name_that_setting() {
+    for flags in [&[REPAIR][..], &[]] {
+        scenario("all existing", |scratch| {
+            let mut cluster = Cluster::prepare(scratch.path(), 2, flags, &server_binary()?)?;
+            let [a, b] = &mut cluster.members[..] else { unreachable!("two members") };
+            (a.flags.initial_cluster_state, b.flags.initial_cluster_state) =
+                ("existing", "existing");
+            a.spawn()?;
+            waits(b, "--initial-cluster-state=new")
+        });
+    }
+}
