@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome, has_run};
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, same_urls};
 
 use crate::rounds::{Evidence, Next};
 
@@ -22,9 +22,7 @@ pub(crate) fn decide<E>(
         return wait(reason);
     }
     let Some((id, planned)) = admission.planned() else { return Ok(Next::Done(())) };
-    // A peer reports no members before its replay, and while it waits for its repair or its rescue.
-    let mut with_log = evidence.peers.iter().filter(|peer| peer.log_end.is_some());
-    if let Some(peer) = with_log.find(|peer| peer.cluster().is_none()) {
+    if let Some(peer) = evidence.peers.iter().find(|peer| peer.has_only_log()) {
         return wait(Unwelcome::peer_has_data(Some(peer.url.clone())));
     }
     if delay.is_zero() {
@@ -73,13 +71,17 @@ pub(crate) fn check_diallers(
             (_, false) => return Err(Unwelcome::dialled(theirs, expected)),
         }
     }
-    for dialler in diallers.fellows.keys() {
+    for (dialler, urls) in &diallers.fellows {
         // A hello has a summary once the cluster has a history id.
         let has_history = diallers.summaries.contains_key(dialler);
+        let is_new_founder = !has_history
+            && planned
+                .member(*dialler)
+                .is_some_and(|it| urls.is_empty() || same_urls(&it.peer_urls, urls));
         let accounts_for = |known: &Cluster| {
             known.member(*dialler).is_some() && (!has_history || known.history().is_some())
         };
-        if !evidence.clusters().chain([planned]).any(accounts_for) {
+        if !is_new_founder && !evidence.clusters().any(accounts_for) {
             return Err(Unwelcome::AlreadyBootstrapped { id });
         }
     }

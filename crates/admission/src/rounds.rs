@@ -24,6 +24,8 @@ pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
 pub(crate) const QUERY_LOG_END: &str = "oarlock.log-end";
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A shorter wait is not logged: a peer may be between two steps of its own start.
+const BRIEF_WAIT: Duration = Duration::from_secs(1);
 /// A shorter wait is usual while members start, and is no reason for a warning.
 const USUAL_WAIT: Duration = Duration::from_secs(10);
 
@@ -97,7 +99,8 @@ impl<'a> Rounds<'a> {
             Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
             None => None,
         };
-        let (began, mut survivor_asked, mut logged) = (network.now(), None, None);
+        let (began, mut survivor_asked) = (network.now(), None);
+        let (mut waits_since, mut logged) = (began, None);
         loop {
             let listened = network.now().saturating_sub(began);
             let diallers = listener.as_ref().map(|port| port.diallers()).unwrap_or_default();
@@ -112,8 +115,9 @@ impl<'a> Rounds<'a> {
             let left = began.saturating_add(self.timeout).saturating_sub(network.now());
             match next {
                 Next::Done(result) => return Ok(result),
-                Next::Listen => {}
+                Next::Listen => waits_since = network.now(),
                 Next::Wait(_, error) if left.is_zero() => return Err(error),
+                Next::Wait(..) if network.now() < waits_since + BRIEF_WAIT => {}
                 Next::Wait(reason, _) => {
                     let (is_long, seconds) = (listened > USUAL_WAIT, left.as_secs_f64().ceil());
                     let line = format!("{reason}; trying again for {seconds} s");
@@ -188,6 +192,11 @@ impl Peer {
             Ok(Answer::Member(cluster)) => Some(cluster),
             _ => None,
         }
+    }
+
+    /// Whether the peer has a log and reports no members, as before its replay, its repair or its rescue.
+    pub(crate) const fn has_only_log(&self) -> bool {
+        self.log_end.is_some() && self.cluster().is_none()
     }
 
     pub(crate) fn is_at(&self, urls: &[String]) -> bool {

@@ -81,7 +81,7 @@ impl From<SetupError> for Failure {
             (SetupError::RescueOfCopy { .. }, _) => {
                 return Self::from_error(Kind::NotMember, &error).help(
                     "to make a cluster of its own from this directory, as in a drill, add --skip-rescue-check. Take \
-                     --force-new-cluster out only if this is the real member, which has moved: a copy would take \
+                     --force-new-cluster out only if this is the real member: a copy would take \
                      that member's place in its cluster",
                 );
             }
@@ -327,7 +327,8 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Verdict { id, verdict: found, .. } => return verdict(*id, *found),
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it holds writes that this member has served \
-             alone, save them with `oarlock snapshot export`"
+             alone, save them with `oarlock snapshot export`; if most members have lost their data, first run \
+             `oarlock rescue` on a survivor"
         }
         Unwelcome::Dialled { .. } => {
             let help = "for a new cluster, remove that member from the old one (etcdctl member remove), or skip this \

@@ -17,7 +17,8 @@ fn wipe(member: &mut Member) -> Outcome {
 /// Starts the member, which has to wait with these `words` in its log.
 fn waits(member: &mut Member, words: &str) -> Outcome {
     member.spawn()?.wait_for_log(words, SOON)?;
-    assert!(!member.log_text().contains("serving peers"), "{}", member.log_text());
+    let log = member.process()?.log_text();
+    assert!(!log.contains("serving peers"), "{log}");
     Ok(())
 }
 

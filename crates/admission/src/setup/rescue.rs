@@ -192,6 +192,13 @@ impl StartingMember<'_> {
             for (peer, fitness) in evidence.peers.iter().zip(fitnesses) {
                 survivors.classify(own, peer, fitness.transpose().and_then(|it| Fitness::of(&it)));
             }
+            let is_recent = |at: Duration| evidence.listened < at + self.asker.timeout / 2;
+            if evidence.survivor_asked.is_some_and(is_recent)
+                && !evidence.peers.iter().any(Peer::has_only_log)
+            {
+                let reason = "a member that waits for its repair or rescue queries this one";
+                survivors.unasked.insert("an unknown URL".into(), reason.into());
+            }
             let diallers = &evidence.diallers;
             self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
             survivors.compare(own, &diallers.summaries);

@@ -61,7 +61,7 @@ impl StartingMember<'_> {
 /// The peer's cluster, if it is of another history, and both it and `ours` could have a majority.
 fn rival<'a>(peer: &'a Peer, ours: &Cluster, is_rescue: bool) -> Option<&'a Cluster> {
     let theirs = match &peer.answer {
-        Ok(Answer::Planned(restored)) if peer.log_end.is_some() => restored,
+        Ok(Answer::Planned(restored)) if peer.log_end.is_some() && restored.id() != 0 => restored,
         _ => peer.cluster()?,
     };
     // A member that was restored alone has no fellow before it has served.
