@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oarlock_membership::record;
-use oarlock_wal::{Maintainer, Vfs, Wal, snapshot};
+use oarlock_wal::{Maintainer, Ticket, Vfs, Wal, snapshot};
 use prost::Message;
 
 use super::reader::WalReader;
@@ -243,17 +243,18 @@ impl LogStore for WalStore {
                 data: convert::from_raft(entry.data.clone()),
             });
         }
-        let result = self.wal.append(&oarlock_wal::Batch {
+        let batch = oarlock_wal::Batch {
             metadata: batch.metadata.clone(),
-            install: batch.install.as_ref().map(mark_to_wal),
+            install: batch.install.as_ref().map(Into::into),
             entries: &self.buffer,
             hard_state: batch.hard_state.as_ref().map(|state| oarlock_wal::HardState {
                 term: state.term,
                 vote: state.vote,
                 commit: state.commit,
             }),
-            compact: batch.compact.as_ref().map(mark_to_wal),
-        });
+            compact: batch.compact.as_ref().map(Into::into),
+        };
+        let result = append(&self.wal, &batch);
         // The tail cache keeps the payloads if they are needed.
         self.buffer.clear();
         result.map(drop).map_err(log_error)
@@ -290,6 +291,22 @@ impl LogStore for WalStore {
     }
 }
 
+/// Appends a batch. A snapshot mark repeats the metadata and the hard state, so that a repair needs no record before it
+/// (W14). If there is no room for them, the mark goes alone, because it frees space.
+fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_wal::Error> {
+    use oarlock_wal::Error::{NoSpace, TooLarge};
+    if batch.compact.is_none() && batch.install.is_none() {
+        return wal.append(batch);
+    }
+    let mut complete = batch.clone();
+    complete.metadata.get_or_insert_with(|| wal.metadata());
+    complete.hard_state.get_or_insert_with(|| wal.hard_state());
+    match wal.append(&complete) {
+        Err(NoSpace { .. } | TooLarge { .. }) => wal.append(batch),
+        result => result,
+    }
+}
+
 /// The state of a log, with this crate's types.
 pub(super) fn state(
     metadata: Bytes,
@@ -304,9 +321,12 @@ pub(super) fn state(
     Ok(LogState { metadata, hard_state, snapshot, first_index, last_index })
 }
 
-fn mark_to_wal(mark: &SnapshotMark) -> oarlock_wal::SnapshotMark {
-    let conf: Bytes = convert::conf_state_to_record(&mark.conf_state).encode_to_vec().into();
-    oarlock_wal::SnapshotMark { index: mark.index, term: mark.term, conf }
+/// The mark as a [`WalStore`] writes it, for [`oarlock_wal::Options::plan_repair_with`].
+impl From<&SnapshotMark> for oarlock_wal::SnapshotMark {
+    fn from(mark: &SnapshotMark) -> Self {
+        let conf = convert::conf_state_to_record(&mark.conf_state).encode_to_vec();
+        Self::new(mark.index, mark.term, conf)
+    }
 }
 
 fn mark_from_wal(mark: oarlock_wal::SnapshotMark) -> Result<SnapshotMark, LogError> {
