@@ -109,11 +109,19 @@ fn holds_any_log(dir: &Path) -> Result<bool, ConfigError> {
     Ok(has_log(dir)? || has_log(&dir.join(NESTED))? || etcd_data::found_in(dir).is_some())
 }
 
-/// The directory other than `member` that uses the log in `dir`. None does if the data directory was moved.
-fn other_owner(dir: &Path, member: &Path) -> Result<Option<PathBuf>, ConfigError> {
+/// The directory `member` of the data directory that uses `dir` as its `--wal-dir`. None does if that was moved.
+///
+/// # Errors
+/// One of the two directories cannot be read.
+pub fn owner(dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
     let Some(Pairing { id, owner }) = read(dir)? else { return Ok(None) };
     let uses_it = id_in(&owner)? == Some(id) && is_same(&owner.join("wal"), dir);
-    Ok((uses_it && !is_same(&owner, member)).then_some(owner))
+    Ok(uses_it.then_some(owner))
+}
+
+/// The directory other than `member` that uses the log in `dir`.
+fn other_owner(dir: &Path, member: &Path) -> Result<Option<PathBuf>, ConfigError> {
+    Ok(owner(dir)?.filter(|owner| !is_same(owner, member)))
 }
 
 /// Makes `member/wal` lead to `wal_dir`, durably, and notes where both directories are now. Without `wal_dir`, only a

@@ -17,7 +17,7 @@ pub(crate) use footer::{Footer, FooterCounts, FooterState, Trailer};
 mod frame;
 pub(crate) use frame::{
     ENTRY_HEADER, FRAME_HEADER, Fault, Frame, Kind, MAX_TERM, entry_len, first_frame, frame_len,
-    read_entry, read_frame, read_frame_from,
+    read_entry, read_frame, read_frame_from, read_frame_header,
 };
 
 mod header;

@@ -13,10 +13,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use crate::format::Position;
-use crate::{Damage, EntryId, Error, HardState, Lsn, Options, SegmentId, TornTail};
+use crate::{Damage, EntryId, Error, HardState, Lsn, Options, SegmentId, SnapshotMark, TornTail};
 
 mod apply;
 pub use apply::{ApplyOptions, RepairError, Repaired};
@@ -24,6 +25,16 @@ pub use apply::{ApplyOptions, RepairError, Repaired};
 mod diagnose;
 
 mod display;
+
+mod owner;
+
+mod rebuild;
+
+mod remains;
+
+mod replay;
+
+mod salvage;
 
 /// What is wrong with a log, and how it can be repaired. Making a plan changes nothing on disk.
 ///
@@ -52,6 +63,9 @@ pub struct Plan {
     pub remedy: Remedy,
     #[serde(skip)]
     options: Options,
+    /// The intact snapshots, if the caller has checked them.
+    #[serde(skip)]
+    intact: Option<Vec<SnapshotMark>>,
 }
 
 /// What is wrong with a log.
@@ -97,8 +111,54 @@ pub enum Remedy {
     /// Keep the valid part up to the damage, and remove everything after it. No entry after the damage can be kept,
     /// because a log has no holes.
     Cut(Cut),
-    /// Nothing can be kept: neither the beginning nor the end of the log is a valid log.
+    /// No repair gives a log that its owner can use.
     None,
+    /// Replace all segments by one that begins at a snapshot, which a cut would give up. It holds the entries that
+    /// continue the snapshot, and the newest term and vote that can be read. Check first that the snapshot is intact.
+    Rebuild(Rebuild),
+}
+
+/// The log that [`Remedy::Rebuild`] writes, and what it may lack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Rebuild {
+    /// The new segment.
+    pub segment: SegmentId,
+    /// The segments that it replaces.
+    pub removed: Vec<SegmentId>,
+    /// The snapshot at which the log will begin.
+    pub snapshot: EntryId,
+    /// The last entry that is kept, or else the snapshot's.
+    pub last: EntryId,
+    /// The hard state of the new log.
+    pub hard_state: HardState,
+    /// The entries after `last` that are known to have been there. There may have been more.
+    pub lost: Option<RangeInclusive<u64>>,
+    /// The parts of the new log that may be outdated. Empty if nothing is lost.
+    pub doubts: Vec<Doubt>,
+    /// The consequence of the loss.
+    pub weight: Weight,
+    #[serde(skip)]
+    conf: Bytes,
+    #[serde(skip)]
+    metadata: Bytes,
+    #[serde(skip)]
+    entries: Vec<salvage::Place>,
+}
+
+/// A part of a rebuilt log that may differ from what the log held before the damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Doubt {
+    /// Entries after the snapshot are lost, or may be.
+    Entries,
+    /// There may have been a newer term or vote.
+    HardState,
+    /// There may have been newer metadata. `oarlock-openraft` keeps its vote there.
+    Metadata,
+    /// The log does not prove that the snapshot was its newest.
+    Snapshot,
 }
 
 /// The segments that [`Remedy::DropFront`] removes, and what stays.
@@ -186,15 +246,31 @@ pub enum Weight {
 impl Options {
     /// Finds out what is wrong with the log in `dir`, and how it can be repaired. Neither locks nor writes.
     ///
+    /// The plan knows only the snapshots that the log still names, and takes them to be intact. If you can check your
+    /// snapshots, prefer [`plan_repair_with`](Self::plan_repair_with).
+    ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::UnknownVersion`], [`Error::Io`]. Damage is not an error; the plan describes it.
     pub fn plan_repair(&self, dir: impl AsRef<Path>) -> Result<Plan, Error> {
-        Plan::new(self, &self.absolute(dir.as_ref())?)
+        Plan::new(self, &self.absolute(dir.as_ref())?, None)
+    }
+
+    /// As [`plan_repair`](Self::plan_repair), given the marks of the snapshots that you have found `intact`. The plan
+    /// keeps what these hold even if their marks in the log are damaged, and relies on no other snapshot.
+    ///
+    /// # Errors
+    /// As [`plan_repair`](Self::plan_repair).
+    pub fn plan_repair_with(
+        &self,
+        dir: impl AsRef<Path>,
+        intact: &[SnapshotMark],
+    ) -> Result<Plan, Error> {
+        Plan::new(self, &self.absolute(dir.as_ref())?, Some(intact))
     }
 }
 
 impl Plan {
-    fn new(options: &Options, dir: &Path) -> Result<Self, Error> {
+    fn new(options: &Options, dir: &Path, intact: Option<&[SnapshotMark]>) -> Result<Self, Error> {
         let (finding, remedy) = match options.open_read_only(dir) {
             Ok(log) => match &log.recovery().torn {
                 Some(TornTail { segment, offset, bytes, .. }) => {
@@ -204,12 +280,23 @@ impl Plan {
                 None => (Finding::Whole, Remedy::Nothing),
             },
             Err(Error::Corrupt { segment, offset, damage, first_after, .. }) => {
-                let remedy = diagnose::remedy(options, dir)?;
+                let remedy = diagnose::remedy(options, dir, intact)?;
                 (Finding::Damaged { segment, offset, damage, first_after }, remedy)
             }
             Err(error) => return Err(error),
         };
-        Ok(Self { dir: dir.into(), finding, remedy, options: options.clone() })
+        let intact = intact.map(<[_]>::to_vec);
+        Ok(Self { dir: dir.into(), finding, remedy, options: options.clone(), intact })
+    }
+
+    /// The snapshot that has to be intact, because the remedy removes entries that it covers.
+    #[must_use]
+    pub fn relies_on(&self) -> Option<EntryId> {
+        match &self.remedy {
+            Remedy::DropFront(front) => Some(front.snapshot),
+            Remedy::Rebuild(rebuild) => Some(rebuild.snapshot),
+            _ => None,
+        }
     }
 
     /// The consequence of what the remedy removes.
@@ -217,6 +304,7 @@ impl Plan {
     pub fn weight(&self) -> Weight {
         match &self.remedy {
             Remedy::Cut(cut) => cut.lost.weight,
+            Remedy::Rebuild(rebuild) => rebuild.weight,
             _ => Weight::Nothing,
         }
     }

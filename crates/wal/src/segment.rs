@@ -71,6 +71,17 @@ impl Segment {
         Self { id, size, recycled, key, file, slot, finished }
     }
 
+    /// Creates a segment with what `fill` writes, durably and in one step.
+    pub(crate) fn create_filled(
+        files: &Arc<Files>,
+        dir: &Path,
+        header: SegmentHeader,
+        fill: impl FnOnce(&dyn File) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let target = Target { files, dir, header, sync: true, replaces: false };
+        target.make(|| Urgency::Awaited, fill).map(drop)
+    }
+
     fn path(&self) -> &Path {
         &self.file.path
     }

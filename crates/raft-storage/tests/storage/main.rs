@@ -7,6 +7,7 @@ mod import;
 mod member;
 mod mistakes;
 mod model;
+mod repair;
 mod reports;
 
 use std::sync::Arc;

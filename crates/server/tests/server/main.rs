@@ -28,4 +28,5 @@ mod tls;
 mod unit_file;
 mod users;
 mod wal_dir;
+mod wal_repair;
 mod wal_tools;

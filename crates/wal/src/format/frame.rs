@@ -212,6 +212,18 @@ pub(crate) fn read_frame(
 
 /// Decodes the frame at the beginning of `rest`, whose position is `lsn`, and checks all of it.
 pub(crate) fn read_frame_from(rest: &[u8], key: ChecksumKey, lsn: Lsn) -> Result<Frame<'_>, Fault> {
+    let frame = read_frame_header(rest, key, lsn)?;
+    check_body(&frame, key, u32_at(rest, 20))?;
+    Ok(frame)
+}
+
+/// As [`read_frame_from`], but the body is not checked.
+#[inline]
+pub(crate) fn read_frame_header(
+    rest: &[u8],
+    key: ChecksumKey,
+    lsn: Lsn,
+) -> Result<Frame<'_>, Fault> {
     let fault = |damage| Fault { at: lsn, damage };
     let Some(header) = rest.first_chunk::<FRAME_HEADER>() else {
         return Err(fault(Damage::Bounds { found: rest.len() as u32 }));
@@ -223,7 +235,7 @@ pub(crate) fn read_frame_from(rest: &[u8], key: ChecksumKey, lsn: Lsn) -> Result
     }
     let body = rest[FRAME_HEADER..].get(..len as usize).filter(|_| len.is_multiple_of(8));
     let body = body.ok_or(fault(Damage::Bounds { found: len }))?;
-    let frame = Frame {
+    Ok(Frame {
         lsn,
         crc,
         kind: header[12],
@@ -233,9 +245,7 @@ pub(crate) fn read_frame_from(rest: &[u8], key: ChecksumKey, lsn: Lsn) -> Result
         mark: Lsn::from_bits(u64_at(header, 32)),
         n: u32_at(header, 8),
         body,
-    };
-    check_body(&frame, key, u32_at(header, 20))?;
-    Ok(frame)
+    })
 }
 
 /// Checks a frame's body against the digest in its header: the checksum of the body, or of the entries' checksums.

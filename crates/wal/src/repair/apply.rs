@@ -1,18 +1,20 @@
 //! Carries out a repair plan.
 //!
 //! A crash at any step leaves either a log that still cannot be opened, or one that opens with what the plan keeps.
-//! Only files behind the last readable batch, or covered by a snapshot, are removed, and a segment is replaced by a
-//! rename. After a crash, make a new plan and apply it. Nothing is changed until the copy is durable.
+//! Only files behind the last readable batch, covered by a snapshot, or replaced by a durable segment are removed, and
+//! a segment appears by a rename. After a crash, make a new plan and apply it. Nothing is changed until the copy is
+//! durable.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::{Cut, DropFront, Plan, Remedy, Weight};
-use crate::segment::Salvaged;
+use super::remains::Remains;
+use super::{Cut, DropFront, Plan, Rebuild, Remedy, Weight};
+use crate::segment::{Listing, Salvaged};
 use crate::vfs::{Access, Vfs};
-use crate::{Damage, EntryId, Error, NoRoom, Options, SegmentId};
+use crate::{Damage, EntryId, Error, NoRoom, Options, ReadOnly, SegmentId};
 
 /// How a plan is carried out.
 ///
@@ -117,7 +119,7 @@ impl Plan {
     pub fn apply(&self, how: &ApplyOptions) -> Result<Repaired, RepairError> {
         let (vfs, dir) = (&**self.options.files(), &*self.dir);
         let _lock = self.options.lock(dir)?;
-        let now = Self::new(&self.options, dir)?;
+        let now = Self::new(&self.options, dir, self.intact.as_deref())?;
         if (&now.finding, &now.remedy) != (&self.finding, &self.remedy) {
             return Err(RepairError::Changed);
         }
@@ -125,6 +127,7 @@ impl Plan {
             Remedy::Nothing => Vec::new(),
             Remedy::DropFront(front) => front.removed.clone(),
             Remedy::Cut(cut) => cut.rewritten.iter().chain(&cut.removed).copied().collect(),
+            Remedy::Rebuild(rebuild) => rebuild.removed.clone(),
             Remedy::None => return Err(RepairError::NoRemedy),
         };
         let weight = self.weight();
@@ -148,6 +151,7 @@ impl Plan {
                 removed.iter().try_for_each(|id| remove(vfs, dir, *id))?;
             }
             Remedy::Cut(cut) => cut_off(&self.options, dir, cut)?,
+            Remedy::Rebuild(rebuild) => replace_all(&self.options, dir, rebuild)?,
             _ => {}
         }
         let log = self.options.open_read_only(dir)?;
@@ -242,6 +246,18 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
             let salvaged = Salvaged::open(&files, dir, *id)?.ok_or_else(unreadable)?;
             salvaged.segment.replace(dir, *end, Some(cut.end), true)?;
         }
+    }
+    Ok(())
+}
+
+/// Writes the new segment, reads it back, and then removes the old ones. After a crash in between, the new segment is a
+/// valid end of the log, so the next plan drops the front.
+fn replace_all(options: &Options, dir: &Path, rebuild: &Rebuild) -> Result<(), RepairError> {
+    rebuild.write(&Remains::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?)?;
+    let listing = Listing { segments: vec![rebuild.segment], ..Listing::default() };
+    ReadOnly::read(options, dir, &listing)?;
+    for id in &rebuild.removed {
+        remove(&**options.files(), dir, *id)?;
     }
     Ok(())
 }

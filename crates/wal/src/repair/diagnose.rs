@@ -6,37 +6,58 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Cut, DropFront, Lost, Remedy, Weight};
-use crate::format::{FRAMES_START, HeaderSearch, Kind, Position, Slot, is_zero, read_frame};
-use crate::segment::{Listing, Salvaged, Segment};
+use super::owner::Owner;
+use super::remains::Remains;
+use super::{Cut, DropFront, Lost, Remedy, Weight, rebuild};
+use crate::format::{FRAMES_START, HeaderSearch, Kind, Position, is_zero, read_frame};
+use crate::segment::{Listing, Segment};
 use crate::state::State;
-use crate::vfs::Access;
 use crate::{Error, Lsn, Options, ReadOnly, SegmentId, SnapshotMark};
 
 /// The damaged frame bodies that are tried in one segment. Limits the time of the search.
 const MAX_DAMAGED_BODIES: u32 = 64;
 
-/// The possible repair of the damaged log in `dir`.
-pub(super) fn remedy(options: &Options, dir: &Path) -> Result<Remedy, Error> {
+/// The possible repair of the damaged log in `dir`. `intact` lists the snapshots, if the caller has checked them.
+pub(super) fn remedy(
+    options: &Options,
+    dir: &Path,
+    intact: Option<&[SnapshotMark]>,
+) -> Result<Remedy, Error> {
     let listing = Listing::read(&**options.files(), dir)?.unwrap_or_default();
-    let walk = Walk::read(options, dir, &listing.segments)?;
-    let cut = walk.cut(&listing.segments);
+    let Some(remains) = Remains::open(options, dir, &listing.segments)? else {
+        return Ok(Remedy::None);
+    };
+    let cut = Walk::read(&remains)?.cut(&listing.segments);
     if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.weight == Weight::Nothing) {
         return Ok(Remedy::Cut(cut.clone()));
     }
-    if let Some(front) = drop_front(options, dir, &listing)? {
-        return Ok(Remedy::DropFront(front));
+    if let Some((from, log)) = valid_suffix(options, dir, &listing)?
+        && let Some(mark) = log.snapshot()
+    {
+        let owner = Owner::of(&log.metadata());
+        if owner.can_spare(&mark, intact) {
+            return Ok(Remedy::DropFront(DropFront {
+                removed: listing.segments[..from].to_vec(),
+                snapshot: mark.id(),
+                kept: log.first_index()..=log.last_index(),
+                hard_state: log.hard_state(),
+            }));
+        }
+        if owner == Owner::Groups {
+            return Ok(Remedy::None); // the damage is not replayed (G4), and a cut would cost every group
+        }
     }
-    Ok(cut.map_or(Remedy::None, Remedy::Cut))
+    let rebuild = rebuild::instead_of(cut.as_ref(), &remains, intact)?;
+    Ok(rebuild.or(cut.map(Remedy::Cut)).unwrap_or(Remedy::None))
 }
 
-/// The longest suffix of the segments that is a valid log: its first checkpoint has everything but entries, and the
-/// newest snapshot covers the entries before it.
-fn drop_front(
+/// The longest suffix of the segments that is a valid log, and the number of segments before it. Its first checkpoint
+/// has everything but entries, and the newest snapshot covers the entries before it.
+fn valid_suffix(
     options: &Options,
     dir: &Path,
     listing: &Listing,
-) -> Result<Option<DropFront>, Error> {
+) -> Result<Option<(usize, ReadOnly)>, Error> {
     let mut from = 1;
     while let Some(rest) = listing.segments.get(from..).filter(|rest| !rest.is_empty()) {
         match ReadOnly::read(
@@ -44,15 +65,7 @@ fn drop_front(
             dir,
             &Listing { segments: rest.to_vec(), ..Listing::default() },
         ) {
-            Ok(log) => {
-                let Some(snapshot) = log.snapshot() else { return Ok(None) };
-                return Ok(Some(DropFront {
-                    removed: listing.segments[..from].to_vec(),
-                    snapshot: snapshot.id(),
-                    kept: log.first_index()..=log.last_index(),
-                    hard_state: log.hard_state(),
-                }));
-            }
+            Ok(log) => return Ok(Some((from, log))),
             Err(Error::Corrupt { segment, .. }) => {
                 // No log that begins before the damage is valid. One that fails for another reason may be valid from
                 // the next segment on.
@@ -83,29 +96,17 @@ struct Walk {
 }
 
 impl Walk {
-    fn read(options: &Options, dir: &Path, ids: &[SegmentId]) -> Result<Self, Error> {
-        let (files, mut found) = (options.segment_files(Access::Read), BTreeMap::new());
-        for &id in ids {
-            found.extend(Salvaged::open(&files, dir, id)?.map(|salvaged| (id, salvaged)));
-        }
-        // Segments of another log do not belong to this one, even if the oldest file is one of them.
-        let mut logs: BTreeMap<u64, usize> = BTreeMap::new();
-        for salvaged in found.values() {
-            *logs.entry(salvaged.segment.key.0).or_default() += 1;
-        }
-        let log_id = logs.into_iter().max_by_key(|(_, segments)| *segments).map(|(id, _)| id);
-        found.retain(|_, salvaged| Some(salvaged.segment.key.0) == log_id);
-
+    fn read(remains: &Remains<'_>) -> Result<Self, Error> {
         let mut walk = Self::default();
         let mut slots = BTreeMap::new();
-        for Slot { durable, .. } in found.values().flat_map(|salvaged| &salvaged.slots) {
+        for durable in remains.durable() {
             slots.insert(durable.lsn, durable.chain);
             if durable.lsn > walk.proven {
                 (walk.proven, walk.last_lost) = (durable.lsn, durable.last.index);
             }
         }
-        let mut expected = ids.first().copied();
-        for (&id, salvaged) in &found {
+        let mut expected = remains.ids.first().copied();
+        for (&id, salvaged) in &remains.found {
             let bytes = salvaged.bytes()?;
             let mut from = FRAMES_START;
             if expected == Some(id) {
@@ -118,20 +119,8 @@ impl Walk {
             }
             walk.search_tail(&salvaged.segment, &bytes, from);
         }
-        walk.lost.unseen = walk.may_lack_marks(ids, &found);
+        walk.lost.unseen = remains.may_lack_marks(walk.end.lsn, walk.proven);
         Ok(walk)
-    }
-
-    /// Whether something at P or behind it cannot be read, so that marks may be missing: a segment that is missing,
-    /// belongs to another log or has no header, a truncated file, or two damaged mark slots.
-    fn may_lack_marks(&self, ids: &[SegmentId], found: &BTreeMap<SegmentId, Salvaged>) -> bool {
-        let end = self.end.lsn;
-        let lacks = |id: &SegmentId| found.get(id).is_none_or(Salvaged::may_lack_marks);
-        let behind = ids.iter().filter(|id| **id >= end.segment());
-        let missing = behind.clone().zip(behind.clone().skip(1)).any(|(a, b)| a.next() != Some(*b));
-        let beyond = ids.last().is_some_and(|last| *last < self.proven.segment());
-        let closed = found.get(&end.segment()).is_some_and(|salvaged| salvaged.closed_at(end));
-        (missing || beyond || behind.clone().any(lacks)) && !(closed && self.proven <= end)
     }
 
     /// Takes over the complete batches of a segment. Returns whether the next segment may continue the log.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use super::{Cut, DropFront, Finding, Lost, Plan, Remedy, Weight};
+use super::{Cut, Doubt, DropFront, Finding, Lost, Plan, Rebuild, Remedy, Weight};
 use crate::{Damage, SegmentId};
 
 /// Several lines: what is wrong, how it can be repaired, what is lost, and what to do instead.
@@ -46,8 +46,9 @@ impl fmt::Display for Remedy {
             Self::Nothing => writeln!(f, "nothing to repair: the next start recovers the log"),
             Self::DropFront(front) => front.fmt(f),
             Self::Cut(cut) => cut.fmt(f),
+            Self::Rebuild(rebuild) => rebuild.fmt(f),
             Self::None => f.write_str(
-                "nothing can be kept: neither the beginning nor the end of this log is a valid log\n\
+                "nothing can be kept: no repair gives a log that its owner can use\n\
                  what to do: remove the member from its cluster and add a new one; for the only member, restore \
                  a copy\n",
             ),
@@ -62,6 +63,34 @@ impl fmt::Display for DropFront {
         writeln!(f, "  removed: {}", list(removed))?;
         writeln!(f, "  kept: {}, {hard_state}", entries(kept))?;
         writeln!(f, "  lost: nothing, if the snapshot of {snapshot} is intact")
+    }
+}
+
+impl fmt::Display for Rebuild {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { segment, removed, snapshot, last, hard_state, lost, doubts, weight, .. } = self;
+        writeln!(f, "possible repair: rebuild the log from the snapshot of {snapshot}")?;
+        writeln!(f, "  written: {segment}")?;
+        writeln!(f, "  removed: {}", list(removed))?;
+        let kept = entries(&(snapshot.index + 1..=last.index));
+        writeln!(f, "  kept: what the snapshot holds, {kept}, {hard_state}")?;
+        if *weight == Weight::Nothing {
+            return writeln!(f, "  lost: nothing, if that snapshot is intact");
+        }
+        if let Some(lost) = lost {
+            writeln!(f, "  lost: {} at least", entries(lost))?;
+        }
+        for doubt in doubts {
+            let what = match doubt {
+                Doubt::Entries if lost.is_some() => continue,
+                Doubt::Entries => "later entries",
+                Doubt::HardState => "a newer term or vote",
+                Doubt::Metadata => "newer metadata, such as the vote of openraft",
+                Doubt::Snapshot => "the mark that shows which snapshot was the newest",
+            };
+            writeln!(f, "  possibly lost: {what}")?;
+        }
+        warn(f, *weight, lost.is_none())
     }
 }
 
@@ -100,25 +129,26 @@ impl fmt::Display for Lost {
             writeln!(f, "  lost: the newest hard state, {state}")?;
         }
         writeln!(f, "  durable up to {proven} at least, committed up to index {commit} at least")?;
-        let what = match weight {
-            Weight::Committed => "COMMITTED ENTRIES WOULD BE LOST.",
-            _ if *unseen => {
-                "WHAT WOULD BE LOST MAY HAVE BEEN DURABLE: IT MAY HAVE BEEN ACKNOWLEDGED, AND VOTES WITH IT."
-            }
-            _ => {
-                "WHAT WOULD BE LOST WAS DURABLE: IT MAY HAVE BEEN ACKNOWLEDGED, AND VOTES WITH IT."
-            }
-        };
-        writeln!(
-            f,
-            "{what}\n\
-             A member that forgets what it has acknowledged can make its whole cluster lose committed writes. \
-             Do not do\n\
-             this to a member of a cluster that has a majority without it. Instead: remove the member, start it \
-             with an\n\
-             empty directory, add it again. Cut a log off only if it is the last copy; this has to be confirmed."
-        )
+        warn(f, *weight, *unseen)
     }
+}
+
+/// Says what a loss means, and what to do instead.
+fn warn(f: &mut fmt::Formatter<'_>, weight: Weight, is_unseen: bool) -> fmt::Result {
+    let what = match weight {
+        Weight::Committed => "COMMITTED ENTRIES WOULD BE LOST.",
+        _ if is_unseen => {
+            "WHAT WOULD BE LOST MAY HAVE BEEN DURABLE: IT MAY HAVE BEEN ACKNOWLEDGED, AND VOTES WITH IT."
+        }
+        _ => "WHAT WOULD BE LOST WAS DURABLE: IT MAY HAVE BEEN ACKNOWLEDGED, AND VOTES WITH IT.",
+    };
+    writeln!(
+        f,
+        "{what}\n\
+         A member that forgets what it has acknowledged can make its whole cluster lose committed writes. Do not do\n\
+         this to a member of a cluster that has a majority without it. Instead: remove the member, start it with an\n\
+         empty directory, add it again. Cut a log off only if it is the last copy; this has to be confirmed."
+    )
 }
 
 fn entries(range: &RangeInclusive<u64>) -> String {

@@ -11,6 +11,7 @@ mod footers;
 mod golden;
 mod model;
 mod open_files;
+mod rebuild;
 mod recycle;
 mod repair;
 mod rot;

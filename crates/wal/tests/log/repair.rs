@@ -266,17 +266,16 @@ fn any_zeroed_sector_can_be_cut_out() {
 /// first. Each original file is still in the log's directory, or complete in the copy.
 #[test]
 fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
-    let front = |disk: &SimDisk| {
-        let log = reopen(disk).expect("opens");
-        append(&log, &Batch::compact(SnapshotMark::new(35, 1, "conf")));
-        log.close().expect("closes");
-    };
-    for drop_front in [false, true] {
+    // The log is cut, loses its front, or is rebuilt.
+    for (snapshot, damaged) in [(None, 2), (Some(35), 2), (Some(35), 4)] {
         let (disk, _) = closed_log_of(39, 0);
-        if drop_front {
-            front(&disk);
+        if let Some(index) = snapshot {
+            let log = reopen(&disk).expect("opens");
+            append(&log, &Batch::compact(SnapshotMark::new(index, 1, "conf")));
+            log.close().expect("closes");
         }
-        disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
+        disk.tamper(segment(damaged), |bytes| bytes[FRAMES_START + BLOCK] ^= 1);
+        assert_eq!(matches!(plan(&disk).remedy, Remedy::Rebuild(_)), damaged == 4);
         let before = files(&disk, DIR);
         let expected = {
             let disk = disk.fork();
@@ -288,7 +287,8 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
         let (mut refused, mut opened) = (0, 0);
         for point in disk.crash_points() {
             for outcome in point.disk.outcomes(2) {
-                let context = format!("{drop_front}, after change {}, {outcome:?}", point.changes);
+                let context =
+                    format!("{snapshot:?}, {damaged}, after change {}, {outcome:?}", point.changes);
                 let after = point.disk.fork().reboot(outcome);
                 for (path, contents) in &before {
                     let copy = Path::new(COPY).join(path.file_name().expect("named"));

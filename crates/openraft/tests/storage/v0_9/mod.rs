@@ -6,6 +6,7 @@ mod machine;
 mod member;
 mod moving;
 mod node;
+mod repair;
 mod restart;
 mod suite;
 

@@ -46,6 +46,10 @@ impl LogDirs {
         let of_member = member_dir(dir).join("wal");
         let alone = !of_member.is_dir() && Options::new().exists(dir).unwrap_or(false);
         let log = if alone { dir.to_owned() } else { of_member };
-        Ok(Self { snapshots: log.with_file_name("snap"), log })
+        let snapshots = match wal_dir::owner(&log) {
+            Ok(Some(member)) if alone => member.join("snap"),
+            _ => log.with_file_name("snap"),
+        };
+        Ok(Self { log, snapshots })
     }
 }

@@ -3,15 +3,16 @@
 use std::{path::Path, process::ExitCode};
 
 use oarlock_etcd_config::RepairFlags;
+use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_wal::{
-    Options, RealVfs,
-    repair::{ApplyOptions, DropFront, Finding, Plan, Remedy, RepairError, Weight},
-    snapshot::{SnapshotId, SnapshotReader},
+    EntryId, Options, SnapshotMark,
+    repair::{ApplyOptions, Finding, Plan, Remedy, RepairError, Weight},
+    snapshot::{self, SnapshotReader},
 };
 
 use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
-    exit::{Failure, Kind},
+    exit::{Failure, Kind, print_stderr},
     fault,
 };
 
@@ -32,7 +33,7 @@ const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member 
 /// (74).
 pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
-    let plan = Options::new().plan_repair(&dir).map_err(|error| fault::log(&error, &dir))?;
+    let plan = plan(&dir, &snapshots)?;
     if flags.json {
         print_json(&plan)?;
     } else {
@@ -41,7 +42,6 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     match &plan.remedy {
         Remedy::None => return Err(refused(&plan, &RepairError::NoRemedy)),
         Remedy::Nothing => return Ok(ExitCode::SUCCESS),
-        Remedy::DropFront(front) => check_snapshot(front, &snapshots)?,
         _ => {}
     }
     if !flags.apply {
@@ -76,16 +76,46 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks the snapshot that covers the segments to be removed.
-fn check_snapshot(front: &DropFront, snapshots: &Path) -> Result<(), Failure> {
-    let id = SnapshotId { index: front.snapshot.index, term: front.snapshot.term };
-    let path = snapshots.join(format!("{id}.snap"));
-    let checked = SnapshotReader::open(&RealVfs, &path).and_then(SnapshotReader::verify);
-    checked.map(drop).map_err(|error| {
-        fault::snapshot_file(&error)
-            .context("nothing can be done without the snapshot that covers the damaged segment")
-            .help(NO_REMEDY_HELP)
-    })
+/// Plans a repair that keeps what the intact snapshots hold, and relies on no other (W14).
+fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
+    let unchecked = Options::new().plan_repair(dir).map_err(|error| fault::log(&error, dir))?;
+    if unchecked.remedy == Remedy::Nothing {
+        return Ok(unchecked);
+    }
+    let (intact, marks) =
+        intact_snapshots(snapshots).map_err(|error| fault::snapshot_file(&error))?;
+    if marks.is_empty() && unchecked.relies_on().is_none_or(|id| intact.contains(&id)) {
+        return Ok(unchecked);
+    }
+    let plan =
+        Options::new().plan_repair_with(dir, &marks).map_err(|error| fault::log(&error, dir))?;
+    if let (Some(needed), None) = (unchecked.relies_on(), plan.relies_on()) {
+        let missing = format!("{} has no intact snapshot of {needed}", snapshots.display());
+        if !snapshots.is_dir() {
+            let help = "give the member's data directory, or copy its snapshots there; if they are lost, create that \
+                directory, and run this again";
+            return Err(Failure::new(Kind::Damaged, missing).at(snapshots, None).help(help));
+        }
+        print_stderr(&format!("warning: {missing}; with it, a repair would keep more\n"));
+    }
+    Ok(plan)
+}
+
+/// The snapshots in `dir` that read back whole, and the marks of those that a node has written.
+fn intact_snapshots(dir: &Path) -> Result<(Vec<EntryId>, Vec<SnapshotMark>), snapshot::Error> {
+    let store = snapshot::Options::new().read_only(true).open(dir)?;
+    let (mut intact, mut marks) = (Vec::new(), Vec::new());
+    for id in store.list() {
+        match store.open_file(id.index, id.term).and_then(SnapshotReader::verify) {
+            Ok(_) => intact.push(EntryId::new(id.index, id.term)),
+            Err(snapshot::Error::Corrupt { .. }) => continue,
+            Err(error) => return Err(error), // the file may be intact
+        }
+        if let Ok((head, _)) = SnapshotHead::read_any(&mut store.open_file(id.index, id.term)?) {
+            marks.push((&head.mark).into());
+        }
+    }
+    Ok((intact, marks))
 }
 
 fn refused(plan: &Plan, error: &RepairError) -> Failure {

@@ -1,0 +1,154 @@
+//! Chooses the snapshot from which a log is rebuilt, and writes the new segment (W14).
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::owner::named_snapshot;
+use super::remains::{MAX_SEGMENT_LEN, Remains};
+use super::replay::Replay;
+use super::salvage::{Place, Salvage};
+use super::{Cut, Doubt, Rebuild, Remedy, Weight};
+use crate::format::{BLOCK, Checkpoint, Encoder, FRAME_HEADER, FRAMES_START, Position};
+use crate::format::{SegmentHeader, Slot, Staging, checkpoint_len, first_frame, read_entry};
+use crate::segment::Segment;
+use crate::snapshot::{SnapshotId, SnapshotReader};
+use crate::vfs::{Access, File};
+use crate::{Batch, Entry, Error, HardState, SegmentId, SnapshotMark};
+
+/// The most that an entry adds to a footer: its offset, and the beginning of a term.
+const FOOTER_PER_ENTRY: u64 = 4 + 16;
+
+/// The remedy that takes the place of `cut`, if that would give up a snapshot.
+pub(super) fn instead_of(
+    cut: Option<&Cut>,
+    remains: &Remains<'_>,
+    intact: Option<&[SnapshotMark]>,
+) -> Result<Option<Remedy>, Error> {
+    let salvage = Salvage::read(remains)?;
+    let newest = salvage.marked().max().unwrap_or(0);
+    let in_cut = cut.and_then(|cut| cut.snapshot).map_or(0, |id| id.index);
+    let mut choices = Vec::new();
+    for mark in snapshots(&salvage, remains, intact).into_values().rev() {
+        if in_cut >= newest.max(mark.index) {
+            break;
+        }
+        let Some(replay) = Replay::after(mark.id(), &salvage, remains)? else { continue };
+        let is_marked = salvage.marked().any(|index| index == mark.index);
+        choices.push(Rebuild::new(mark, replay, &salvage, remains));
+        if is_marked {
+            break;
+        }
+    }
+    // The newest snapshot is the best, unless the log never recorded it, and loses nothing with an older one.
+    let best = choices.into_iter().min_by_key(|rebuild| rebuild.weight > Weight::Nothing);
+    Ok(best.map(|rebuild| {
+        // The log of a node is created without metadata, and does not start without it.
+        let may_be_empty = intact.is_none() || !rebuild.doubts.contains(&Doubt::Metadata);
+        let has_owner = salvage.metadata().is_some_and(|bytes| may_be_empty || !bytes.is_empty());
+        let fits = rebuild.len() <= MAX_SEGMENT_LEN && rebuild.segment.next().is_some();
+        if has_owner && fits { Remedy::Rebuild(rebuild) } else { Remedy::None }
+    }))
+}
+
+/// The snapshots from which the log can begin, by index.
+fn snapshots(
+    salvage: &Salvage,
+    remains: &Remains<'_>,
+    intact: Option<&[SnapshotMark]>,
+) -> BTreeMap<u64, SnapshotMark> {
+    let has_intact_file = |mark: &SnapshotMark| {
+        let name = format!("{}.snap", SnapshotId::new(mark.index, mark.term));
+        let path = remains.dir.with_file_name("snap").join(name);
+        let reader = SnapshotReader::open(&**remains.options.files(), &path);
+        reader.and_then(SnapshotReader::verify).is_ok()
+    };
+    let named = salvage.metadata().and_then(|bytes| named_snapshot(bytes)).filter(has_intact_file);
+    // The log's own marks come last, so that they replace others at their index.
+    let all = intact.unwrap_or_default().iter().chain(&named).chain(salvage.marks.values());
+    all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact))
+        .map(|mark| (mark.index, mark.clone()))
+        .collect()
+}
+
+impl Rebuild {
+    fn new(mark: SnapshotMark, replay: Replay, salvage: &Salvage, remains: &Remains<'_>) -> Self {
+        let last = replay.last();
+        let weight = if replay.doubts.is_empty() {
+            Weight::Nothing
+        } else if replay.committed > last.index {
+            Weight::Committed
+        } else {
+            Weight::Acknowledged
+        };
+        // One number stays free, so that the log is refused for as long as any old segment is left.
+        let used = remains.ids.iter().copied().fold(salvage.proven.segment(), Ord::max);
+        Self {
+            segment: SegmentId(used.0.saturating_add(2)),
+            removed: remains.ids.to_vec(),
+            snapshot: mark.id(),
+            last,
+            hard_state: replay.hard_state,
+            lost: (replay.end > last.index).then(|| last.index + 1..=replay.end),
+            doubts: replay.doubts.into_iter().collect(),
+            weight,
+            conf: mark.conf,
+            metadata: replay.metadata,
+            entries: replay.entries,
+        }
+    }
+
+    fn checkpoint(&self) -> Checkpoint {
+        let mark = SnapshotMark::new(self.snapshot.index, self.snapshot.term, self.conf.clone());
+        let state = HardState { commit: self.hard_state.commit.min(mark.index), ..self.hard_state };
+        Checkpoint::new(self.metadata.clone(), state, self.snapshot, Some(&mark))
+    }
+
+    /// The bytes that the new segment needs. One block is for the hard state and the footer's trailer.
+    fn len(&self) -> u64 {
+        let len_of = |place: &Place| u64::from(place.len) + FRAME_HEADER as u64 + FOOTER_PER_ENTRY;
+        let entries: u64 = self.entries.iter().map(len_of).sum();
+        let rest = u64::from(FRAMES_START + BLOCK) + checkpoint_len(&self.checkpoint());
+        (entries + rest).next_multiple_of(BLOCK.into())
+    }
+
+    /// Creates the new segment, durably and in one step.
+    pub(super) fn write(&self, remains: &Remains<'_>) -> Result<(), Error> {
+        let sizes = remains.found.values().map(|salvaged| salvaged.segment.size);
+        let size = sizes.fold(self.len() as u32, Ord::max);
+        let header =
+            SegmentHeader { log_id: remains.key.0, id: self.segment, size, recycled: false };
+        let files = remains.options.segment_files(Access::Read);
+        Segment::create_filled(&files, remains.dir, header, |file| self.fill(remains, file))
+    }
+
+    fn fill(&self, remains: &Remains<'_>, file: &dyn File) -> io::Result<()> {
+        let mut end = Position { lsn: first_frame(self.segment), chain: 0, last: self.last };
+        let mut staging = Staging::default();
+        let mut write = |encode: &dyn Fn(&mut Encoder<'_>)| {
+            staging.clear();
+            // The file gets its name only when it is durable, so each frame can vouch for those before it.
+            let at = end.lsn;
+            let mut encoder = Encoder::new(&mut staging, remains.key, at, end.chain, at);
+            encode(&mut encoder);
+            (end.lsn, end.chain) = encoder.end();
+            file.write_all_at(staging.whole().unwrap_or_default(), at.offset().into())
+        };
+        let shares_payloads = false;
+        write(&|encoder| encoder.checkpoint(&self.checkpoint()))?;
+        for place in &self.entries {
+            let entry = [read(remains, place).map_err(io::Error::other)?];
+            write(&|encoder| encoder.batch(&Batch::of(&entry), shares_payloads))?;
+        }
+        write(&|encoder| encoder.batch(&Batch::hard_state(self.hard_state), shares_payloads))?;
+        let slot = Slot { counter: 1, durable: end, clean: false };
+        file.write_all_at(&slot.encode(remains.key, self.segment), slot.offset().into())
+    }
+}
+
+/// Reads an entry, and checks it again, because it is about to get a new checksum.
+fn read(remains: &Remains<'_>, place: &Place) -> Result<Entry, Error> {
+    let bytes = bytes::Bytes::from(remains.read(place.lsn, place.end().offset())?);
+    let (term, kind, payload) = read_entry(&bytes, remains.key, place.lsn, place.id.index)
+        .map_err(|fault| Error::corrupt(fault.at.segment(), fault.at.offset(), fault.damage))?;
+    Ok(Entry::new(place.id.index, term, kind, bytes.slice(payload)))
+}

@@ -1,0 +1,74 @@
+//! The files of a damaged log.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::format::{ChecksumKey, Position};
+use crate::segment::Salvaged;
+use crate::vfs::Access;
+use crate::{Error, Lsn, Options, SegmentId};
+
+/// The length of the largest segment that a repair reads or writes. Offsets have 32 bits.
+pub(super) const MAX_SEGMENT_LEN: u64 = 4095 << 20;
+
+/// The files of a damaged log, opened for reading.
+pub(super) struct Remains<'a> {
+    pub(super) options: &'a Options,
+    pub(super) dir: &'a Path,
+    /// All files with the name of a segment, ascending.
+    pub(super) ids: &'a [SegmentId],
+    /// Those that have a valid header of this log.
+    pub(super) found: BTreeMap<SegmentId, Salvaged>,
+    pub(super) key: ChecksumKey,
+}
+
+impl<'a> Remains<'a> {
+    /// `None` if no segment has a header, so that the key of the checksums is unknown.
+    pub(super) fn open(
+        options: &'a Options,
+        dir: &'a Path,
+        ids: &'a [SegmentId],
+    ) -> Result<Option<Self>, Error> {
+        let (files, mut found) = (options.segment_files(Access::Read), BTreeMap::new());
+        for &id in ids {
+            found.extend(Salvaged::open(&files, dir, id)?.map(|salvaged| (id, salvaged)));
+        }
+        // Segments of another log do not belong to this one, even if the oldest file is one of them.
+        let mut logs: BTreeMap<u64, usize> = BTreeMap::new();
+        for salvaged in found.values() {
+            *logs.entry(salvaged.segment.key.0).or_default() += 1;
+        }
+        let log_id = logs.into_iter().max_by_key(|(_, segments)| *segments).map(|(id, _)| id);
+        found.retain(|_, salvaged| Some(salvaged.segment.key.0) == log_id);
+        Ok(log_id.map(|log_id| Self { options, dir, ids, found, key: ChecksumKey(log_id) }))
+    }
+
+    /// The positions that the valid mark slots name.
+    pub(super) fn durable(&self) -> impl Iterator<Item = Position> {
+        self.found.values().flat_map(|salvaged| &salvaged.slots).map(|slot| slot.durable)
+    }
+
+    /// The bytes from `from` to the offset `end`, or to the end of the file. The segment need not have a header.
+    pub(super) fn read(&self, from: Lsn, end: u32) -> Result<Vec<u8>, Error> {
+        let path = self.dir.join(from.segment().to_string());
+        let read = self.options.files().open(&path, Access::Read).and_then(|file| {
+            let end = file.len()?.min(end.into()).min(MAX_SEGMENT_LEN);
+            let start = end.min(from.offset().into());
+            let mut bytes = vec![0; (end - start) as usize];
+            file.read_exact_at(&mut bytes, start).map(|()| bytes)
+        });
+        read.map_err(Error::io("read", &path))
+    }
+
+    /// Whether something at `end` or behind it cannot be read, so that marks may be missing: a segment that is missing,
+    /// belongs to another log or has no header, a truncated file, or two damaged mark slots.
+    pub(super) fn may_lack_marks(&self, end: Lsn, proven: Lsn) -> bool {
+        let Self { ids, found, .. } = self;
+        let lacks = |id: &SegmentId| found.get(id).is_none_or(Salvaged::may_lack_marks);
+        let behind = ids.iter().filter(|id| **id >= end.segment());
+        let missing = behind.clone().zip(behind.clone().skip(1)).any(|(a, b)| a.next() != Some(*b));
+        let beyond = ids.last().is_some_and(|last| *last < proven.segment());
+        let closed = found.get(&end.segment()).is_some_and(|salvaged| salvaged.closed_at(end));
+        (missing || beyond || behind.clone().any(lacks)) && !(closed && proven <= end)
+    }
+}
