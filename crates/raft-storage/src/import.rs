@@ -1,7 +1,7 @@
 //! Copies another `Storage` into a new log. The log's last record replaces the metadata that keeps it from opening.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::Bound::{Excluded, Included};
 use std::path::Path;
 
 use oarlock_wal::{self as wal, Batch, EntryId, Maintainer, SnapshotMark, Wal};
@@ -215,14 +215,14 @@ impl<'a> Plan<'a> {
         let of_snapshot = head.map(|head| (head.index, head.get_conf_state()));
         let mut confs = BTreeMap::new();
         for (index, conf) in of_snapshot.into_iter().chain(self.members) {
-            if !stored.voters.is_empty() && !agree(conf, stored, changes, index + 1..=u64::MAX) {
+            if !stored.voters.is_empty() && !agree([(index, conf), (u64::MAX, stored)], changes) {
                 return Err(Error::Source(format!(
                     "its ConfState differs from the members given for index {index}, and no later conf change \
                      explains that; give the members at that index. If its ConfState is stale, store the newest there"
                 )));
             }
             if let Some((covered, known)) = of_snapshot
-                && !agree(conf, known, changes, index.min(covered) + 1..=index.max(covered))
+                && !agree([(index, conf), (covered, known)], changes)
             {
                 return Err(Error::Source(format!(
                     "the snapshot at index {covered} names other members than those given, and no conf change between \
@@ -242,24 +242,21 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Whether two configurations differ only in members that the conf changes at the indexes `between` name.
-fn agree(
-    one: &ConfState,
-    other: &ConfState,
-    changes: &Changes,
-    between: RangeInclusive<u64>,
-) -> bool {
-    let between = Vec::from_iter(changes.iter().filter(|(index, _)| between.contains(index)));
-    if between.is_empty() {
-        return roles(one) == roles(other);
+/// Whether the conf changes between two configurations, each with its index, assign every role that is new.
+fn agree(mut confs: [(u64, &ConfState); 2], changes: &Changes) -> bool {
+    confs.sort_by_key(|(index, _)| *index);
+    let [(from, older), (to, newer)] = confs;
+    let between = changes.range((Excluded(from), Included(to)));
+    if between.clone().next().is_none() {
+        return roles(older) == roles(newer);
     }
-    let mut named = BTreeSet::<u64>::new();
+    let mut assigned = BTreeSet::<(u64, i32)>::new();
     for (_, steps) in between {
-        let Some(steps) = steps else { return true }; // it may name any member
-        named.extend(steps.iter().map(|(id, _)| id));
+        let Some(steps) = steps else { return true }; // it may assign any role
+        assigned.extend(steps);
     }
-    let mut ids = roles(one).into_iter().chain(roles(other)).flatten();
-    ids.all(|id| role(one, id) == role(other, id) || named.contains(id))
+    let mut ids = roles(older).into_iter().chain(roles(newer)).flatten();
+    ids.all(|id| role(older, id) == role(newer, id) || assigned.contains(&(*id, role(newer, id))))
 }
 
 /// Refuses members that have the result of a conf change after `applied`, which raft-rs would apply to them again.
@@ -273,12 +270,16 @@ fn check_not_too_new(
         (roles(given) == roles(stored), !given.voters_outgoing.is_empty());
     // Many logs begin with changes that add the first voters once more. Such a change leaves the members as they are.
     let mut may_be_bootstrap = applied == 0;
+    // While a log only adds and removes single voters, the first change of each tells whether it is a founder.
+    let mut tells_founders = applied == 0;
     let mut named = BTreeSet::new();
     for (position, (index, steps)) in changes.range(applied + 1..).enumerate() {
         let Some(steps) = steps else { break };
         may_be_bootstrap &= steps.iter().all(|(_, kind)| *kind == AddNode as i32);
+        tells_founders &= matches!(steps[..], [(_, kind)] if kind != AddLearnerNode as i32);
         // A change may restore an earlier role. But the source's own members may be those after any later change.
-        let may_restore = !is_sources_own && steps.iter().any(|(id, _)| named.contains(id));
+        let may_restore =
+            (!is_sources_own || tells_founders) && steps.iter().any(|(id, _)| named.contains(id));
         named.extend(steps.iter().map(|(id, _)| *id));
         let ends_joint = steps.is_empty();
         let has_result = !ends_joint && steps.iter().all(|(id, kind)| role(given, id) == *kind);

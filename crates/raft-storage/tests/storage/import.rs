@@ -381,13 +381,15 @@ fn wrong_members_are_refused_or_become_right_without_lacking_a_voter() {
         source.wl().set_conf_state(confs[newest].clone());
         source.wl().set_hardstate(hard_state(1, 1, rng.usize(base..=last) as u64));
 
-        // With learners, a later change does not tell the role before it, which is the limit of R7.
-        let any = if is_simple || applied == last { rng.usize(..confs.len()) } else { newest };
+        // With learners, a change that the source may have applied does not tell the role before it: the limit of R7.
+        let committed = newest.max(last.saturating_sub(1)); // only the last change can be pending
+        let any = if is_simple || applied == committed { rng.usize(..confs.len()) } else { newest };
         for given in [applied, newest, any].map(|index| &confs[index]) {
             let (disk, config) =
                 (SimDisk::new(), Config { applied: applied as u64, ..Config::new(1) });
             if let Err(error) = options(&disk).import("/data", &config, &source, given, None) {
-                let is_ambiguous = *given == confs[newest] && last > applied + 1;
+                let may_be_newer = *given == confs[newest] && last > applied + 1;
+                let is_ambiguous = may_be_newer && (applied > 0 || !is_simple);
                 assert!(*given != confs[applied] || is_ambiguous, "seed {seed}: {error}");
                 refused += 1;
                 continue;
@@ -395,6 +397,8 @@ fn wrong_members_are_refused_or_become_right_without_lacking_a_voter() {
             let (storage, ..) = open(&disk, config.applied).expect("opens");
             let mut conf = storage.initial_state().expect("known").conf_state;
             assert!(conf == confs[applied] || applied == 0, "R7: seed {seed}");
+            let known = Vec::from_iter(confs[..=committed].iter().flat_map(|conf| &conf.voters));
+            assert!(conf.voters.iter().all(|id| known.contains(&id)), "R7: seed {seed}");
             harmless += u32::from(conf != confs[applied]);
             for (change, right) in changes[applied..last].iter().zip(&confs[applied..]) {
                 assert!(right.voters.iter().all(|id| conf.voters.contains(id)), "R7: seed {seed}");
