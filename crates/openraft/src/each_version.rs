@@ -1,26 +1,22 @@
 //! The calls whose text is the same for both versions of openraft. Each version's module compiles this file for itself.
-#![allow(
-    clippy::duplicate_mod,
-    reason = "the versions have traits of the same names, but none in common"
-)]
+#![allow(clippy::duplicate_mod, reason = "the versions have no trait in common")]
 
-use std::ops::{Deref, DerefMut, Range};
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use oarlock_wal::Stats;
 
-use super::raft::storage::{RaftLogStorage, RaftStateMachine};
-use super::raft::{LogIdOptionExt, RaftLogReader, RaftTypeConfig};
-use super::{LogStore, Of, RESTORES_SNAPSHOT, Started, read_vote};
+use super::raft::storage::RaftStateMachine;
+use super::raft::{LogIdOptionExt, RaftTypeConfig};
+use super::{LogStore, Of, RESTORES_SNAPSHOT, Started};
 use crate::codec::Types;
-use crate::import::{Outline, OutlineOf, Source, import};
 use crate::open::Start;
 use crate::owner::discover;
 use crate::snapshots::{Claim, Files};
 use crate::{Encoding, Error, Options};
 
-type LogIdOf<C> = <Of<C> as Types>::LogId;
+pub(super) type LogIdOf<C> = <Of<C> as Types>::LogId;
 
 impl<C: RaftTypeConfig> LogStore<C> {
     /// Creates the log of a new member in `dir`, at its first start. While the log is empty, the call can be repeated.
@@ -71,37 +67,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
             }
         }
         if let Some(files) = snapshots {
-            log.run(move |log| log.owner.claim(&files, log.is_unused()?, None)).await?;
+            log.owner.claim(files, None).await?;
         }
         Ok(Self::started(log, machine))
-    }
-
-    /// Copies `source`, the log of a stopped member, into `dir`: its vote, its committed and purged log ids, and its
-    /// entries, a few at a time. Then start with [`open_existing`](Self::open_existing). The source is only read. An
-    /// interrupted import never opens as a log, and can be repeated.
-    ///
-    /// `machine` is the member's state machine, which keeps the members and the snapshot. If it is wrapped in
-    /// [`DiskSnapshots`], its state is on disk afterwards, in a directory that belongs to the new log.
-    ///
-    /// **Never import as part of an ordinary start.** The source is stale once the member has run on this log. If the
-    /// log is lost after that, the member needs a new id.
-    ///
-    /// # Errors
-    /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import.
-    /// [`Error::SourceBehind`] and [`Error::Compacted`] if the source does not fit `machine`. [`Error::Source`] if it
-    /// fails, is empty, has too old a vote, still changes, or has an entry that does not fit the options.
-    /// [`Error::SnapshotsOfOtherLog`], [`Error::Snapshot`], [`Error::StateMachine`], [`Error::Wal`].
-    pub async fn import<E: Encoding>(
-        options: &Options<E>,
-        dir: impl Into<PathBuf>,
-        source: &mut impl RaftLogStorage<C>,
-        machine: &mut impl RaftStateMachine<C>,
-    ) -> Result<(), Error> {
-        let (applied, found) = discover(applied(machine)).await;
-        let reader = source.get_log_reader().await;
-        let source = OldStore { store: source, reader };
-        import::<Of<C>, E>(options, dir.into(), source, applied?, found.snapshots, covered(machine))
-            .await
     }
 
     /// Tells whether `request` can be stored. Call it before `Raft::client_write`, because openraft stops a leader
@@ -135,29 +103,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 }
 
-/// The store that is imported, and its reader.
-struct OldStore<'a, S, R> {
-    store: &'a mut S,
-    reader: R,
-}
-
-impl<C: RaftTypeConfig, S: RaftLogStorage<C>, R: RaftLogReader<C>> Source<Of<C>>
-    for OldStore<'_, S, R>
-{
-    async fn outline(&mut self) -> Result<OutlineOf<Of<C>>, Error> {
-        let state = self.store.get_log_state().await.map_err(Error::of_source)?;
-        let vote = read_vote(self.store).await.map_err(Error::of_source)?;
-        let committed = self.store.read_committed().await.map_err(Error::of_source)?;
-        Ok(Outline { vote, committed, purged: state.last_purged_log_id, last: state.last_log_id })
-    }
-
-    async fn read(&mut self, indexes: Range<u64>) -> Result<Vec<C::Entry>, Error> {
-        self.reader.try_get_log_entries(indexes).await.map_err(Error::of_source)
-    }
-}
-
 /// The last entry in the current snapshot of `machine`.
-async fn covered<C: RaftTypeConfig>(
+pub(super) async fn covered<C: RaftTypeConfig>(
     machine: &mut impl RaftStateMachine<C>,
 ) -> Result<Option<LogIdOf<C>>, Error> {
     let snapshot = machine.get_current_snapshot().await.map_err(Error::of_machine)?;

@@ -1,4 +1,6 @@
 //! Copies another log store into a new log. The log's last record replaces the metadata that keeps it from opening.
+//! Each version's module compiles this file for itself.
+#![allow(clippy::duplicate_mod, reason = "the versions have no trait in common")]
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -6,10 +8,13 @@ use std::sync::Arc;
 
 use oarlock_wal::{Batch, SnapshotMark};
 
+use super::each_version::{LogIdOf, applied, covered};
+use super::raft::storage::{RaftLogStorage, RaftStateMachine};
+use super::raft::{LogIdOptionExt, RaftLogReader, RaftTypeConfig};
+use super::{LogStore, Of, read_vote};
 use crate::codec::{IMPORTING, Metadata, Types};
 use crate::log::{Log, TERM, position};
-use crate::owner::discover;
-use crate::snapshots::Files;
+use crate::owner::{Found, discover};
 use crate::{Encoding, Error, Options};
 
 /// The bytes that one read of the source aims at.
@@ -21,109 +26,118 @@ const SYNC_BYTES: u64 = 32 << 20;
 
 /// What a source says about itself.
 #[derive(PartialEq)]
-pub(crate) struct Outline<Vote, LogId> {
-    pub(crate) vote: Option<Vote>,
-    pub(crate) committed: Option<LogId>,
-    pub(crate) purged: Option<LogId>,
-    pub(crate) last: Option<LogId>,
+struct Outline<C: RaftTypeConfig> {
+    vote: Option<<Of<C> as Types>::Vote>,
+    committed: Option<LogIdOf<C>>,
+    purged: Option<LogIdOf<C>>,
+    last: Option<LogIdOf<C>>,
 }
 
-pub(crate) type OutlineOf<T> = Outline<<T as Types>::Vote, <T as Types>::LogId>;
-
-/// The reading half of `RaftLogStorage`, for either version of openraft.
-pub(crate) trait Source<T: Types> {
-    fn outline(&mut self) -> impl Future<Output = Result<OutlineOf<T>, Error>> + Send;
-    fn read(
-        &mut self,
-        indexes: Range<u64>,
-    ) -> impl Future<Output = Result<Vec<T::Entry>, Error>> + Send;
-}
-
-fn next_index<T: Types>(id: Option<&T::LogId>) -> u64 {
-    id.map_or(0, |id| position(T::index(id)))
-}
-
-/// Imports `source` for a state machine that has the entries up to `applied`, and a snapshot of those up to `covered`.
-///
-/// Awaiting `covered` makes `DiskSnapshots` save its state in `snapshots`, which a refused import should not leave
-/// behind. So that comes last. Only another state machine can have a snapshot beyond `applied`.
-pub(crate) async fn import<T: Types, E: Encoding>(
-    options: &Options<E>,
-    dir: PathBuf,
-    mut source: impl Source<T>,
-    applied: Option<T::LogId>,
-    snapshots: Option<Arc<Files>>,
-    covered: impl Future<Output = Result<Option<T::LogId>, Error>>,
-) -> Result<(), Error> {
-    let (outline, found) = discover(source.outline()).await;
-    let outline = outline?;
-    let mut first = next_index::<T>(outline.purged.as_ref());
-    let end = next_index::<T>(outline.last.as_ref());
-    if outline.vote.is_none() && first.max(end) > 1 {
-        return Err(Error::Source(
-            "it has a leader's entries, but no vote; check where it reads the vote from. If the vote is lost, remove \
-             the member, and add it under a new id"
-                .into(),
-        ));
+impl<C: RaftTypeConfig> Outline<C> {
+    async fn of(source: &mut impl RaftLogStorage<C>) -> Result<Self, Error> {
+        let state = source.get_log_state().await.map_err(Error::of_source)?;
+        let vote = read_vote(source).await.map_err(Error::of_source)?;
+        let committed = source.read_committed().await.map_err(Error::of_source)?;
+        Ok(Self { vote, committed, purged: state.last_purged_log_id, last: state.last_log_id })
     }
-    check_reaches(&mut source, &outline, applied.as_ref()).await?;
-    check_reaches(&mut source, &outline, outline.committed.as_ref()).await?;
-    let postponed = if next_index::<T>(applied.as_ref()) < first.max(1) {
-        let covered = if snapshots.is_some() { None } else { covered.await? };
-        if next_index::<T>(covered.as_ref()) < first {
+}
+
+impl<C: RaftTypeConfig> LogStore<C> {
+    /// Copies `source`, the log of a stopped member, into `dir`: its vote, its committed and purged log ids, and its
+    /// entries, a few at a time. Then start with [`open_existing`](Self::open_existing). The source is only read. An
+    /// interrupted import never opens as a log, and can be repeated.
+    ///
+    /// `machine` is the member's state machine, which keeps the members and the snapshot. If it is wrapped in
+    /// [`DiskSnapshots`](super::DiskSnapshots), its state is on disk afterwards, in a directory that the new log owns.
+    ///
+    /// **Never import as part of an ordinary start.** The source is stale once the member has run on this log. If the
+    /// log is lost after that, the member needs a new id.
+    ///
+    /// # Errors
+    /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import.
+    /// [`Error::SourceBehind`] and [`Error::Compacted`] if the source does not fit `machine`. [`Error::Source`] if it
+    /// fails, is empty, has too old a vote, still changes, or has an entry that does not fit the options.
+    /// [`Error::SnapshotsOfOtherLog`], [`Error::Snapshot`], [`Error::StateMachine`], [`Error::Wal`].
+    pub async fn import<E: Encoding>(
+        options: &Options<E>,
+        dir: impl Into<PathBuf>,
+        source: &mut impl RaftLogStorage<C>,
+        machine: &mut impl RaftStateMachine<C>,
+    ) -> Result<(), Error> {
+        let (applied, Found { snapshots, .. }) = discover(applied(machine)).await;
+        let (outline, Found { log: old_owner, .. }) = discover(Outline::of(source)).await;
+        let (dir, applied, outline) = (dir.into(), applied?, outline?);
+        let (mut first, end) = (outline.purged.next_index(), outline.last.next_index());
+        if outline.vote.is_none() && first.max(end) > 1 {
+            return Err(Error::Source(
+                "it has a leader's entries, but no vote; check where it reads the vote from. If the vote is lost, \
+                 remove the member, and add it under a new id"
+                    .into(),
+            ));
+        }
+        // Asking `DiskSnapshots` saves the state, which a refused import must not leave behind. So that comes last.
+        let starts_from_snapshot = snapshots.is_none() && applied.next_index() < first.max(1);
+        let snapshot = if starts_from_snapshot { covered(machine).await? } else { None };
+        let reader = &mut source.get_log_reader().await;
+        for id in [&applied, &outline.committed, &snapshot] {
+            check_reaches(reader, &outline, id.as_ref()).await?;
+        }
+        if applied.next_index().max(snapshot.next_index()) < first {
             return Err(Error::Compacted { first });
         }
-        check_reaches(&mut source, &outline, covered.as_ref()).await?;
-        None
-    } else {
-        Some(covered)
-    };
-    if outline.vote.is_none() && first.max(end) == 0 {
-        return Err(Error::Source(
-            "it has no vote or entry; check its path. Only if this member has never run, call create instead".into(),
-        ));
-    }
-    if first == 0 && end > 1 && source.read(0..1).await?.is_empty() {
-        first = 1; // as openraft's suite allows
-    }
+        if outline.vote.is_none() && first.max(end) == 0 {
+            return Err(Error::Source(
+                "it has no vote or entry; check its path. Only if this member has never run, call create instead"
+                    .into(),
+            ));
+        }
+        if first == 0 && end > 1 && read(reader, 0..1).await?.is_empty() {
+            first = 1; // as openraft's suite allows
+        }
 
-    let log = options.unused_log::<T>(dir.clone()).await?;
-    let purged = outline.purged.clone();
-    log.run(move |log| begin(log, &dir, first, &purged)).await?;
-    copy_entries(&mut source, &log, first..end).await?;
-    if source.outline().await? != outline {
-        return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
+        let log = options.unused_log::<Of<C>>(dir.clone()).await?;
+        let purged = outline.purged.clone();
+        log.run(move |log| begin(log, &dir, first, &purged)).await?;
+        copy_entries(reader, &log, first..end).await?;
+        if Outline::of(source).await? != outline {
+            return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
+        }
+        if let Some(files) = snapshots {
+            files.require(applied.next_index());
+            log.owner.claim(files, old_owner).await?;
+        }
+        let saved = covered(machine).await?;
+        check_reaches(reader, &outline, saved.as_ref()).await?;
+        let metadata = Metadata { vote: outline.vote, committed: outline.committed };
+        log.run(move |log| {
+            let metadata = (log.codec().encode_metadata)(&metadata)?;
+            let _synced_by_close = log.wal.append(&Batch::metadata(metadata))?;
+            Ok(log.wal.clone().close()?)
+        })
+        .await
     }
-    if let Some(files) = snapshots {
-        files.require(next_index::<T>(applied.as_ref()));
-        let is_new = true;
-        log.run(move |log| log.owner.claim(&files, is_new, found.log.as_deref())).await?;
-    }
-    if let Some(covered) = postponed {
-        let covered = covered.await?;
-        check_reaches(&mut source, &outline, covered.as_ref()).await?;
-    }
-    let metadata = Metadata { vote: outline.vote, committed: outline.committed };
-    log.run(move |log| {
-        let metadata = (log.codec().encode_metadata)(&metadata)?;
-        let _synced_by_close = log.wal.append(&Batch::metadata(metadata))?;
-        Ok(log.wal.clone().close()?)
-    })
-    .await
 }
 
 /// Refuses a source whose entries or vote are behind the committed entry `id`.
-async fn check_reaches<T: Types>(
-    source: &mut impl Source<T>,
-    outline: &OutlineOf<T>,
-    id: Option<&T::LogId>,
+async fn check_reaches<C: RaftTypeConfig>(
+    source: &mut impl RaftLogReader<C>,
+    outline: &Outline<C>,
+    id: Option<&LogIdOf<C>>,
 ) -> Result<(), Error> {
     let Some(id) = id else { return Ok(()) };
-    let index = T::index(id);
-    if !has_entry(source, outline, id).await? {
+    let index = id.index;
+    let is_reached = match &outline.purged {
+        Some(purged) if index <= purged.index => index < purged.index || id == purged,
+        _ if index >= outline.last.next_index() => false,
+        _ => {
+            let entries = read(source, index..index + 1).await?;
+            entries.first().is_some_and(|entry| Of::<C>::log_id(entry) == *id)
+        }
+    };
+    if !is_reached {
         return Err(Error::SourceBehind { index });
     }
-    if outline.vote.as_ref().is_some_and(|vote| T::precedes(vote, id)) {
+    if outline.vote.as_ref().is_some_and(|vote| Of::<C>::precedes(vote, id)) {
         return Err(Error::Source(format!(
             "its vote is older than its entry {index}; check where it reads the vote from. If the newer vote is lost, \
              remove the member, and add it under a new id"
@@ -132,22 +146,11 @@ async fn check_reaches<T: Types>(
     Ok(())
 }
 
-/// Whether the source holds the entry `id`, or has purged it.
-async fn has_entry<T: Types>(
-    source: &mut impl Source<T>,
-    outline: &OutlineOf<T>,
-    id: &T::LogId,
-) -> Result<bool, Error> {
-    let index = T::index(id);
-    if let Some(purged) = &outline.purged
-        && index <= T::index(purged)
-    {
-        return Ok(index < T::index(purged) || id == purged);
-    }
-    if index >= next_index::<T>(outline.last.as_ref()) {
-        return Ok(false);
-    }
-    Ok(source.read(index..index + 1).await?.first().is_some_and(|entry| T::log_id(entry) == *id))
+async fn read<C: RaftTypeConfig>(
+    source: &mut impl RaftLogReader<C>,
+    indexes: Range<u64>,
+) -> Result<Vec<C::Entry>, Error> {
+    source.try_get_log_entries(indexes).await.map_err(Error::of_source)
 }
 
 /// Marks the log as unfinished, drops what an earlier attempt has copied, and lets it begin at the index `first`.
@@ -169,15 +172,15 @@ fn begin<T: Types>(
     Ok(())
 }
 
-async fn copy_entries<T: Types>(
-    source: &mut impl Source<T>,
-    log: &Arc<Log<T>>,
+async fn copy_entries<C: RaftTypeConfig>(
+    source: &mut impl RaftLogReader<C>,
+    log: &Arc<Log<Of<C>>>,
     mut left: Range<u64>,
 ) -> Result<(), Error> {
     let (mut count, mut largest, mut unsynced) = (1, 1, 0);
     while !left.is_empty() {
         let wanted = left.start..left.start.saturating_add(count).min(left.end);
-        let entries = source.read(wanted.clone()).await?;
+        let entries = read(source, wanted.clone()).await?;
         for size in log.run(move |log| write(log, wanted, entries)).await? {
             left.start += 1;
             largest = largest.max(size);

@@ -18,8 +18,6 @@ pub use error::Error;
 
 mod fingerprint;
 
-mod import;
-
 mod log;
 
 mod open;

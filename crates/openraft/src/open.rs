@@ -73,7 +73,7 @@ impl<E: Encoding> Options<E> {
             let log = open(&options, &dir, Codec::new::<E>(), must_exist)?;
             // This comes first, because the later refusals would blame the log for another one's snapshot.
             if let Some(files) = snapshots {
-                log.owner.check(&files, log.is_unused()?, None)?;
+                log.owner.check(&files, None)?;
             }
             match log.is_unused()? {
                 true if has_state => Err(Error::LogMissing { dir }),

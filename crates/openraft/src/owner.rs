@@ -10,6 +10,8 @@ use oarlock_wal::vfs::Access;
 use parking_lot::Mutex;
 
 use crate::Error;
+use crate::codec::IMPORTING;
+use crate::log::blocking;
 use crate::snapshots::{Claim, Files};
 
 /// The file that names the log of a directory.
@@ -44,6 +46,8 @@ pub(crate) struct Owner {
     /// The WAL's random id, which stays when the log is moved.
     id: String,
     path: String,
+    /// Whether the log was opened without entries, or for an import.
+    is_new: bool,
     claimed: Mutex<Option<Arc<Files>>>,
 }
 
@@ -51,21 +55,17 @@ impl Owner {
     pub(crate) fn new(wal: &Wal, dir: &Path) -> Arc<Self> {
         let dir = path::absolute(dir).unwrap_or_else(|_| dir.into());
         let (id, path) = (format!("{:016x}", wal.log_id()), dir.display().to_string());
-        Arc::new(Self { id, path, claimed: Mutex::new(None) })
+        let is_new = wal.last_index() == 0 || wal.metadata() == IMPORTING;
+        Arc::new(Self { id, path, is_new, claimed: Mutex::new(None) })
     }
 
-    /// Refuses the snapshots of another log. A log that `is_new` succeeds an earlier one at its path, and an import
-    /// succeeds its `source`.
-    pub(crate) fn check(
-        &self,
-        files: &Files,
-        is_new: bool,
-        source: Option<&Self>,
-    ) -> Result<(), Error> {
+    /// Refuses the snapshots of another log. A new log succeeds one at its path, and an import its `source`.
+    pub(crate) fn check(&self, files: &Files, source: Option<&Self>) -> Result<(), Error> {
         let text = read(files).map_err(|error| files.failed(error))?;
         let [id, copy, path] = Vec::from_iter(text.splitn(3, ' '))[..] else { return Ok(()) };
         let is_damaged = id != copy;
-        let succeeds = is_new && path == self.path || source.is_some_and(|source| source.id == id);
+        let succeeds = self.is_new && Path::new(path) == Path::new(&self.path)
+            || source.is_some_and(|source| source.id == id);
         if id == self.id || succeeds || is_damaged {
             return Ok(());
         }
@@ -73,23 +73,26 @@ impl Owner {
     }
 
     /// Locks the directory until [`release`](Self::release), and makes it this log's, if [`check`](Self::check) agrees.
-    pub(crate) fn claim(
-        &self,
-        files: &Arc<Files>,
-        is_new: bool,
-        source: Option<&Self>,
+    pub(crate) async fn claim(
+        self: &Arc<Self>,
+        files: Arc<Files>,
+        source: Option<Arc<Self>>,
     ) -> Result<(), Error> {
-        if let Some(source) = source {
-            source.release(Claim::None);
-        }
-        let mut claim = files.claim.lock();
-        let _lock = files.lock().map_err(|error| files.failed(error))?;
-        self.check(files, is_new, source)?;
-        write(files, &format!("{0} {0} {1}", self.id, self.path))
-            .map_err(|error| files.failed(error))?;
-        *claim = Claim::Held { _lock };
-        *self.claimed.lock() = Some(files.clone());
-        Ok(())
+        let owner = self.clone();
+        blocking(move || {
+            if let Some(source) = &source {
+                source.release(Claim::None);
+            }
+            let mut claim = files.claim.lock();
+            let _lock = files.lock().map_err(|error| files.failed(error))?;
+            owner.check(&files, source.as_deref())?;
+            write(&files, &format!("{0} {0} {1}", owner.id, owner.path))
+                .map_err(|error| files.failed(error))?;
+            *claim = Claim::Held { _lock };
+            *owner.claimed.lock() = Some(files.clone());
+            Ok(())
+        })
+        .await
     }
 
     /// Unlocks the directory, once a snapshot that is being saved is durable.

@@ -2,8 +2,8 @@
 
 use std::io::{self, Cursor, Read, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 
 use oarlock_wal::vfs::Lock;
 use oarlock_wal::{Vfs, snapshot};
@@ -74,12 +74,15 @@ pub(crate) struct Files {
     pub(crate) claim: Mutex<Claim>,
     /// The number of entries that a snapshot must cover. The state machine has them, so it can build one.
     required: AtomicU64,
+    /// Held from the first save without a log. It tells a running group from a build that has outlasted its member.
+    running: OnceLock<Box<dyn Lock>>,
 }
 
 impl Files {
     pub(crate) fn new(disk: Arc<dyn Vfs>, dir: PathBuf) -> Result<Arc<Self>, Error> {
         let dir = disk.absolute(&dir).map_err(|source| Error::Snapshot { dir, source })?;
-        Ok(Arc::new(Self { disk, dir, claim: Mutex::new(Claim::None), required: 0.into() }))
+        let (claim, running) = (Mutex::new(Claim::None), OnceLock::new());
+        Ok(Arc::new(Self { disk, dir, claim, required: 0.into(), running }))
     }
 
     pub(crate) fn require(&self, next_index: u64) {
@@ -137,6 +140,16 @@ impl Files {
         .await
     }
 
+    /// Whether another state machine has saved here without a log, and still exists.
+    fn has_other_writer(&self) -> bool {
+        if self.running.get().is_none()
+            && let Ok(lock) = self.disk.lock(&self.dir.join(".writer"))
+        {
+            self.running.get_or_init(|| lock);
+        }
+        self.running.get().is_none()
+    }
+
     fn write(&self, next_index: u64, meta: &[u8], data: &[u8]) -> io::Result<()> {
         let claim = self.claim.lock();
         let _lock = match *claim {
@@ -145,8 +158,14 @@ impl Files {
             Claim::Closed => return Err(io::Error::other("its log is closed; open that again")),
         };
         let store = snapshot::Options::new().vfs(self.disk.clone()).open(&self.dir)?;
-        if let Some(newer) = store.list().first().filter(|newest| newest.index > next_index) {
-            return if newer.index <= self.required() { Ok(()) } else { Err(in_use()) };
+        let newest = store.list().first().map_or(0, |newest| newest.index);
+        let is_shared = matches!(*claim, Claim::None) && self.has_other_writer();
+        // A file that this state machine has neither loaded nor saved may be another group's (R10).
+        if newest > self.required() && (is_shared || newest > next_index) {
+            return Err(in_use());
+        }
+        if newest > next_index {
+            return Ok(());
         }
         let mut file = store.create(next_index, 0)?;
         file.hurry(); // an installation, or a follower that needs the snapshot, may wait for the lock

@@ -25,6 +25,9 @@ use crate::owner::announce;
 mod each_version;
 pub use each_version::{DiskSnapshotBuilder, DiskSnapshots};
 
+#[path = "import.rs"]
+mod import;
+
 mod snapshots;
 
 #[derive(Debug)]

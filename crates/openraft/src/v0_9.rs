@@ -20,11 +20,14 @@ use crate::Error;
 use crate::codec::Types;
 use crate::log::{Log, MAX_REPLICATION_BYTES, indexes};
 use crate::open::open_or_create;
-use crate::owner::announce;
+use crate::owner::{Owner, announce, discover};
 
 #[path = "each_version.rs"]
 mod each_version;
 pub use each_version::{DiskSnapshotBuilder, DiskSnapshots};
+
+#[path = "import.rs"]
+mod import;
 
 mod snapshots;
 
@@ -88,12 +91,14 @@ pub struct LogStore<C> {
 pub struct Watched<M> {
     machine: M,
     applied: watch::Sender<Option<u64>>,
+    /// A log of [`LogStore::open`], which cannot ask `machine` for its snapshots. It claims them in `Raft::new`.
+    late_owner: Option<Arc<Owner>>,
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
     fn started<M>(log: Arc<Log<Of<C>>>, machine: M) -> (Self, Watched<M>) {
         let (applied, receiver) = watch::channel(None);
-        (Self { log, applied: Some(receiver) }, Watched { machine, applied })
+        (Self { log, applied: Some(receiver) }, Watched { machine, applied, late_owner: None })
     }
 
     /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one.
@@ -107,7 +112,10 @@ impl<C: RaftTypeConfig> LogStore<C> {
         dir: impl Into<PathBuf>,
         machine: M,
     ) -> Result<(Self, Watched<M>), Error> {
-        Ok(Self::started(open_or_create(options, dir.into()).await?, machine))
+        let (store, mut machine) =
+            Self::started(open_or_create(options, dir.into()).await?, machine);
+        machine.late_owner = Some(store.log.owner.clone());
+        Ok((store, machine))
     }
 
     /// Lets purges go ahead of the state machine, so that a crash can lose entries. Only for tests such as openraft's
@@ -215,7 +223,13 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for Watched<
     type SnapshotBuilder = M::SnapshotBuilder;
 
     async fn applied_state(&mut self) -> StorageResult<C, Applied<C>> {
-        let state = self.machine.applied_state().await?;
+        let (state, inner) = discover(self.machine.applied_state()).await;
+        let state = state?;
+        if let (Some(owner), Some(files)) = (&self.late_owner, &inner.snapshots) {
+            owner.claim(files.clone(), None).await.map_err(StorageIOError::read_state_machine)?;
+            self.late_owner = None;
+        }
+        announce(|found| *found = inner);
         self.applied.send_replace(state.0.index());
         Ok(state)
     }

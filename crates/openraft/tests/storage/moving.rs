@@ -186,7 +186,7 @@ async fn the_newest_snapshot_survives_a_power_cut_and_a_late_build() -> TestResu
         (current.meta.last_log_id, &current.snapshot[..]),
         (Some(id(9)), &br#"["oar"]"#[..])
     );
-    assert_eq!(disk.list(SNAPSHOTS.as_ref())?.len(), 2, "the lock and one snapshot");
+    assert_eq!(disk.list(SNAPSHOTS.as_ref())?.len(), 3, "two locks and one snapshot");
     Ok(())
 }
 

@@ -98,11 +98,26 @@ async fn a_copy_of_the_log_gets_the_snapshots_only_when_the_log_is_closed() -> T
 }
 
 #[tokio::test]
-async fn without_a_log_the_newer_snapshot_of_another_group_is_an_error() -> TestResult {
+async fn without_a_log_no_snapshot_of_another_group_is_removed_or_relied_on() -> TestResult {
     let disk = SimDisk::new();
-    let (mut busy, mut quiet) = (wrap(&disk, SNAPSHOTS).await?, wrap(&disk, SNAPSHOTS).await?);
-    install(&mut busy, id(9)).await?;
-    assert!(install(&mut quiet, id(3)).await.is_err(), "R10");
+    let (mut first, mut second) = (wrap(&disk, SNAPSHOTS).await?, wrap(&disk, SNAPSHOTS).await?);
+    install(&mut first, id(3)).await?;
+    assert!(install(&mut second, id(9)).await.is_err() && disk.contents(FILE).is_some(), "R10");
+    install(&mut wrap(&disk, SNAPSHOTS).await?, id(4)).await?; // a restart beside the old handle
+    drop(first);
+    assert!(install(&mut second, id(2)).await.is_err(), "R10");
+    install(&mut second, id(9)).await?; // the file may be of a build that has outlasted a shutdown
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_log_succeeds_a_deleted_one_however_its_path_ends() -> TestResult {
+    let disk = SimDisk::new();
+    create(&disk, "/a/", SNAPSHOTS).await?;
+    for name in disk.list("/a".as_ref())? {
+        disk.remove(&Path::new("/a").join(name))?;
+    }
+    Store::create(&options_of(&disk, "/b"), "/a", wrap(&disk, SNAPSHOTS).await?).await?;
     Ok(())
 }
 

@@ -103,3 +103,27 @@ async fn an_old_copy_of_the_log_is_refused_by_its_vote() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_log_of_the_deprecated_open_owns_its_snapshots_too() -> TestResult {
+    let disk = SimDisk::new();
+    let open = async |id| {
+        let machine = DiskSnapshots::open(&simulated(&disk), "/snap", empty()?).await?;
+        let options = crate::options(&disk).log_id(id);
+        TestResult::Ok(LogStore::<Types>::open(options, format!("/{id}"), machine).await?)
+    };
+    let (mut log, mut machine) = open(1).await?;
+    machine.applied_state().await?; // `Raft::new` asks this before it purges or applies anything
+    log.save_vote(&Vote::new(1, 1)).await?;
+    assert!(open(2).await?.1.applied_state().await.is_err(), "R10");
+    log.close().await?;
+    let refusal = open(2).await?.1.applied_state().await.expect_err("R10").to_string();
+    assert!(refusal.contains("belong to another log"), "{refusal}");
+
+    let (mut old, mut machine) = open(1).await?;
+    let new = simulated(&disk).log(crate::options(&disk).log_id(3));
+    LogStore::import(&new, DIR, &mut old, &mut machine).await?;
+    let machine = DiskSnapshots::open(&new, "/snap", empty()?).await?;
+    LogStore::<Types>::open_existing(&new, DIR, machine).await?;
+    Ok(())
+}
