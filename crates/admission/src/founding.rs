@@ -22,19 +22,22 @@ pub(crate) fn decide<E>(
         return wait(reason);
     }
     let Some((id, planned)) = admission.planned() else { return Ok(Next::Done(())) };
-    if let Some(peer) = evidence.peers.iter().find(|peer| peer.has_only_log()) {
+    // A survivor has to be stopped for its rescue, so its silence does not end this wait.
+    if let Some(peer) =
+        evidence.peers.iter().chain(&evidence.departed).find(|peer| peer.has_only_log())
+    {
         return wait(Unwelcome::peer_has_data(Some(peer.url.clone())));
     }
     if delay.is_zero() {
         return Ok(Next::Done(()));
     }
     check_diallers(id, planned, evidence).map_err(&refusal)?;
-    if evidence.survivor_asked.is_some_and(|at| evidence.listened < at.saturating_add(delay)) {
-        return wait(Unwelcome::peer_has_data(None));
-    }
     // A late founder need not listen, because the cluster exists without it.
     let running = answers.iter().filter(|answer| matches!(answer, Answer::Member(_))).count();
     let is_late = 2 * running > planned.members().len();
+    if evidence.survivor_asked.is_some() && !is_late {
+        return wait(Unwelcome::peer_has_data(None));
+    }
     let has_listened = evidence.listened >= delay && !evidence.is_peer_busy;
     Ok(if is_late || has_listened { Next::Done(()) } else { Next::Listen })
 }
@@ -82,7 +85,11 @@ pub(crate) fn check_diallers(
             known.member(*dialler).is_some() && (!has_history || known.history().is_some())
         };
         if !is_new_founder && !evidence.clusters().any(accounts_for) {
-            return Err(Unwelcome::AlreadyBootstrapped { id });
+            // A history id waits for every founder. Without one, this founder may only be late.
+            return Err(match has_history || planned.members().len() == 1 {
+                true => Unwelcome::AlreadyBootstrapped { id },
+                false => Unwelcome::dialled(planned.id(), id),
+            });
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 //! Each round collects the same [`Evidence`]. A bootstrap, a join, a repair and a rescue differ in what they decide
 //! from it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -47,11 +48,14 @@ pub(crate) struct Rounds<'a> {
 /// What one round has shown.
 pub(crate) struct Evidence {
     pub(crate) peers: Vec<Peer>,
+    /// The last answers of the peers that have fallen silent since. Their data is still there.
+    pub(crate) departed: Vec<Peer>,
     /// The members that dialled before the questions, so that their answers are newer than their dials.
     pub(crate) diallers: Diallers,
     /// How long the member had listened by then.
     pub(crate) listened: Duration,
-    /// The value of `listened` when a member that waits for its rescue or its repair last asked this one.
+    /// The value of `listened` when a member that waits for its rescue or its repair last asked this one, unless that
+    /// may be one of the peers.
     pub(crate) survivor_asked: Option<Duration>,
     /// Whether a process accepts connections without answering, as a server does while it reads its log. After
     /// [`Asker::patience`] it counts as silent.
@@ -99,7 +103,7 @@ impl<'a> Rounds<'a> {
             Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
             None => None,
         };
-        let (began, mut survivor_asked) = (network.now(), None);
+        let (began, mut survivor_asked, mut last_answers) = (network.now(), None, BTreeMap::new());
         let (mut waits_since, mut logged) = (began, None);
         loop {
             let listened = network.now().saturating_sub(began);
@@ -108,9 +112,20 @@ impl<'a> Rounds<'a> {
             if is_asked.swap(false, Ordering::Relaxed) {
                 survivor_asked = Some(listened);
             }
+            let mut departed = Vec::new();
+            for peer in &peers {
+                match peer.with_answer() {
+                    Some(answered) => _ = last_answers.insert(peer.url.clone(), answered),
+                    None => {
+                        departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer))
+                    }
+                }
+            }
+            survivor_asked.take_if(|_| last_answers.values().any(Peer::has_only_log));
             let is_peer_busy = listened < self.asker.patience()
                 && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
-            let evidence = Evidence { peers, diallers, listened, survivor_asked, is_peer_busy };
+            let evidence =
+                Evidence { peers, departed, diallers, listened, survivor_asked, is_peer_busy };
             let next = decide(evidence, &mut self.urls).await?;
             let left = began.saturating_add(self.timeout).saturating_sub(network.now());
             match next {
@@ -186,6 +201,16 @@ impl Evidence {
 }
 
 impl Peer {
+    /// A copy, if the peer has told anything about itself.
+    fn with_answer(&self) -> Option<Self> {
+        let answer = self.answer.as_ref().ok()?.clone();
+        (answer != Answer::Silent || self.log_end.is_some()).then(|| Self {
+            url: self.url.clone(),
+            answer: Ok(answer),
+            log_end: self.log_end.clone(),
+        })
+    }
+
     /// The cluster that the peer runs.
     pub(crate) const fn cluster(&self) -> Option<&Cluster> {
         match &self.answer {

@@ -3,9 +3,10 @@
 use crate::refusals::{FORCE, is_refused, settled, tool, with_flags};
 use crate::repair::{copy, damage};
 use crate::util::{EX_CONFIG, EX_USAGE, SOON, accepted, has_applied, joiner, put_eventually};
-use oarlock_tests::{Cluster, Flags, Member, Outcome, Scratch, scenario, server_binary};
+use oarlock_tests::{Cluster, Flags, Member, Outcome, Scratch, free_port, scenario, server_binary};
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 const REPAIR: &str = "--self-repair";
 
@@ -17,8 +18,13 @@ fn wipe(member: &mut Member) -> Outcome {
 /// Starts the member, which has to wait with these `words` in its log.
 fn waits(member: &mut Member, words: &str) -> Outcome {
     member.spawn()?.wait_for_log(words, SOON)?;
+    keeps_waiting(member)
+}
+
+fn keeps_waiting(member: &mut Member) -> Outcome {
+    std::thread::sleep(Duration::from_secs(1)); // time for several rounds
     let log = member.process()?.log_text();
-    assert!(!log.contains("serving peers"), "{log}");
+    assert!(!log.contains("created the log") && !log.contains("serving peers"), "{log}");
     Ok(())
 }
 
@@ -50,7 +56,7 @@ fn wiped_founders_yield_to_a_later_member_that_dials_or_waits_for_its_rescue() {
         cluster.members.iter_mut().try_for_each(wipe)?;
         let founder = with_flags(&mut cluster.members[0], &["--founding-delay=1m"]);
         founder.flags.has_founding_delay = true;
-        is_refused(founder, EX_CONFIG, "already been bootstrapped")?;
+        is_refused(founder, EX_CONFIG, "if it is listed (etcdctl member remove)")?;
 
         later.flags.has_founding_delay = true;
         with_flags(&mut later, &[FORCE, "--founding-delay=1m"]).spawn()?;
@@ -72,6 +78,8 @@ fn a_damaged_survivor_holds_back_founders_and_a_rescue() {
         let url = b.flags.peer_url();
         waits(with_flags(c, &[]), &format!("{url} has data"))?;
         is_refused(with_flags(a, &[FORCE]), EX_CONFIG, &format!("{url} has damaged data"))?;
+        b.kill();
+        keeps_waiting(c)?;
         tool(&["rescue"], a)?;
         a.start()?;
         has_applied(&a.client()?, "own/19", "x")
@@ -92,8 +100,9 @@ fn an_empty_member_joins_only_once_the_stray_cluster_is_gone() {
         a.start()?;
         wipe(b)?;
         waits(b, "answer for two clusters")?;
-        wipe(a)?;
         c.kill();
+        keeps_waiting(b)?;
+        wipe(a)?;
         tool(&["rescue"], c)?;
         c.start()?;
         b.wait_healthy(SOON)?;
@@ -159,6 +168,19 @@ fn the_refused_rescue_of_a_copy_never_becomes_a_restart() {
         assert_eq!(drill.client()?.status()?.cluster_id, rescued, "M18: it is rescued twice");
         put_eventually(&cluster.client(0)?, "real", "x", SOON)?;
         assert_eq!(cluster.client(0)?.get_serializable("drill")?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_member_that_answers_at_its_recorded_url_is_no_copy_whatever_it_advertises() {
+    scenario("stale advertisement", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        let stale = format!("--initial-advertise-peer-urls=http://127.0.0.1:{}", free_port()?);
+        let member = with_flags(&mut cluster.members[0], &[FORCE, &stale]);
+        is_refused(member, EX_CONFIG, "no rescue is needed")?;
+        member.start()?;
+        assert_eq!(member.client()?.members()?.len(), 3);
         Ok(())
     });
 }

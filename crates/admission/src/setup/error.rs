@@ -319,7 +319,8 @@ pub enum SetupError {
     #[error(
         "this member was restored, and does not serve beside the other cluster that runs, or was restored, at {}. To \
          get one cluster, stop all members, and restore each with its own name and URL and the same list of members; \
-         or start only the member whose data is wanted, and let the others join it with empty directories",
+         or start only the member whose data is wanted, add the others to it, and start them with empty directories. \
+         If that cluster has stopped for good, restart this member",
         urls.join(", ")
     )]
     #[non_exhaustive]

@@ -82,7 +82,7 @@ impl StartingMember<'_> {
     ) -> Result<Next<T, SetupError>, SetupError> {
         // A damaged member knows which cluster is its own.
         if applicant != Applicant::Damaged
-            && let Some(reason) = waits::two_clusters(&evidence)
+            && let Some(reason) = waits::two_clusters(&evidence, &self.intent)
         {
             let error = SetupError::NoCluster { silent: Vec::new(), reasons: vec![reason.clone()] };
             return Ok(Next::Wait(format!("waiting, because {reason}"), error));
@@ -136,7 +136,8 @@ impl StartingMember<'_> {
         if self.intent.goal != Goal::JoinAsListed {
             return self.request_join(url, replace).await;
         }
-        let cluster = cluster_at(url, evidence)?;
+        let peer = evidence.peers.iter().find(|peer| peer.url == url);
+        let cluster = peer.and_then(|peer| peer.cluster()).ok_or_else(|| no_node(url))?;
         let find = |cluster: &Cluster| {
             let members: Vec<_> = cluster.members().cloned().collect();
             match_peers(&self.intent.members, &members, &self.intent.name)
@@ -286,12 +287,6 @@ impl StartingMember<'_> {
         let listed = reply.map_err(SetupError::Unreachable)?.ok_or_else(|| no_node(member))?;
         Cluster::decode(&listed).map_err(|error| not_admitted(member, &error))
     }
-}
-
-/// The cluster that the member at `url` has reported in this round.
-pub(super) fn cluster_at<'a>(url: &str, evidence: &'a Evidence) -> Result<&'a Cluster, SetupError> {
-    let peer = evidence.peers.iter().find(|peer| peer.url == url);
-    peer.and_then(|peer| peer.cluster()).ok_or_else(|| no_node(url))
 }
 
 /// A process without a node counts as silent.

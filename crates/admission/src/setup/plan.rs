@@ -93,7 +93,6 @@ pub(super) enum Obstacle {
     Duplicate,
     NothingToRescue,
     NotEmpty,
-    RefusedCopy,
     /// The data cannot be used, and the program does not repair it.
     Fault,
     /// A repair has no peer to ask.
@@ -216,9 +215,6 @@ fn restart_as_standalone_node(
     directory: &Directory,
     progress: &Progress,
 ) -> Step {
-    if directory.is_refused_copy && rescue.asks {
-        return Step::Refuse(Obstacle::RefusedCopy);
-    }
     if guard == RescueGuard::Ignore && directory.follows_rescue {
         return restart_node(directory);
     }

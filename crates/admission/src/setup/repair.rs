@@ -11,7 +11,7 @@ use oarlock_logstore::{LogReader, LogStore, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
-use super::join::{cluster_at, not_admitted};
+use super::join::not_admitted;
 use super::log_end::{Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, as_json, json};
 use super::waits::Applicant;
@@ -154,8 +154,9 @@ impl StartingMember<'_> {
         let damaged = || LogEnd::of_damaged(claim.owner.cluster, claim.owner.member);
         rounds.log = Some((json(&()), claim.log_end.clone().unwrap_or_else(damaged)));
         let cause = Cell::new("");
-        let ask = async |url: &str, evidence: &Evidence| {
-            let theirs = cluster_at(url, evidence)?;
+        let ask = async |url: &str, _: &Evidence| {
+            // The requests to other peers may have taken seconds, in which another process can get this URL.
+            let theirs = &self.members_of(url).await?;
             cause.set(claim.mismatch(theirs));
             let confirmed = self.confirm(claim, url, theirs).await?;
             cause.set("the other members lack self-repair, or do not have its URL in their lists");

@@ -46,6 +46,8 @@ struct Survivors {
     split: Vec<String>,
     /// A peer that cannot read its log, which may be the newest.
     damaged: Option<String>,
+    /// Whether the member has reached itself at a URL that its log records, so that it is no copy.
+    is_at_home: bool,
 }
 
 /// What the log of a member that is to be rescued says.
@@ -160,11 +162,12 @@ impl Survivor {
 
 impl StartingMember<'_> {
     /// Asks the members of the survivor's log, and the listed ones. With the marker of an `earlier` order, the answer
-    /// is never a rescue.
+    /// is never a rescue. Nor is it if the member `was_refused`, and may be a copy.
     pub(super) async fn check_rescue(
         &self,
         own: &Survivor,
         earlier: Option<&Path>,
+        was_refused: bool,
     ) -> Result<RescueNeed, SetupError> {
         let (members, voter) =
             ([&own.committed, &own.last], if own.end.out.is_some() { 0 } else { own.end.member });
@@ -193,9 +196,7 @@ impl StartingMember<'_> {
                 survivors.classify(own, peer, fitness.transpose().and_then(|it| Fitness::of(&it)));
             }
             let is_recent = |at: Duration| evidence.listened < at + self.asker.timeout / 2;
-            if evidence.survivor_asked.is_some_and(is_recent)
-                && !evidence.peers.iter().any(Peer::has_only_log)
-            {
+            if evidence.survivor_asked.is_some_and(is_recent) {
                 let reason = "a member that waits for its repair or rescue queries this one";
                 survivors.unasked.insert("an unknown URL".into(), reason.into());
             }
@@ -216,7 +217,10 @@ impl StartingMember<'_> {
             Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
         };
         rounds.run(gather).await?;
-        if is_repeated && has_majority(&survivors) {
+        let copy = own
+            .as_copy(&self.intent)
+            .filter(|_| guard == RescueGuard::Ignore && !survivors.is_at_home);
+        let need = if is_repeated && has_majority(&survivors) {
             log::warn!(
                 target: LOG_TARGET,
                 "a majority runs, so this member restarts: take the rescue out of the program"
@@ -231,10 +235,7 @@ impl StartingMember<'_> {
         } else if has_majority(&survivors) && own.end.out.is_some() && survivors.split.is_empty() {
             Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
         } else if has_majority(&survivors) && survivors.fellows_agree() {
-            // An ordinary start, which the second error advises, would let a copy take its member's place.
-            let copy = own.as_copy(&self.intent).filter(|_| guard == RescueGuard::Ignore);
-            let urls = survivors.fellows.into_keys().collect();
-            Err(copy.unwrap_or(SetupError::MajorityAnswers { urls }))
+            Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
         } else if !survivors.other_history.is_empty() {
             Err(SetupError::OtherHistoryAnswers {
                 urls: survivors.other_history.into_iter().collect(),
@@ -253,6 +254,13 @@ impl StartingMember<'_> {
             let former: BTreeSet<_> =
                 own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
             Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
+        };
+        match (need, copy) {
+            (_, None) if was_refused => Ok(RescueNeed::Restart),
+            // An ordinary start, which this error advises, would let a copy take its member's place.
+            (Err(SetupError::MajorityAnswers { .. }), Some(copy)) => Err(copy),
+            (Ok(_), Some(copy)) if was_refused => Err(copy),
+            (need, _) => need,
         }
     }
 }
@@ -423,7 +431,9 @@ impl Survivors {
         let has_left = own.last.all().any(|member| member.id == id);
         let is_later = theirs.is_some_and(|theirs| theirs.epoch() > own.last.cluster.epoch());
         let objects = theirs.is_some_and(|theirs| own.running.objection(id, theirs).is_some());
-        if end.is_some_and(|end| end.out == Some(Exclusion::Damaged)) {
+        if end.is_some_and(|end| end.rescues && id == own.end.member && end.is_same_as(&own.end)) {
+            self.is_at_home |= own.last.all().any(|it| it.id == id && peer.is_at(&it.peer_urls));
+        } else if end.is_some_and(|end| end.out == Some(Exclusion::Damaged)) {
             self.damaged = Some(url);
         } else if end.map(|end| end.cluster).or(theirs.map(Cluster::id)) != Some(own.end.cluster) {
             let is_restored = matches!(peer.answer, Ok(Answer::Planned(_)));

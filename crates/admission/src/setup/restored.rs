@@ -1,7 +1,5 @@
 //! Keeps a restored member from beginning to serve beside another history (M3).
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Answer, Recovered};
 use oarlock_logstore::{LogStore, WalStore};
@@ -28,20 +26,18 @@ impl StartingMember<'_> {
         self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
         rounds.log = LogEnd::of(ours.id(), own.id, &*log.reader(), commit)
             .map(|end| (Bytes::new(), end.responder(log.reader(), commit)));
-        // The URL of each rival, and whether its cluster is the one that the restore replaces.
-        let mut rivals = BTreeMap::new();
         let decide = async |evidence: Evidence, _: &mut _| {
             // The old cluster is expected to stop. Any other rival that falls silent may only be restarting.
-            rivals.retain(|_, is_replaced: &mut bool| !*is_replaced);
-            for peer in &evidence.peers {
-                if let Some(theirs) = rival(peer, ours, is_rescue) {
-                    let is_replaced = theirs.members().any(|member| self.intent.is_at(member));
-                    rivals.insert(peer.url.clone(), is_replaced && theirs.members().len() > 1);
-                } else if matches!(peer.answer, Ok(Answer::Member(_) | Answer::Planned(_))) {
-                    rivals.remove(&peer.url);
-                }
-            }
-            let error = SetupError::RestoredBesideOther { urls: rivals.keys().cloned().collect() };
+            let is_replaced = |old: &Cluster| old.members().any(|member| self.intent.is_at(member));
+            let departed =
+                evidence.departed.iter().filter(|peer| !peer.cluster().is_some_and(is_replaced));
+            let rivals = evidence
+                .peers
+                .iter()
+                .chain(departed)
+                .filter(|peer| is_rival(peer, ours, is_rescue));
+            let rivals: Vec<_> = rivals.map(|peer| peer.url.clone()).collect();
+            let error = SetupError::RestoredBesideOther { urls: rivals.clone() };
             let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
             let is_undecided = ends
                 .any(|end| end.rescues || end.replays && end.cluster != ours.id())
@@ -58,11 +54,12 @@ impl StartingMember<'_> {
     }
 }
 
-/// The peer's cluster, if it is of another history, and both it and `ours` could have a majority.
-fn rival<'a>(peer: &'a Peer, ours: &Cluster, is_rescue: bool) -> Option<&'a Cluster> {
+/// Whether the peer's cluster is of another history, and both it and `ours` could have a majority.
+fn is_rival(peer: &Peer, ours: &Cluster, is_rescue: bool) -> bool {
     let theirs = match &peer.answer {
         Ok(Answer::Planned(restored)) if peer.log_end.is_some() && restored.id() != 0 => restored,
-        _ => peer.cluster()?,
+        Ok(Answer::Member(running)) => running,
+        _ => return false,
     };
     // A member that was restored alone has no fellow before it has served.
     let is_other = waits::differ(ours, theirs) || theirs.epoch() > 0 || ours.members().len() == 1;
@@ -71,5 +68,5 @@ fn rival<'a>(peer: &'a Peer, ours: &Cluster, is_rescue: bool) -> Option<&'a Clus
     let majority = |cluster: &Cluster| cluster.voters().count() / 2 + 1;
     let both_fit = majority(ours) + majority(theirs) <= ours.voters().count() + elsewhere;
     let is_apart = is_rescue || ours.members().len() == 1 || !is_ours(&peer.url);
-    (is_other && (both_fit || is_apart)).then_some(theirs)
+    is_other && (both_fit || is_apart)
 }

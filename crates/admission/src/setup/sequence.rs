@@ -150,7 +150,6 @@ impl<'a, P: Program> Start<'a, P> {
         if intent.rescue_guard == RescueGuard::Ignore && markers.is_rescue_refused(&state)? {
             let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
             self.directory.is_refused_copy = survivor.as_copy(intent).is_some();
-            self.survivor = Some(survivor).filter(|_| self.directory.is_refused_copy);
         }
         self.directory.follows_rescue = match intent.rescue_guard {
             RescueGuard::AwaitMajority => markers.is_rescue_marked()?,
@@ -248,7 +247,11 @@ impl<'a, P: Program> Start<'a, P> {
                 let survivor = self.survivor.take().expect(IN_ORDER);
                 let markers = disk.markers();
                 let earlier = self.directory.follows_rescue.then_some(&*markers.rescued);
-                let need = member.check_rescue(&survivor, earlier).await;
+                let need =
+                    member.check_rescue(&survivor, earlier, self.directory.is_refused_copy).await;
+                if self.directory.is_refused_copy && need.is_ok() {
+                    self.program.rescue_is_repeated();
+                }
                 if matches!(need, Ok(RescueNeed::Restart) | Err(_)) {
                     self.mark_refusal()?;
                 }
@@ -413,11 +416,6 @@ impl<'a, P: Program> Start<'a, P> {
             }
             Obstacle::NothingToRescue => SetupError::NothingToRescue { dir },
             Obstacle::NotEmpty => SetupError::NotEmpty { dir },
-            Obstacle::RefusedCopy => self
-                .survivor
-                .take()
-                .and_then(|own| own.as_copy(&self.member.intent))
-                .expect(IN_ORDER),
             Obstacle::Fault => return self.unrepaired(None),
             Obstacle::Alone => return self.unrepaired(Some("it knows no other member".into())),
             Obstacle::EarlierRepair(earlier) => {

@@ -19,17 +19,24 @@ pub(super) enum Applicant {
 }
 
 /// The reason to join nobody if two peers are of different clusters or histories: either may hold the real data (M15).
-pub(super) fn two_clusters(evidence: &Evidence) -> Option<String> {
+pub(super) fn two_clusters(evidence: &Evidence, intent: &Intent) -> Option<String> {
     let cluster_of = |peer: &Peer| {
         peer.cluster().cloned().or_else(|| Some(Cluster::new(LogEnd::told_by(peer)?.cluster)))
     };
-    let known = evidence.peers.iter().filter_map(|peer| Some((&peer.url, cluster_of(peer)?)));
-    let known: Vec<_> = known.collect();
+    // This member's own cluster counts even after it has fallen silent, unless a rescue or an addition supersedes it.
+    let lists_self = |known: &Cluster| known.members().any(|member| intent.is_at(member));
+    let still_counts = |peer: &&Peer| {
+        let epoch = peer.cluster().map_or(0, Cluster::epoch);
+        peer.cluster().is_none_or(lists_self)
+            && !evidence.clusters().any(|known| lists_self(known) || known.epoch() > epoch)
+    };
+    let peers = evidence.peers.iter().chain(evidence.departed.iter().filter(still_counts));
+    let known: Vec<_> = peers.filter_map(|peer| Some((&peer.url, cluster_of(peer)?))).collect();
     known.iter().find_map(|(url, one)| {
         let (other_url, _) = known.iter().find(|(_, other)| differ(one, other))?;
         Some(format!(
             "{url} and {other_url} answer for two clusters, so this member joins neither: find out which one has \
-             the data, stop the members of the other, and move their data directories aside"
+             the data, stop the members of the other, move their data directories aside, and restart this member"
         ))
     })
 }

@@ -21,7 +21,10 @@ pub enum Verdict {
         last_index: u64,
     },
     /// The member has committed entries that others lack, because it or they were reverted.
-    #[error("has diverged (other members lack entries that it has committed, up to {commit})")]
+    #[error(
+        "has diverged (its committed entries, up to {commit}, differ from those of other members, because it or they \
+         were started from older copies of their data)"
+    )]
     #[non_exhaustive]
     Diverged {
         /// The member's commit index.

@@ -43,13 +43,11 @@ pub(crate) fn of(config: &Config) -> Intent {
     }
 }
 
-/// A rescue must also recognize the member at its other ports: a voter may have been added with one of them by mistake,
-/// and a restart need not advertise a peer URL.
+/// A rescue must also recognize the member at its client URLs, since a voter may have been added with one by mistake.
 fn own_urls(config: &Config) -> Vec<String> {
     let mut urls = config.advertise_peer.clone();
     if config.force_new.is_some() {
-        let peer = config.listen_peer.iter().filter(|_| config.claimed_peer.is_empty());
-        urls.extend(peer.chain(&config.listen_client).map(|listen| listen.url.clone()));
+        urls.extend(config.listen_client.iter().map(|listen| listen.url.clone()));
         urls.extend_from_slice(&config.advertise_client);
     }
     urls
@@ -105,8 +103,9 @@ fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure 
             format_args!("cannot fetch cluster information: no other member answers ({error})"),
         )
         .help(
-            "start the members listed in --initial-cluster first, or correct their URLs; an etcd cannot be joined: \
-             bootstrap a new cluster from its backup with `oarlock snapshot restore`",
+            "start the members listed in --initial-cluster first, or correct their URLs; a new cluster needs \
+             --initial-cluster-state=new; an etcd cannot be joined: bootstrap a new cluster from its backup with \
+             `oarlock snapshot restore`",
         ),
         other => other.into(),
     }
