@@ -309,14 +309,16 @@ pub(crate) fn end(end: &NodeEnd) -> Result<(), Failure> {
 
 /// This member was removed from its cluster. The words are etcd's, for which scripts wait.
 pub(crate) fn removed() -> Failure {
-    let help = "keep this data directory. If other members have taken the places of removed ones, and the cluster has \
-                no majority without them, start them from their own directories, or run `oarlock rescue` on a \
-                survivor. Otherwise, if another member has run at its URL since, remove that one (etcdctl member \
-                remove)";
     let mut failure =
         Failure::new(Kind::NotMember, "the member has been permanently removed from the cluster");
     failure.fault = Some(DataFault::Removed);
-    failure.help(help).remedy(Remedy::Join)
+    let help = "to be a member again, move this data directory aside, add the member (etcdctl member add) unless that \
+                is done or all members have --self-repair and list it, and start it with --initial-cluster-state \
+                existing. If another member has run at its URL since, first remove that one (etcdctl member remove). \
+                In any case, keep this data directory until the cluster is known to have its data. If the cluster has \
+                no majority without the successors of removed members, start those from their own directories, or \
+                run `oarlock rescue` on a survivor";
+    failure.help(help)
 }
 
 /// The failure for an objection of the other members. The help names the likely mistake, and then the remedy.

@@ -101,9 +101,8 @@ impl Recovery {
             log::warn!("{dir}/{} does not belong to the log, and is ignored", name.display());
         }
         let Self { last, rewritten, .. } = self;
-        log::info!(
-            "opened the log in {dir}, which ends at {last}; {rewritten} bytes at its end were written again"
-        );
+        log::info!("opened the log in {dir}, which ends at {last}");
+        log::debug!("synced the last {rewritten} bytes of the log in {dir} again, as a precaution");
     }
 }
 

@@ -91,6 +91,8 @@ impl Options {
                     log::info!("removed the unfinished snapshot file {}", path.display());
                 }
                 Some((_, Kind::Broken)) => {}
+                // Hidden files are the owner's own, such as a lock.
+                None if file.as_encoded_bytes().starts_with(b".") => unknown.push(file),
                 None => {
                     log::warn!("{} is no snapshot file, and is ignored", dir.join(&file).display());
                     unknown.push(file);
