@@ -27,6 +27,13 @@ pub trait Handler: Send + Sync + 'static {
     /// The refusal is sent to the peer, which gets it in [`refused`](Self::refused), and the connection is closed.
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal>;
 
+    /// Whether an admitted peer is known to be a member, and so may send frames up to
+    /// [`TcpOptions::max_member_frame`](crate::TcpOptions::max_member_frame). The default knows no member.
+    fn is_member(&self, peer: u64) -> bool {
+        let _ = peer;
+        false
+    }
+
     /// Receives a message from an admitted peer. `payloads` are slices of one buffer, which lives as long as any of
     /// them. Copy a small slice if you keep it for long.
     ///

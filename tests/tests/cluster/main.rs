@@ -22,6 +22,7 @@ mod probes;
 mod random_requests;
 mod refusals;
 mod repair;
+mod request_limits;
 mod rescue;
 mod snapshots;
 mod stops;

@@ -164,8 +164,42 @@ impl Connection {
         limits: FrameLimits,
         idle: Duration,
     ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
+        let header = self.read_header(limits, idle)?;
+        self.read_body(header, idle)
+    }
+
+    /// Reads the next frame of a lane. One above `max_frame` must come from a member, and takes the permits of the
+    /// connections whose memory it uses (C10).
+    fn read_on_lane(
+        &mut self,
+        shared: &Arc<TransportState>,
+        handler: &Arc<dyn Handler>,
+    ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
+        let (max_frame, idle) = (shared.options.max_frame, shared.options.idle_timeout);
+        let header = self.read_header(shared.options.limits(), idle)?;
+        if header.len <= max_frame {
+            return self.read_body(header, idle);
+        }
+        let oversize = FrameError::Oversize { len: header.len as u64, limit: max_frame as u64 };
+        if !handler.is_member(self.id) {
+            return Err(oversize);
+        }
+        let permits =
+            (1..header.len.div_ceil(max_frame)).map(|_| ConnectionPermit::admitted(shared));
+        let _permits = permits.collect::<Option<Vec<_>>>().ok_or(oversize)?;
+        self.read_body(header, idle)
+    }
+
+    fn read_header(&mut self, limits: FrameLimits, idle: Duration) -> Result<Header, FrameError> {
         self.reader.get_mut().set_timeouts(idle, idle);
-        let header = read_header(&mut self.reader, limits)?;
+        read_header(&mut self.reader, limits)
+    }
+
+    fn read_body(
+        &mut self,
+        header: Header,
+        idle: Duration,
+    ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
         let time = FRAME_TIME + Duration::from_secs(header.len as u64 / MIN_RATE);
         self.reader.get_mut().set_timeouts(time, idle);
         let (head, payloads) = read_body(&mut self.reader, &header, &mut self.receive)?;
@@ -250,7 +284,6 @@ fn receive(
     lane: Lane,
 ) -> ReceiveEnd {
     let limits = shared.options.limits();
-    let idle = shared.options.idle_timeout;
     connection.reader.get_mut().alive().every = Some(shared.options.keepalive() / 2);
     let mut faulty_messages = 0;
     let mut last_request = Instant::now();
@@ -262,7 +295,7 @@ fn receive(
                 return error.into();
             }
         }
-        let read = connection.read(limits, idle);
+        let read = connection.read_on_lane(shared, handler);
         if read.is_ok() && (!connection.guard.is_current() || shared.threads.is_stopping()) {
             return FrameError::Closed.into();
         }

@@ -18,6 +18,7 @@ pub struct TcpOptions {
     pub(super) snapshot_bandwidth: Option<NonZeroU64>,
     pub(super) backoff: (Duration, Duration),
     pub(super) max_frame: usize,
+    max_member_frame: usize,
     pub(super) max_payloads: usize,
     pub(super) queue_envelopes: usize,
     pub(super) queue_bytes: usize,
@@ -41,6 +42,7 @@ impl Default for TcpOptions {
             snapshot_bandwidth: None,
             backoff: (Duration::from_millis(100), Duration::from_secs(1)),
             max_frame: 16 << 20,
+            max_member_frame: 0,
             max_payloads: 1 << 16,
             queue_envelopes: 4096,
             queue_bytes: 64 << 20,
@@ -151,6 +153,18 @@ impl TcpOptions {
         self
     }
 
+    /// A higher limit than [`max_frame`](Self::max_frame), for the frames that are sent, and for those of peers that
+    /// the handler [knows as members](crate::Handler::is_member). By default there is none. At most 1 GiB.
+    ///
+    /// It raises no bound on memory. While such a frame arrives, it counts as one
+    /// [admitted connection](Self::max_admitted) for each `max_frame` bytes. It is sent only if it fits the
+    /// [queue](Self::queue).
+    #[must_use]
+    pub fn max_member_frame(mut self, bytes: usize) -> Self {
+        self.max_member_frame = bytes.min(1 << 30);
+        self
+    }
+
     /// The largest number of payloads in a frame. Defaults to 65,536. The limit is needed because even empty payloads
     /// take memory in the receiver.
     #[must_use]
@@ -160,7 +174,7 @@ impl TcpOptions {
     }
 
     /// How many envelopes and bytes may be queued for one lane of one peer. Defaults to 4096 envelopes, as etcd's
-    /// stream buffer, and 64 MiB. The limit for bytes is never lower than one frame.
+    /// stream buffer, and 64 MiB. The limit for bytes is never lower than [`max_frame`](Self::max_frame).
     #[must_use]
     pub fn queue(mut self, envelopes: usize, bytes: usize) -> Self {
         self.queue_envelopes = envelopes.max(1);
@@ -206,8 +220,9 @@ impl TcpOptions {
         self
     }
 
-    pub(super) const fn limits(&self) -> FrameLimits {
-        FrameLimits { body: self.max_frame, payloads: self.max_payloads }
+    /// The limits of the frames between members.
+    pub(super) fn limits(&self) -> FrameLimits {
+        FrameLimits { body: self.max_frame.max(self.max_member_frame), payloads: self.max_payloads }
     }
 
     /// How often a keepalive is sent.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
-use crate::common::{CLUSTER, Recorder, envelope, eventually, stopped, tcp_member, url};
+use crate::common::{CLUSTER, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url};
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
     let handler = Recorder::new();
@@ -40,6 +40,26 @@ fn the_receivers_limits_hold_for_the_sender() {
     let stats = one.stats().peers[&2].clone();
     assert_eq!((stats.dropped, stats.sent_frames), (2, 3), "{stats:?}");
     assert!(two.stats().faults.is_empty());
+}
+
+/// The two lanes take two permits, and a frame of four times `max_frame` takes three more (C10).
+#[test]
+fn a_larger_frame_needs_a_member_and_the_permits_for_its_size() {
+    const MAX_FRAME: usize = 64 << 10;
+    let options = TcpOptions::new().max_frame(MAX_FRAME).max_member_frame(4 * MAX_FRAME);
+    for (id, permits, arrives) in [(1, 5, true), (1, 4, false), (STRANGER, 5, false)] {
+        let (sender, _) = tcp_member(id, options.clone());
+        let (receiver, inbox) = tcp_member(2, options.clone().max_admitted(permits));
+        sender.add_peer(2, &[url(&receiver)]).expect("a good peer");
+        eventually("both lanes are connected", || receiver.stats().admitted == 2);
+        let large = || envelope(2, Lane::Append, vec![1; 4 * MAX_FRAME]);
+        sender.send(vec![large(), large()]);
+        let have_arrived = || inbox.heads(Lane::Append).len() == 2;
+        eventually("the frames or their refusal", || {
+            have_arrived() || receiver.stats().faults.contains_key("oversize")
+        });
+        assert_eq!(have_arrived(), arrives, "C10: from {id}, with {permits} permits");
+    }
 }
 
 /// Names are resolved at each attempt, and both address families are dialled. The second half needs a machine with

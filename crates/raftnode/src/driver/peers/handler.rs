@@ -198,6 +198,11 @@ impl Handler for PeerHandler {
         checked.map(drop)
     }
 
+    fn is_member(&self, peer: u64) -> bool {
+        // The addition of the leader may follow the large entry that this member still lacks (C10).
+        self.shared.read(|own| own.vitals.leader == peer || own.cluster.member(peer).is_some())
+    }
+
     fn receive(
         &self,
         from: u64,

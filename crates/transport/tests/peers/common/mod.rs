@@ -25,6 +25,9 @@ pub(crate) const NOWHERE: &str = "http://127.0.0.1:1";
 pub(crate) const BOUND: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 8 } else { 20 });
 
+/// The id of a peer that a [`Recorder`] admits, but does not know as a member.
+pub(crate) const STRANGER: u64 = 77;
+
 /// A timeout that no test waits for.
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
@@ -157,6 +160,10 @@ fn tail(events: &[Event]) -> &[Event] {
 }
 
 impl Handler for Recorder {
+    fn is_member(&self, peer: u64) -> bool {
+        peer != STRANGER
+    }
+
     fn hello(&self, peer: u64) -> Bytes {
         Bytes::from(format!("hello {peer}"))
     }
