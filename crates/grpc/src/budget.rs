@@ -63,7 +63,11 @@ struct CommonPool {
 
 /// One connection's share of the memory for responses.
 #[derive(Clone, Debug)]
-pub struct ConnectionBudget(Arc<ConnectionPool>);
+pub struct ConnectionBudget {
+    pool: Arc<ConnectionPool>,
+    /// Each reservation takes this multiple of its bytes.
+    factor: usize,
+}
 
 #[derive(Debug)]
 struct ConnectionPool {
@@ -121,7 +125,7 @@ impl ResponseBudget {
         }
         connections.push(Arc::downgrade(&share));
         drop(connections);
-        ConnectionBudget(share)
+        ConnectionBudget { pool: share, factor: 1 }
     }
 }
 
@@ -146,11 +150,20 @@ impl CommonPool {
 }
 
 impl ConnectionBudget {
+    pub(crate) fn with_factor(&self, factor: usize) -> Self {
+        Self { pool: Arc::clone(&self.pool), factor }
+    }
+
+    /// Records that the client has read a part of an answer.
+    pub(crate) fn note_read(&self) {
+        *self.pool.last_read.lock() = Instant::now();
+    }
+
     /// Reserves memory for an answer of about `bytes`, if it is available at once.
     #[inline]
     pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
-        let ConnectionPool { common, own, free, .. } = &*self.0;
-        let kib = kib(bytes);
+        let ConnectionPool { common, own, free, .. } = &*self.pool;
+        let kib = kib(bytes.saturating_mul(self.factor));
         if let Ok(permit) = Arc::clone(own).try_acquire_many_owned(kib) {
             return Some(self.reservation(0, [Some(permit), None]));
         }
@@ -169,8 +182,8 @@ impl ConnectionBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
-        let ConnectionPool { common, free, .. } = &*self.0;
-        let kib = kib(bytes);
+        let ConnectionPool { common, free, .. } = &*self.pool;
+        let kib = kib(bytes.saturating_mul(self.factor));
         // The semaphores are never closed, so each wait ends with a permit.
         let share =
             Arc::clone(free).acquire_many_owned(kib.min(common.limits.connection_kib)).await.ok();
@@ -191,16 +204,16 @@ impl ConnectionBudget {
         permits: [Option<OwnedSemaphorePermit>; 2],
     ) -> Reservation {
         if common_kib > 0
-            && self.0.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
+            && self.pool.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
         {
-            *self.0.last_read.lock() = Instant::now();
+            *self.pool.last_read.lock() = Instant::now();
         }
-        Reservation { share: Arc::clone(&self.0), common_kib, _permits: permits }
+        Reservation { share: Arc::clone(&self.pool), common_kib, _permits: permits }
     }
 
     /// Resolves when the connection has to be closed, because others wait for the memory that it holds.
     pub(crate) fn evicted(&self) -> impl Future<Output = Eviction> + use<> {
-        let share = Arc::clone(&self.0);
+        let share = Arc::clone(&self.pool);
         async move {
             share.eviction.notified().await;
             let stalled_for = share.last_read.lock().elapsed();
@@ -311,6 +324,14 @@ mod tests {
         drop(_others);
         let _alone = one.reserve(100 * KIB).await;
         assert!(waits(other.reserve(2 * KIB)).await);
+    }
+
+    #[tokio::test]
+    async fn a_factor_multiplies_reservations_from_the_same_share() {
+        let connection = ResponseBudget::new(LIMITS).connection();
+        let _doubled = connection.with_factor(2).reserve(4 * KIB).await;
+        assert!(connection.try_reserve(2 * KIB).is_some());
+        assert!(connection.try_reserve(3 * KIB).is_none());
     }
 
     #[tokio::test(start_paused = true)]

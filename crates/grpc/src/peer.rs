@@ -24,6 +24,13 @@ impl Peer {
         Self(Arc::new(Inner { address, certificate_name, budget }))
     }
 
+    /// The same client, for a request whose responses take `factor` times the memory that their handler reserves.
+    #[must_use]
+    pub fn with_response_factor(&self, factor: usize) -> Self {
+        let Inner { address, certificate_name, budget } = &*self.0;
+        Self::new(*address, certificate_name.clone(), budget.with_factor(factor))
+    }
+
     /// The remote address of the connection.
     #[inline]
     pub fn address(&self) -> SocketAddr {

@@ -54,26 +54,31 @@ impl HttpBody for Single {
 }
 
 /// The body for a stream of messages: one line for each, and one for an error at the end.
+///
+/// Each line is one frame, and so one chunk of HTTP/1, as in etcd. Clients such as `etcd3gw` parse each chunk alone.
 pub(super) struct Lines {
+    first: Option<Bytes>,
     messages: Messages,
     schema: &'static Message,
-    /// The message of the present line.
-    json: Option<Json>,
-    /// The unsent part of the present line.
-    piece: String,
 }
 
 impl Lines {
+    /// The memory of a line, as a multiple of what its message reserves. Base64 adds a third, and the names and numbers
+    /// of an event take less than twice the overhead that is reserved for it.
+    pub(super) const MEMORY_FACTOR: usize = 2;
+
     /// The body that begins with a message that was already taken out of `messages`.
     pub(super) fn new(first: Bytes, messages: Messages, schema: &'static Message) -> Self {
-        let mut lines = Self { messages, schema, json: None, piece: String::new() };
-        lines.begin(first);
-        lines
+        Self { first: Some(first), messages, schema }
     }
 
-    fn begin(&mut self, message: Bytes) {
-        self.piece.push_str(r#"{"result":"#);
-        self.json = Some(Json::new(message, self.schema));
+    fn line(&self, message: Bytes) -> Result<String, Malformed> {
+        let mut line = String::from(r#"{"result":"#);
+        line.reserve(message.len() + message.len() / 2);
+        Json::new(message, self.schema).write_all(&mut line)?;
+        line.push_str("}\n");
+        line.shrink_to_fit();
+        Ok(line)
     }
 }
 
@@ -85,31 +90,17 @@ impl HttpBody for Lines {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let this = &mut *self;
-        if this.json.is_none() {
-            match ready!(this.messages.poll_next(cx)) {
-                Some(Ok(message)) => this.begin(message),
-                Some(Err(status)) => {
-                    return Poll::Ready(Some(Ok(Frame::data(error::last_line(&status).into()))));
-                }
-                None => return Poll::Ready(None),
-            }
-        }
-        if let Some(json) = &mut this.json {
-            match json.write(&mut this.piece) {
-                // The newline is sent with the end of the object. Some clients treat any chunk that ends in this way as
-                // a whole answer.
-                Ok(true) => {
-                    this.piece.push_str("}\n");
-                    this.json = None;
-                }
-                Ok(false) => {}
-                Err(malformed) => {
-                    this.json = None;
-                    this.piece = error::last_line(&Status::internal(malformed.to_string()));
-                }
-            }
-        }
-        Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.piece).into()))))
+        let next = match self.first.take() {
+            Some(first) => Some(Ok(first)),
+            None => ready!(self.messages.poll_next(cx)),
+        };
+        let line = match next {
+            Some(Ok(message)) => self.line(message).unwrap_or_else(|malformed| {
+                error::last_line(&Status::internal(malformed.to_string()))
+            }),
+            Some(Err(status)) => error::last_line(&status),
+            None => return Poll::Ready(None),
+        };
+        Poll::Ready(Some(Ok(Frame::data(line.into()))))
     }
 }

@@ -34,7 +34,7 @@ use axum::{
     routing::any,
 };
 use oarlock_etcd_proto::schema::{self, METHODS};
-use oarlock_grpc::{MESSAGE_HEADER, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT};
+use oarlock_grpc::{MESSAGE_HEADER, Peer, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT};
 use tonic::{Status, codegen::Service};
 
 use self::{messages::Messages, requests::JsonLimits};
@@ -97,7 +97,7 @@ impl Gateway {
     async fn answer(
         mut self,
         method: &'static schema::Method,
-        head: Parts,
+        mut head: Parts,
         body: Body,
     ) -> Response {
         let refuse = if method.streams_answers { error::stream_answer } else { error::answer };
@@ -114,6 +114,11 @@ impl Gateway {
                 Err(status) => return refuse(&status),
             }
         };
+        if method.streams_answers
+            && let Some(peer) = head.extensions.get_mut::<Peer>()
+        {
+            *peer = peer.with_response_factor(answers::Lines::MEMORY_FACTOR);
+        }
         let mut response = self.call(head, method.path, body).await;
         let memory = response.extensions_mut().remove::<ResponseMemory>();
         let mut messages = Messages::new(response);

@@ -46,7 +46,16 @@ impl Json {
 
     /// Appends JSON to `out` until that has the size of a piece, or the message ends. Returns whether it has ended.
     pub(super) fn write(&mut self, out: &mut String) -> Result<bool, Malformed> {
-        while out.len() < CHUNK_BYTES {
+        self.write_until(CHUNK_BYTES, out)
+    }
+
+    /// Appends the JSON of the whole message to `out`.
+    pub(super) fn write_all(mut self, out: &mut String) -> Result<(), Malformed> {
+        self.write_until(usize::MAX, out).map(drop)
+    }
+
+    fn write_until(&mut self, len: usize, out: &mut String) -> Result<bool, Malformed> {
+        while out.len() < len {
             if let Some(value) = self.value.take() {
                 self.write_bytes(value, out);
             } else if !self.step(out)? {

@@ -29,7 +29,7 @@ pub use call::{Call, CallSink};
 pub use responder::Responder;
 pub use service::{Service, route};
 
-use self::{frame_filter::FrameFilter, http2::Http2};
+use self::{frame_filter::FrameFilter, http2::Http2, service::{Chunks, route_http1}};
 use crate::{accept::Socket, budget::ResponseBudget, peer::Peer};
 
 /// The limit for the headers of a request, in bytes. Proxies allow about as much.
@@ -127,7 +127,7 @@ async fn connection<S: CallSink>(
             let task = async move {
                 let answered = peer.clone();
                 let service = service_fn(move |request: Request<Incoming>| {
-                    route(app.clone(), &answered, request.map(Body::new))
+                    route_http1(app.clone(), answered.clone(), request.map(Body::new))
                 });
                 // A connection keeps its buffer, which would grow to 400 KiB with the first large body.
                 let connection = http1::Builder::new()
@@ -209,7 +209,7 @@ fn log_closed(address: SocketAddr, reason: &dyn std::fmt::Display) {
 impl<T, S> GracefulConnection for http1::Connection<TokioIo<T>, S>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: hyper::service::HttpService<Incoming, ResBody = Body>,
+    S: hyper::service::HttpService<Incoming, ResBody = Chunks>,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     type Error = hyper::Error;

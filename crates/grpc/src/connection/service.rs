@@ -13,6 +13,7 @@ use axum::{
     extract::Request,
     response::Response,
 };
+use bytes::Buf;
 use hyper::body::{Frame, SizeHint};
 use tokio::{runtime::Handle, sync::watch};
 use tonic::codegen::Service as _;
@@ -23,7 +24,7 @@ use crate::{
     request_budget::RequestBudget,
 };
 
-/// The size of the pieces in which an answer is sent, in bytes. Each piece that is sent shows that the client reads.
+/// The size of the pieces in which HTTP/2 sends an answer, in bytes. Each sent piece shows that the client reads.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// What one thread serves on a port.
@@ -71,12 +72,27 @@ pub fn route(
     async move { app.call(request).await.map(hold_until_sent) }
 }
 
+/// As [`route`], for HTTP/1. Its clients see each frame as a chunk, so frames are not cut into pieces.
+pub(super) async fn route_http1(
+    mut app: Router,
+    peer: Peer,
+    mut request: Request,
+) -> Result<Response<Chunks>, Infallible> {
+    request.extensions_mut().insert(peer.clone());
+    let response = hold_in_pieces(app.call(request).await?, usize::MAX);
+    Ok(response.map(|inner| Chunks { inner, peer }))
+}
+
 /// Moves the [`ResponseMemory`] in the extensions of `response`, if there is one, into its body.
-pub(super) fn hold_until_sent(mut response: Response) -> Response {
+pub(super) fn hold_until_sent(response: Response) -> Response {
+    hold_in_pieces(response, CHUNK_BYTES)
+}
+
+fn hold_in_pieces(mut response: Response, piece_bytes: usize) -> Response {
     match response.extensions_mut().remove::<ResponseMemory>() {
-        Some(memory) => {
-            response.map(|inner| Body::new(ReservedBody { inner, rest: Bytes::new(), memory }))
-        }
+        Some(memory) => response.map(|inner| {
+            Body::new(ReservedBody { inner, rest: Bytes::new(), piece_bytes, memory })
+        }),
         None => response,
     }
 }
@@ -86,6 +102,7 @@ struct ReservedBody {
     inner: Body,
     /// The part that was taken from `inner` and not sent yet.
     rest: Bytes,
+    piece_bytes: usize,
     memory: ResponseMemory,
 }
 
@@ -109,9 +126,10 @@ impl HttpBody for ReservedBody {
             }
         }
         // The last piece takes `rest` itself: an empty remainder would keep the whole buffer.
-        let mut piece = match this.rest.len() {
-            ..=CHUNK_BYTES => std::mem::take(&mut this.rest),
-            _ => this.rest.split_to(CHUNK_BYTES),
+        let mut piece = if this.rest.len() <= this.piece_bytes {
+            std::mem::take(&mut this.rest)
+        } else {
+            this.rest.split_to(this.piece_bytes)
         };
         if let Some(reservation) = this.memory.get() {
             piece = Bytes::from_owner(ReservedChunk::new(piece, reservation));
@@ -128,5 +146,53 @@ impl HttpBody for ReservedBody {
         exact.map_or_else(SizeHint::default, |len| {
             SizeHint::with_exact(len + self.rest.len() as u64)
         })
+    }
+}
+
+/// The body of an HTTP/1 answer. `BodyExt::map_frame` would lose its length.
+pub(super) struct Chunks {
+    inner: Body,
+    peer: Peer,
+}
+
+impl HttpBody for Chunks {
+    type Data = Chunk;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Chunk>, axum::Error>>> {
+        let next = Pin::new(&mut self.inner).poll_frame(cx);
+        next.map_ok(|frame| frame.map_data(|bytes| Chunk { bytes, peer: self.peer.clone() }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+/// A chunk of any size. Each part of it that the system takes shows that the client reads.
+pub(super) struct Chunk {
+    bytes: Bytes,
+    peer: Peer,
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+        self.peer.budget().note_read();
     }
 }

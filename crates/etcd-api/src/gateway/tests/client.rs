@@ -114,19 +114,16 @@ impl Lines {
         lines
     }
 
-    /// The next line. Checks that no chunk continues after the end of a line.
+    /// The next line. Checks that it is exactly one chunk.
     pub(crate) async fn next(&mut self) -> Value {
-        let mut line = String::new();
-        while !line.ends_with('\n') {
-            let size = self.until(b"\r\n").await;
-            let size = usize::from_str_radix(size.trim(), 16).expect("a size");
-            assert!(size > 0, "the answer ends after {line:?}");
-            while self.arrived.len() < size + 2 {
-                self.more().await;
-            }
-            line += std::str::from_utf8(&self.arrived[..size]).expect("text");
-            self.arrived.drain(..size + 2);
+        let size = self.until(b"\r\n").await;
+        let size = usize::from_str_radix(size.trim(), 16).expect("a size");
+        while self.arrived.len() < size + 2 {
+            self.more().await;
         }
+        let line = String::from_utf8(self.arrived[..size].to_vec()).expect("text");
+        self.arrived.drain(..size + 2);
+        assert!(line.ends_with('\n'), "a chunk of {size} bytes is no whole line");
         assert_eq!(line.matches('\n').count(), 1, "{line}");
         serde_json::from_str(&line).expect("JSON")
     }

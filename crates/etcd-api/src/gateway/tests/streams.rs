@@ -92,7 +92,7 @@ async fn a_watch_from_a_compacted_revision_is_canceled_with_that() {
     assert_eq!(result(lines.next().await), json!({ "canceled": true, "compact_revision": "4" }));
 }
 
-/// Some clients take every piece that ends with a line for a whole answer.
+/// Some clients take every chunk for a whole answer.
 #[tokio::test]
 async fn a_large_answer_is_one_line() {
     let served = served().await;
