@@ -5,7 +5,7 @@
 //! One [`RequestBudget`] bounds the memory of all request bodies.
 //!
 //! This crate does not know what a request means. It promises no stable API.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
 mod accept;

@@ -2,6 +2,9 @@
 
 mod half_open;
 
+mod liveness;
+pub(crate) use liveness::{SILENCE_LIMIT, vanished};
+
 mod plain;
 pub(crate) use plain::PlainListener;
 

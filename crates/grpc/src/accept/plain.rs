@@ -18,10 +18,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many probes are sent in that time.
 const KEEPALIVE_PROBES: u32 = 4;
-/// How long sent data may stay unacknowledged. The system treats a client that vanished and one that stopped reading
-/// alike.
-#[cfg(target_os = "linux")]
-const USER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
 pub(crate) struct PlainListener {
@@ -62,8 +58,8 @@ pub(super) fn prepare(stream: &TcpStream, address: SocketAddr) {
     }
 }
 
-/// Makes the system close the connection within half a minute after a client vanished, so that its slot, its requests
-/// and their answers are freed.
+/// Makes the system close an idle connection within half a minute after its client vanished, so that its slot, its
+/// requests and their answers are freed.
 ///
 /// This uses TCP's keepalive instead of HTTP/2's, which etcd uses (after two hours): the client's machine answers, even
 /// if the client itself is busy or its network slow.
@@ -71,8 +67,6 @@ fn set_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_TIMEOUT / KEEPALIVE_PROBES)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32)?;
     sockopt::set_socket_keepalive(stream, true)
 }
 
@@ -99,7 +93,7 @@ mod tests {
         assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
         assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);
         #[cfg(target_os = "linux")]
-        assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(USER_TIMEOUT.as_millis() as u32));
+        assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(0), "it would end a client that pauses");
         assert!(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT <= Duration::from_secs(30));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    os::fd::{AsRawFd, RawFd},
     pin::Pin,
     task::{Context, Poll},
 };
@@ -37,6 +38,15 @@ impl Socket {
     pub(crate) fn certificate_name(&self) -> Option<String> {
         let Stream::Tls(stream) = &self.stream else { return None };
         Certificate::of_peer(stream.get_ref().1.peer_certificates())?.common_name()
+    }
+}
+
+impl AsRawFd for Socket {
+    fn as_raw_fd(&self) -> RawFd {
+        match &self.stream {
+            Stream::Plain(stream) => stream.as_raw_fd(),
+            Stream::Tls(stream) => stream.get_ref().0.as_raw_fd(),
+        }
     }
 }
 

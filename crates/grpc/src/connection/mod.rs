@@ -10,6 +10,7 @@ mod service;
 
 use std::{
     net::SocketAddr,
+    os::fd::{AsRawFd, RawFd},
     pin::{Pin, pin},
     time::{Duration, Instant},
 };
@@ -29,8 +30,16 @@ pub use call::{Call, CallSink};
 pub use responder::Responder;
 pub use service::{Service, route};
 
-use self::{frame_filter::FrameFilter, http2::Http2, service::{Chunks, route_http1}};
-use crate::{accept::Socket, budget::ResponseBudget, peer::Peer};
+use self::{
+    frame_filter::FrameFilter,
+    http2::Http2,
+    service::{Chunks, route_http1},
+};
+use crate::{
+    accept::{SILENCE_LIMIT, Socket, vanished},
+    budget::ResponseBudget,
+    peer::Peer,
+};
 
 /// The limit for the headers of a request, in bytes. Proxies allow about as much.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
@@ -101,6 +110,7 @@ async fn connection<S: CallSink>(
     service: Service<S>,
     stopping: watch::Receiver<bool>,
 ) {
+    let descriptor = socket.as_raw_fd();
     let (mut io, address) = (FrameFilter::new(socket), peer.address());
     let speaks_http2 = tokio::select! {
         speaks = io.speaks_http2() => speaks,
@@ -118,7 +128,7 @@ async fn connection<S: CallSink>(
                 return;
             }
             let http2 = Http2::new(io, service, peer.clone());
-            until_closed(http2, &peer, stopping).await;
+            until_closed(http2, descriptor, &peer, stopping).await;
         }
         Ok(false) => {
             // HTTP/1 handles requests within the connection's task, so that task runs on a worker.
@@ -133,7 +143,7 @@ async fn connection<S: CallSink>(
                 let connection = http1::Builder::new()
                     .max_buf_size(MAX_HEADER_BYTES as usize)
                     .serve_connection(TokioIo::new(io), service);
-                until_closed(connection, &peer, stopping).await;
+                until_closed(connection, descriptor, &peer, stopping).await;
             };
             worker.spawn_on(task, &workers);
             worker.join_next().await;
@@ -147,15 +157,17 @@ async fn connection<S: CallSink>(
     }
 }
 
-/// Serves a connection until it ends, or until others need the memory that it holds.
+/// Serves the connection that owns `socket` until it ends, its client vanishes, or others need its memory.
 async fn until_closed<S: GracefulConnection>(
     connection: S,
+    socket: RawFd,
     peer: &Peer,
     sent_away: impl Future<Output = ()>,
 ) {
     let mut connection = pin!(connection);
     let address = peer.address();
     let mut evicted = pin!(peer.budget().evicted());
+    let mut vanished = pin!(vanished(socket, SILENCE_LIMIT));
     let mut stop = pin!(sent_away);
     let mut stops = false;
     loop {
@@ -178,6 +190,13 @@ async fn until_closed<S: GracefulConnection>(
                     target: "oarlock_server::connections",
                     "closed the connection of {address}: its client has read nothing of answers of {mib} MiB for \
                      {seconds} s, and other clients wait for the memory"
+                );
+                return;
+            }
+            () = vanished.as_mut() => {
+                log::debug!(
+                    target: "oarlock_server::connections",
+                    "closed the connection of {address}, whose machine does not answer"
                 );
                 return;
             }

@@ -1,0 +1,113 @@
+//! Notices a client whose machine vanishes while data is on the way to it, when TCP sends no keepalives.
+//!
+//! `TCP_USER_TIMEOUT` would do that too, but it also ends a client that only pauses and keeps its window closed.
+
+use std::{future::pending, os::fd::RawFd, time::Duration};
+
+/// How long a client's machine may acknowledge nothing.
+pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The probes of a closed window are up to two minutes apart, so silence alone proves nothing. One probe may be on its
+/// way, and one may be lost.
+const UNANSWERED_LIMIT: u8 = 3;
+
+/// What TCP knows of the other side.
+struct Silence {
+    /// The time since its last acknowledgement.
+    duration: Duration,
+    /// The retransmissions or probes that it has not answered.
+    unanswered: u8,
+}
+
+/// Resolves when the other side has answered nothing for `limit`, although TCP has asked. Keep `socket` open meanwhile.
+/// Never resolves for a Unix socket, or on another system than Linux.
+pub(crate) async fn vanished(socket: RawFd, limit: Duration) {
+    let mut pause = limit;
+    loop {
+        tokio::time::sleep(pause).await;
+        let Some(Silence { duration, unanswered }) = silence(socket) else {
+            return pending().await;
+        };
+        if duration >= limit && unanswered >= UNANSWERED_LIMIT {
+            return;
+        }
+        pause = limit.saturating_sub(duration).max(limit / 16);
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "neither rustix nor socket2 wraps TCP_INFO")]
+fn silence(socket: RawFd) -> Option<Silence> {
+    let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: `tcp_info` consists of integers, so any bytes are a valid value.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    // SAFETY: both pointers are valid during the call, and the kernel writes at most `len` bytes, the size of `info`.
+    // The call changes no socket, and fails for a descriptor that is no TCP socket.
+    let status = unsafe {
+        libc::getsockopt(
+            socket,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut len,
+        )
+    };
+    (status == 0).then(|| Silence {
+        duration: Duration::from_millis(info.tcpi_last_ack_recv.into()),
+        unanswered: info.tcpi_retransmits.max(info.tcpi_probes),
+    })
+}
+
+#[cfg(not(target_os = "linux"))]
+fn silence(_: RawFd) -> Option<Silence> {
+    None
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::{
+        io::Write,
+        net::{TcpListener, TcpStream},
+        os::fd::AsRawFd,
+    };
+
+    use socket2::{SockFilter, SockRef};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_millis(100);
+    const BOUND: Duration = Duration::from_secs(120);
+
+    /// The server's and the client's end of a connection.
+    fn connection() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
+        (listener.accept().expect("a client").0, client)
+    }
+
+    /// Makes the system drop all packets for this socket.
+    fn unplug(client: &TcpStream) {
+        let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+        SockRef::from(client).attach_filter(&[drop_all]).expect("a valid filter");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_acknowledges_no_data_has_vanished() {
+        let (mut server, client) = connection();
+        unplug(&client);
+        server.write_all(b"event").expect("buffered");
+        timeout(BOUND, vanished(server.as_raw_fd(), LIMIT)).await.expect("it is noticed");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_pauses_stays_until_its_machine_vanishes() {
+        let (mut server, client) = connection();
+        server.set_nonblocking(true).expect("a socket");
+        while server.write(&[0; 64 << 10]).is_ok() {}
+        let paused = timeout(6 * LIMIT, vanished(server.as_raw_fd(), LIMIT)).await;
+        assert!(paused.is_err(), "a closed window ends the connection");
+        unplug(&client);
+        timeout(BOUND, vanished(server.as_raw_fd(), LIMIT)).await.expect("it is noticed");
+    }
+}
