@@ -6,8 +6,9 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The two belong to different clusters. Check the URLs or the data directory.
-    #[error("cluster {ours:x} does not speak with a member of cluster {theirs:x}")]
+    /// The two belong to different clusters. Check the URLs or the data directory, unless `ours` is 0: that side has
+    /// not joined a cluster yet.
+    #[error("{}", wrong_cluster(*.ours, *.theirs))]
     WrongCluster {
         /// The cluster of the side that refuses.
         ours: u64,
@@ -66,7 +67,19 @@ pub enum Refusal {
     },
 }
 
+fn wrong_cluster(ours: u64, theirs: u64) -> String {
+    match ours {
+        0 => "the dialled member is still starting, and has not joined a cluster yet".to_owned(),
+        _ => format!("cluster {ours:x} does not speak with a member of cluster {theirs:x}"),
+    }
+}
+
 impl Refusal {
+    /// Whether the side that refuses has not joined a cluster yet. It logs itself what it waits for.
+    pub(crate) const fn is_before_joining(&self) -> bool {
+        matches!(self, Self::WrongCluster { ours: 0, .. })
+    }
+
     /// A refusal with the owner's own reason.
     #[must_use]
     pub fn rejected(reason: impl Into<String>) -> Self {

@@ -80,8 +80,8 @@ async fn trusted(backend: &impl Backend, replay_end: u64, election_timeout: Dura
         if is_alone && users.users().next().is_none() {
             return log::info!(
                 target: "oarlock_server::api::users",
-                "this member has no users and hears no leader, so it serves its own keys to anybody; if users may have \
-                 been enabled while it was down, start it with --strict-auth-check"
+                "no leader is known, so this member answers serializable reads from its own data, in which \
+                 authentication is off; with --strict-auth-check it would wait for a leader"
             );
         }
         sleep(election_timeout / 16).await;

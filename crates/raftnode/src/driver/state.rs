@@ -88,6 +88,8 @@ pub(crate) struct NodeState {
     /// The incarnation in new proposal ids. The writer raises it if the data directory is an older copy (O22).
     pub(crate) incarnation: AtomicU64,
     pub(crate) birth: u64,
+    /// The commit index that the log had when the node started.
+    pub(crate) commit_at_start: u64,
     /// A random number for each start: see
     /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
     pub(crate) start_nonce: u64,
@@ -222,6 +224,7 @@ impl NodeState {
             config,
             incarnation: AtomicU64::new(recovered.incarnation),
             birth: recovered.birth,
+            commit_at_start: recovered.hard_state.commit,
             start_nonce,
             acknowledged_by_writer: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -24,6 +25,10 @@ use crate::counters::{Counters, increment};
 use crate::reporter::Reporter;
 use crate::threads::Threads;
 use crate::{Envelope, Handler, Identity, Refusal};
+
+/// How long another member may answer at a peer's URL without a warning. A replaced member is dialled until its removal
+/// is applied, also when a log is replayed.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct TransportState {
     pub(super) identity: Identity,
@@ -148,30 +153,16 @@ impl TransportState {
         let Some(handler) = self.handler.get() else { return Err(DialError::Stopping) };
         let Some(url) = peer.urls.lock().pick() else { return Err(DialError::Stopping) };
         let result = self.handshake(handler, peer, &url, purpose);
-        let Err(error) = result else { return result.map(|established| (url, established)) };
+        let Err(error) = result else {
+            *peer.displaced_since.lock() = None;
+            return result.map(|established| (url, established));
+        };
         if matches!(error, DialError::Stopping) || self.threads.is_stopping() {
             return Err(DialError::Stopping);
         }
         peer.urls.lock().failed(&url);
         self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
-        if self.log_limiter.may_log(error.label(), peer.id) {
-            let advice = if error.is_missing() {
-                "; check that it is running, and reachable at its peer URLs"
-            } else {
-                ""
-            };
-            let level = match &error {
-                DialError::Refused(Refusal::Busy) => log::Level::Info, // the peer starts, or warns itself
-                _ => log::Level::Warn,
-            };
-            log::log!(
-                level,
-                "cannot connect to member {:x} at {} ({} stream): {error}{advice}",
-                peer.id,
-                url.as_str(),
-                purpose.label()
-            );
-        }
+        self.log_dial_error(peer, &url, purpose, &error);
         match &error {
             // The handler gets refusals only from ordinary lanes.
             DialError::Refused(refusal) if purpose != purpose.received() => {
@@ -189,6 +180,34 @@ impl TransportState {
             DialError::Insecure(TlsFailure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
         }
         Err(error)
+    }
+
+    /// Warns of a failed attempt, unless it is a normal part of a start, a join or a repair. Those have labels of their
+    /// own, so that they do not hide a warning that follows.
+    fn log_dial_error(&self, peer: &Peer, url: &PeerUrl, purpose: Purpose, error: &DialError) {
+        use log::Level::{Info, Warn};
+        let displaced_for =
+            || peer.displaced_since.lock().get_or_insert_with(Instant::now).elapsed();
+        let (level, label, advice) = match error {
+            DialError::Refused(Refusal::Busy) => (Info, error.label(), ""), // the peer starts, or warns itself
+            DialError::Refused(refusal) if refusal.is_before_joining() => (Info, "joining", ""),
+            DialError::Refused(Refusal::WrongMember { .. })
+                if displaced_for() < REPLACEMENT_TIME =>
+            {
+                (Info, "replaced", ", which may have replaced it")
+            }
+            _ if error.is_missing() => {
+                (Warn, error.label(), "; check that it is running, and reachable at its peer URLs")
+            }
+            _ => (Warn, error.label(), ""),
+        };
+        if self.log_limiter.may_log(label, peer.id) {
+            let (id, url, stream) = (peer.id, url.as_str(), purpose.label());
+            log::log!(
+                level,
+                "cannot connect to member {id:x} at {url} ({stream} stream): {error}{advice}"
+            );
+        }
     }
 
     fn handshake(
@@ -292,10 +311,15 @@ impl TransportState {
     /// Counts and logs the refusal of a process that dialled this member.
     pub(super) fn record_refusal(&self, id: u64, refusal: &Refusal) {
         self.counters.refused(refusal);
-        if self.log_limiter.may_log(refusal.label(), id) {
+        if refusal.is_before_joining() {
+            log::debug!("member {id:x} has dialled before this member has joined a cluster");
+        } else if self.log_limiter.may_log(refusal.label(), id) {
             // A member is busy while it starts, and knows no peers then. At other times it has reached a limit.
             let is_starting = *refusal == Refusal::Busy && id != 0 && self.peer(id).is_none();
-            let level = if is_starting { log::Level::Info } else { log::Level::Warn };
+            // The dialler may look for this member's predecessor, and warns itself if that lasts.
+            let is_misdirected = matches!(refusal, Refusal::WrongMember { .. });
+            let level =
+                if is_starting || is_misdirected { log::Level::Info } else { log::Level::Warn };
             log::log!(level, "refused a connection from {}: {refusal}", self.name(id));
         }
     }

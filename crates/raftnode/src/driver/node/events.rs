@@ -140,21 +140,26 @@ impl Node {
         let before = self.shared.cluster();
         self.publish_members();
         let cluster = Arc::clone(self.core.cluster());
+        // A restart applies the changes in its log again, which were logged when they were new.
+        let replay_end = self.shared.commit_at_start;
+        let is_replay = self.core.applied() < replay_end || self.core.vitals().commit <= replay_end;
+        let level = if is_replay { log::Level::Debug } else { log::Level::Info };
+        let own = Hex(self.shared.id);
         for member in cluster.members() {
             let role = if member.is_learner { "learner" } else { "voter" };
             if before.member(member.id).is_none() {
                 let name = self.shared.member_label(member.id);
-                log::info!(id:% = Hex(self.shared.id); "added member {name} as a {role}");
+                log::log!(level, local_member:% = own; "added member {name} as a {role}");
                 self.prepare_snapshot_for(member.id);
             }
             if before.member(member.id).is_some_and(|was| was.is_learner != member.is_learner) {
                 let name = self.shared.member_label(member.id);
-                log::info!(id:% = Hex(self.shared.id); "member {name} has become a {role}");
+                log::log!(level, local_member:% = own; "member {name} has become a {role}");
             }
         }
         for member in before.members() {
             if cluster.member(member.id).is_none() {
-                log::info!(id:% = Hex(self.shared.id); "removed member {}", Hex(member.id));
+                log::log!(level, local_member:% = own; "removed member {}", Hex(member.id));
             }
         }
         self.shared.observer.members_changed(&cluster);
