@@ -29,6 +29,19 @@ groups:
           summary: No majority of the members is up.
           description: "Only {{ $value | humanizePercentage }} of the members of {{ $labels.job }} are up. Writes need a majority."
 
+      # A pending pod is no target, so it is not even down. The second half finds one lost job among several.
+      - alert: OarlockNoMembers
+        expr: |
+          absent(up{job=~".*(oarlock|etcd).*"})
+          or
+          (count by (job) (count_over_time(up{job=~".*(oarlock|etcd).*"}[1h])) unless count by (job) (up))
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus finds no member of a cluster.
+          description: "No member is a target. Check for pending pods, and the discovery of the targets."
+
       - alert: OarlockNoLeader
         expr: etcd_server_has_leader{job=~".*(oarlock|etcd).*"} == 0
         for: 1m
@@ -109,6 +122,58 @@ groups:
         annotations:
           summary: The log's disk is slow.
           description: "One in 100 syncs on {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more. Give the log a faster disk, or one of its own."
+
+      # The alarm stays after a compaction has made room.
+      - alert: OarlockNoSpaceAlarm
+        expr: max by (job) (etcd_debugging_server_alarms{job=~".*(oarlock|etcd).*", alarm_type="NOSPACE"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The cluster refuses puts, because its quota was used up.
+          description: "{{ $labels.job }} has the alarm NOSPACE. Compact or delete keys, and run `etcdctl alarm disarm`."
+
+      - alert: OarlockCorruptAlarm
+        expr: max by (job, server_id) (etcd_debugging_server_alarms{job=~".*(oarlock|etcd).*", alarm_type="CORRUPT"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The cluster refuses writes, because a member's state is damaged.
+          description: "{{ $labels.job }} has the alarm CORRUPT for member {{ $labels.server_id }} (0: there is no majority). Replace it, and run `etcdctl alarm disarm`."
+
+      - alert: OarlockDiskFull
+        expr: oarlock_disk_full > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A member refuses writes, because its disk is full.
+          description: "Free space on the disk of {{ $labels.instance }}, or enlarge it. The member then resumes by itself."
+
+      # A sync that never ends is in no histogram.
+      - alert: OarlockDiskStalled
+        expr: oarlock_disk_stalled > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A member's disk hangs.
+          description: "{{ $labels.instance }} completes no writes. Check its disk and the kernel's log."
+
+      - alert: OarlockQuarantined
+        expr: oarlock_quarantined > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A member neither votes nor serves.
+          description: "{{ $labels.instance }} has lost entries or has diverged. Its log says what to do. Keep its data, which may be the only copy of some writes."
+
+      - alert: OarlockDataSetAside
+        expr: oarlock_set_aside_exists > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has repaired itself, and cannot do so again.
+          description: "Find the cause of the damage on {{ $labels.instance }}, and move the directory set-aside elsewhere."
 
       - alert: OarlockQuotaNearlyFull
         expr: |

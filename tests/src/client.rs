@@ -93,6 +93,7 @@ pub struct MemberStatus {
 const CORRUPT: i32 = 2;
 /// Actions of an `AlarmRequest`: etcd's `GET` and `DEACTIVATE`.
 const LIST_ALARMS: i32 = 0;
+const RAISE_ALARM: i32 = 1;
 const CLEAR_ALARM: i32 = 2;
 
 /// Keys in one page of a long read.
@@ -503,6 +504,13 @@ impl Client {
     /// The server's error.
     pub fn clear_corrupt(&self, id: u64) -> Result<(), Status> {
         let request = pb::AlarmRequest { action: CLEAR_ALARM, member_id: id, alarm: CORRUPT };
+        self.call::<_, pb::AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request)?;
+        Ok(())
+    }
+
+    /// Raises the alarm `CORRUPT` for a member.
+    pub(crate) fn raise_corrupt(&self, id: u64) -> Result<(), Status> {
+        let request = pb::AlarmRequest { action: RAISE_ALARM, member_id: id, alarm: CORRUPT };
         self.call::<_, pb::AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request)?;
         Ok(())
     }

@@ -1,8 +1,9 @@
 //! The shipped alert rules in a real Prometheus that scrapes three members under load. Its time runs 30 times faster.
 //!
-//! No alert fires while the cluster is healthy. Then a member is stopped, the leader is lost, requests fail, and the
-//! quota is filled. Each time the right alerts fire, no unrelated one does, and all end after the repair.
+//! No alert fires while the cluster is healthy. Then one fault follows another. Each time the right alerts fire, no
+//! unrelated one does, and all end after the repair.
 
+mod disks;
 mod load;
 mod monitor;
 
@@ -11,6 +12,7 @@ use crate::failure::ensure;
 use crate::wait::retry;
 use crate::{Cluster, Outcome, Scratch, pb};
 use monitor::{Monitor, SPEED};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
@@ -21,7 +23,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(4 * 3600 / SPEED + 60);
 const HEALTHY: Duration = Duration::from_secs(35 * 60 / SPEED);
 
 /// Without the first flag, the rule on slow requests has no series.
-const FLAGS: [&str; 2] = ["--metrics=extensive", "--quota-backend-bytes=8388608"];
+const FLAGS: [&str; 3] = ["--metrics=extensive", "--self-repair", "--quota-backend-bytes=8388608"];
 
 /// Runs the steps of this module, with logs and data in `scratch`. `prometheus` and `promtool` are on the `PATH`.
 ///
@@ -33,17 +35,23 @@ pub fn prometheus(scratch: &Scratch, say: &mut dyn FnMut(&str)) -> Outcome {
     let cluster = Cluster::start_with(scratch, 3, &FLAGS)?;
     let monitor = Monitor::start(&cluster, scratch.path())?;
     let _load = load::start(&cluster)?;
-    let mut test = AlertTest { cluster, monitor, since: Instant::now(), say };
+    let mut test = AlertTest { cluster, monitor, dir: scratch.path(), since: Instant::now(), say };
     test.healthy()?;
     test.stopped_member()?;
     test.lost_leader()?;
     test.failing_requests()?;
+    test.no_targets()?;
+    test.corrupt_alarm()?;
+    test.stalled_disk()?;
+    test.reverted_disk()?;
+    test.full_disk()?;
     test.full_quota()
 }
 
 struct AlertTest<'a> {
     cluster: Cluster,
     monitor: Monitor,
+    dir: &'a Path,
     /// The start of the current step.
     since: Instant,
     say: &'a mut dyn FnMut(&str),
@@ -103,8 +111,27 @@ impl AlertTest<'_> {
         self.expect_end("failing requests", ALERTS)
     }
 
+    /// As when all pods are pending.
+    fn no_targets(&mut self) -> Outcome {
+        const ALERTS: &[&str] = &["OarlockNoMembers"];
+        monitor::set_targets(self.dir, &[])?;
+        self.expect_firing(ALERTS)?;
+        monitor::set_targets(self.dir, &self.cluster.members)?;
+        self.expect_end("no targets", ALERTS)
+    }
+
+    fn corrupt_alarm(&mut self) -> Outcome {
+        const ALERTS: &[&str] = &["OarlockCorruptAlarm"];
+        let client = self.cluster.client(0)?;
+        client.raise_corrupt(client.status()?.id)?;
+        self.expect_firing(ALERTS)?;
+        client.disarm_alarms()?;
+        self.expect_end("the alarm CORRUPT", &[ALERTS, &["OarlockFailedRequests"]].concat())
+    }
+
     fn full_quota(&mut self) -> Outcome {
-        const ALERTS: &[&str] = &["OarlockQuotaNearlyFull", "OarlockFailedRequests"];
+        const ALERTS: &[&str] =
+            &["OarlockNoSpaceAlarm", "OarlockQuotaNearlyFull", "OarlockFailedRequests"];
         let (client, value) = (self.cluster.client(0)?, "x".repeat(64 << 10));
         let keys = || (0..256).map(|number| format!("ballast/{number}")); // twice the quota
         let refusal = keys().find_map(|key| client.put(&key, &value).err());

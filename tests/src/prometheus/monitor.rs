@@ -4,7 +4,7 @@ use super::STEP_TIMEOUT;
 use crate::failure::ensure;
 use crate::http::HttpClient;
 use crate::wait::retry;
-use crate::{Cluster, HttpAnswer, Outcome, Process, foreign, free_port};
+use crate::{Cluster, HttpAnswer, Member, Outcome, Process, foreign, free_port};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,6 +15,9 @@ pub(super) const SPEED: u64 = 30;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploy/prometheus-rules.yml");
 
+/// The file that lists the members. Prometheus notices its changes.
+const TARGETS: &str = "targets.json";
+
 /// Between scrapes, and between evaluations: the longest that the rules allow.
 const INTERVAL: &str = "30s";
 
@@ -23,6 +26,15 @@ pub(super) fn check_rules(dir: &Path) -> Outcome {
     let mut command = foreign::installed("promtool", dir)?;
     command.args(["check", "rules", RULES]);
     foreign::run("promtool", &mut command, &dir.join("promtool.log"), STEP_TIMEOUT)
+}
+
+/// Tells the Prometheus in `dir` which members to scrape.
+pub(super) fn set_targets(dir: &Path, members: &[Member]) -> Outcome {
+    let ports = members.iter().map(|member| member.flags.client_port);
+    let targets: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    let draft = dir.join("targets.draft");
+    fs::write(&draft, json!([{"targets": targets}]).to_string())?;
+    Ok(fs::rename(draft, dir.join(TARGETS))?)
 }
 
 /// The process, which is killed on drop, and a client of its API.
@@ -35,13 +47,12 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Starts Prometheus with its files in `dir`, and waits until it has scraped every member.
     pub(super) fn start(cluster: &Cluster, dir: &Path) -> Outcome<Self> {
-        let ports = cluster.members.iter().map(|member| member.flags.client_port);
-        let targets: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+        set_targets(dir, &cluster.members)?;
         let interval = speed_up(INTERVAL);
         let config = json!({
             "global": {"scrape_interval": interval, "evaluation_interval": interval},
             "rule_files": ["rules.yml"],
-            "scrape_configs": [{"job_name": "oarlock", "static_configs": [{"targets": targets}]}],
+            "scrape_configs": [{"job_name": "oarlock", "file_sd_configs": [{"files": [TARGETS]}]}],
         });
         fs::write(dir.join("prometheus.yml"), config.to_string())?;
         fs::write(dir.join("rules.yml"), speed_up(&fs::read_to_string(RULES)?))?;
@@ -53,7 +64,7 @@ impl Monitor {
         let this = Self { _process, http: HttpClient { port, tls: None, timeout: STEP_TIMEOUT } };
         retry("a scrape of every member", STEP_TIMEOUT, || {
             let up = this.labels("instance", "up == 1")?;
-            ensure(up.len() == targets.len(), || format!("{up:?} are up"))
+            ensure(up.len() == cluster.members.len(), || format!("{up:?} are up"))
         })?;
         Ok(this)
     }

@@ -111,7 +111,7 @@ async fn no_v2() -> Response {
 }
 
 async fn metrics<B: Observed>(State(backend): State<B>) -> Response {
-    body(StatusCode::OK, PROMETHEUS, backend.metrics())
+    body(StatusCode::OK, PROMETHEUS, backend.metrics().await)
 }
 
 async fn raft_status<B: Observed>(State(backend): State<B>) -> Response {

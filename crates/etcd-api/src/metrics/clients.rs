@@ -230,6 +230,8 @@ impl Page {
         counter("etcd_mvcc_delete_total", help, &[&applied.deletes])?;
         let help = "Reads of a key or range, also within transactions.";
         counter("etcd_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
+        let help = "The same as etcd_mvcc_range_total.";
+        counter("etcd_debugging_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
         let help = "Transactions applied or read, also nested ones.";
         counter("etcd_mvcc_txn_total", help, &[&applied.txns, &reads.txns])?;
         let help = "Entries that took over 100 ms to apply. Single puts are not timed.";

@@ -9,6 +9,9 @@ pub(crate) use call::OpenCall;
 mod clients;
 pub(crate) use clients::{ClientCounts, MethodCounts, WatchGauge};
 
+mod conditions;
+pub(crate) use conditions::Conditions;
+
 mod leases;
 mod node;
 mod process;
@@ -58,6 +61,8 @@ pub(crate) struct Reading<'a> {
     pub(crate) clients: &'a ClientCounts,
     pub(crate) lease_count: u64,
     pub(crate) leases: LeaseStats,
+    pub(crate) auth_revision: u64,
+    pub(crate) conditions: Conditions,
 }
 
 impl Observer for Metrics {
@@ -98,6 +103,11 @@ impl Metrics {
         self.set_aside.set(exists.into());
     }
 
+    /// The quota in bytes, if there is one.
+    pub(crate) const fn quota_bytes(&self) -> Option<u64> {
+        self.quota_bytes
+    }
+
     /// Counts the clients that are refused.
     pub(crate) const fn refused_clients(&self) -> &RefusalCounters {
         &self.refused_clients
@@ -128,6 +138,7 @@ impl Metrics {
         page.calls(reading.clients)?;
         page.clients(reading.clients, reading.applied)?;
         page.server(reading)?;
+        page.conditions(reading.id, &reading.conditions)?;
         page.sizes(reading, self.quota_bytes)?;
         page.leases(reading.lease_count, &reading.leases)?;
         page.counters(
@@ -201,6 +212,8 @@ impl Page {
         let (minor, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or_default();
         let help = "The etcd version that the cluster reports, as a label.";
         self.info("etcd_cluster_version", help, "cluster_version", minor)?;
+        let help = "The revision of the users and roles.";
+        self.gauge("etcd_debugging_auth_revision", help, reading.auth_revision)?;
         let help = "Bytes written to the log.";
         self.counter("etcd_disk_wal_write_bytes_total", help, reading.log_written)
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use oarlock_kv::pb::{AlarmMember, AlarmType};
 use oarlock_membership::Cluster;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::{ApplyQueue, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle};
@@ -43,6 +44,13 @@ fn reading<'a>(
         clients,
         lease_count: 3,
         leases: LeaseStats { granted: 4, expired: 1, ..Default::default() },
+        auth_revision: 2,
+        conditions: Conditions {
+            alarms: vec![AlarmMember { member_id: 0xab, alarm: AlarmType::Nospace.into() }],
+            is_disk_full: true,
+            peers: vec![(0xab, true)],
+            ..Default::default()
+        },
     }
 }
 
@@ -75,6 +83,11 @@ fn the_page_has_etcds_names_and_buckets() {
         "etcd_debugging_mvcc_current_revision 12",
         "etcd_debugging_mvcc_compact_revision -1",
         "oarlock_leases 3",
+        r#"etcd_debugging_server_alarms{alarm_type="NOSPACE",server_id="ab"} 1"#,
+        r#"etcd_debugging_server_alarms{alarm_type="CORRUPT",server_id="8e9e"} 0"#,
+        r#"etcd_network_active_peers{Local="8e9e",Remote="ab"} 1"#,
+        "oarlock_disk_full 1",
+        "oarlock_quarantined 0",
         "oarlock_auth_refused_total{reason=\"login_failed\"} 1",
         "oarlock_auth_refused_total{reason=\"permission_denied\"} 0",
         "etcd_debugging_lease_granted_total 4",

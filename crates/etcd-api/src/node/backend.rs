@@ -124,7 +124,7 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
 /// What the endpoints need beyond [`Backend`].
 pub(crate) trait Observed: Backend {
     /// All metrics in Prometheus' text format.
-    fn metrics(&self) -> String;
+    fn metrics(&self) -> impl Future<Output = String> + Send;
 
     /// Counts an answer of `/health`.
     fn count_health_check(&self, is_healthy: bool);

@@ -27,7 +27,7 @@ use tokio::sync::{mpsc::UnboundedReceiver, watch};
 
 use crate::{
     error::Error,
-    metrics::{ClientCounts, Metrics, Reading},
+    metrics::{ClientCounts, Conditions, Metrics, Reading},
     replica::{CommandResult, LeaseDeadlines, PublishedState, Purger, quota},
 };
 
@@ -166,6 +166,19 @@ impl Node {
             link.id
         );
         Err(Error::TooLarge)
+    }
+
+    async fn conditions(&self) -> Conditions {
+        let is_disk_stalled = self.status().await.is_some_and(|status| status.disk_stalled);
+        let (id, vitals, cluster) = (self.0.handle.id(), self.0.handle.vitals(), self.cluster());
+        let peers = cluster.members().filter(|member| member.id != id);
+        Conditions {
+            alarms: quota::alarms(self.kv(), self.0.metrics.quota_bytes(), id),
+            is_disk_full: vitals.is_disk_full,
+            is_disk_stalled,
+            is_quarantined: vitals.is_quarantined,
+            peers: peers.map(|peer| (peer.id, self.active_since(peer.id).is_some())).collect(),
+        }
     }
 
     /// The complete status. Asks the node's thread, on a thread that may block.
@@ -318,7 +331,8 @@ fn refusal(link: &LinkStatus) -> Option<String> {
 }
 
 impl Observed for Node {
-    fn metrics(&self) -> String {
+    async fn metrics(&self) -> String {
+        let conditions = self.conditions().await;
         let (used, keys, lease_count, revision, compacted) = self.0.published.store.with(|store| {
             let (used, leases) = (quota::used_bytes(store), store.lease_count() as u64);
             (used, store.size().keys, leases, store.revision(), store.compacted())
@@ -336,6 +350,8 @@ impl Observed for Node {
             clients: &self.0.clients,
             lease_count,
             leases: self.leases().stats(),
+            auth_revision: self.kv().users().revision(),
+            conditions,
         };
         self.0.metrics.text(&reading).unwrap_or_else(|error| format!("# {error}\n"))
     }
