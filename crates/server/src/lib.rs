@@ -5,6 +5,7 @@
 mod advice;
 mod cluster;
 mod fault;
+mod ownership;
 mod serve;
 mod tools;
 

@@ -20,7 +20,7 @@ use tokio::{runtime, sync::oneshot, time::timeout};
 use crate::{
     cluster::{obstacles, repair},
     exit::{Failure, Kind},
-    fault,
+    fault, ownership,
 };
 
 /// How long the threads of the API may take to end, after the node has stopped.
@@ -54,6 +54,10 @@ pub(crate) trait Owner {
 /// # Errors
 /// What prevented the start, or ended the node; see [`Kind`].
 pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
+    run_with_repairs(owner, config).map_err(|failure| ownership::explain(failure, config))
+}
+
+fn run_with_repairs<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
     let metrics = Metrics::new(config.quota_bytes)
         .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
     let users = check_flags(config)?;

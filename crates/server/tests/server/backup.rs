@@ -21,6 +21,7 @@ use crate::sysexits::{EX_DATAERR, EX_IOERR, EX_USAGE};
 
 mod export;
 mod import;
+mod owner;
 mod users;
 
 const BOUND: Duration = Duration::from_secs(20);

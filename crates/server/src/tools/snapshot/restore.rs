@@ -3,7 +3,7 @@
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -46,6 +46,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
         .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
     let own = cluster.member_by_name(&config.name);
     let id = own.ok_or_else(|| Failure::new(Kind::Internal, "a listed member is not in it"))?.id;
+    warn_of_owner(&config.data_dir);
     let target = Target::check(&config.data_dir)?;
     wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
 
@@ -147,6 +148,20 @@ fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
         "the restored state counts as {used} bytes, more than {bound}: start the member with a \
          --quota-backend-bytes well above {used}, or it refuses puts"
     );
+}
+
+/// Warns if the place of the data belongs to another user than this one or root, who is probably the member's. That is
+/// no error, because runbooks for etcd restore as root, and then change the owner.
+fn warn_of_owner(data_dir: &Path) {
+    let Ok(dir) = std::path::absolute(data_dir) else { return };
+    let Some(place) = dir.ancestors().find_map(|place| fs::metadata(place).ok()) else { return };
+    let (owner, user, dir) = (place.uid(), rustix::process::geteuid().as_raw(), dir.display());
+    if owner != user && owner != 0 {
+        log::warn!(
+            "user {user} restores into a directory of user {owner}: if the member runs as user {owner}, restore as \
+             that user, or run `chown -R {owner} {dir}` afterwards"
+        );
+    }
 }
 
 /// Reads the backup into a store, as the flags want it.

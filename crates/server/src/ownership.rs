@@ -1,0 +1,52 @@
+//! Explains failures that come from another user's files, as after a restore that root has made.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use oarlock_etcd_config::Config;
+use rustix::{
+    fs::{Access, access},
+    io::Errno,
+    process::geteuid,
+};
+
+use crate::exit::Failure;
+
+/// How deep a member's files lie in its directory: `member/oarlock/wal/FILE`.
+const DEPTH: usize = 4;
+
+/// Names the owner, if a start was denied access and the member's data belongs to another user.
+pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
+    if !failure.text().contains(&Errno::ACCESS.to_string()) {
+        return failure;
+    }
+    for dir in [&config.data_dir].into_iter().chain(&config.wal_dir) {
+        if let Some((path, owner)) = foreign_file(dir, DEPTH) {
+            let (path, dir, user) = (path.display(), dir.display(), geteuid().as_raw());
+            return failure
+                .context(format_args!("{path} is owned by user {owner}, but oarlock runs as user {user}"))
+                .help(format!(
+                    "a restore or a copy must be made by the member's user: run `chown -R {user} {dir}` as root, or \
+                     start the member as user {owner}"
+                ));
+        }
+    }
+    failure
+}
+
+/// The first file at or below `path` that another user owns and this one cannot use, with its owner.
+fn foreign_file(path: &Path, depth: usize) -> Option<(PathBuf, u32)> {
+    let owner = fs::metadata(path).ok()?.uid();
+    let is_denied = access(path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS);
+    if is_denied && owner != geteuid().as_raw() {
+        return Some((path.to_owned(), owner));
+    }
+    let depth = depth.checked_sub(1)?;
+    let entries = fs::read_dir(path).ok()?.flatten();
+    entries
+        .filter(|entry| entry.file_name() != "lost+found")
+        .find_map(|entry| foreign_file(&entry.path(), depth))
+}

@@ -1,0 +1,51 @@
+//! A restore by another user than the member's.
+
+use std::os::unix::{fs::chown, process::CommandExt};
+
+use super::*;
+
+const USER: u32 = 65532;
+
+#[test]
+fn a_restore_by_root_is_named_and_the_advice_works() {
+    if !rustix::process::geteuid().is_root() {
+        return; // only root can be two users
+    }
+    scenario("restore by root", |scratch| {
+        let cluster = Cluster::start(scratch, 1)?;
+        cluster.client(0)?.put("boat", "oarlock")?;
+        let backup = scratch.path().join("backup.db");
+        prints(&["save", text(&backup), "--endpoints", &cluster.endpoints()])?;
+
+        // The other user may be unable to reach the checkout.
+        let volume = tempfile::tempdir()?;
+        let binary = volume.path().join("oarlock");
+        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        chown(volume.path(), Some(USER), None)?;
+        for (name, is_prepared) in [("absent", false), ("prepared", true)] {
+            let mut flags = Flags::new(volume.path(), name)?;
+            flags.extra.push("--self-repair".to_owned());
+            let dir = text(&flags.data_dir);
+            if is_prepared {
+                fs::create_dir(dir)?;
+                chown(dir, Some(USER), None)?;
+            }
+            let advice = format!("chown -R {USER} {dir}");
+            let restored = snapshot(&restore_flags(text(&backup), &flags, &flags.peer_url()))?;
+            assert!(String::from_utf8_lossy(&restored.stderr).contains(&advice), "{restored:?}");
+
+            let log = scratch.path().join(name).with_extension("log");
+            let start = || Process::spawn(name, flags.command(&binary).uid(USER).gid(USER), &log);
+            let mut refused = start()?;
+            assert_eq!(refused.wait(BOUND)?.code(), Some(EX_IOERR));
+            let said = refused.log_text();
+            assert!(said.contains("is owned by user 0") && said.contains(&advice), "{said}");
+
+            assert!(Command::new("sh").args(["-c", &advice]).status()?.success());
+            let _member = start()?;
+            let client = oarlock_tests::Client::new(&flags.client_url(), BOUND)?;
+            eventually("the restored key", BOUND, || client.get("boat").ok().flatten())?;
+        }
+        Ok(())
+    });
+}
