@@ -6,6 +6,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: oarlock
+  labels:
+    app.kubernetes.io/name: oarlock
 spec:
   clusterIP: None
   # The members must find each other before any of them is ready.
@@ -21,6 +23,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: oarlock-client
+  labels:
+    app.kubernetes.io/name: oarlock
 spec:
   selector:
     app.kubernetes.io/name: oarlock
@@ -43,7 +47,7 @@ metadata:
   name: oarlock
 spec:
   serviceName: oarlock
-  # Scaling adds and removes no member. This number must match --initial-cluster.
+  # Change this number only by the procedures to grow and to shrink, which also change --initial-cluster.
   replicas: 3
   # No member becomes ready alone, so they must start together. A rollout still restarts one at a time.
   podManagementPolicy: Parallel
@@ -65,12 +69,13 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # One member on each node. With fewer than three nodes they share one, and are lost together with it.
+      # No node gets a majority. The pod of a drained or deleted node waits instead, since nothing would move it back.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
+          # For a trial on a single node, delete this line.
+          minDomains: 3
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: oarlock

@@ -76,7 +76,11 @@ pub(super) fn stateful_set() -> Vec<Container> {
     let labels = &spec["template"]["metadata"]["labels"];
     for service in of_kind("Service") {
         assert_eq!(service["spec"]["selector"], *labels);
+        assert_eq!(service["metadata"]["labels"], *labels);
     }
+    let spread = &spec["template"]["spec"]["topologySpreadConstraints"][0];
+    assert_eq!(spread["minDomains"], "3", "two nodes would share the pods of a deleted one");
+    assert!(spread["nodeTaintsPolicy"].is_null(), "a drained node must still count");
     let headless =
         of_kind("Service").find(|service| service["metadata"]["name"] == spec["serviceName"]);
     let headless = &headless.expect("the service of the StatefulSet")["spec"];
