@@ -24,6 +24,7 @@ FROM ${BINARY:-source} AS binary
 
 FROM ${BASE_IMAGE}
 COPY --from=binary --chmod=755 /oarlock /usr/local/bin/oarlock
+COPY --chmod=755 docs/deploy/oarlock-restore /usr/local/bin/
 COPY LICENSE-APACHE LICENSE-MIT /usr/share/doc/oarlock/
 # A new Docker volume takes its owner from this directory.
 RUN install -d -o 65532 -g 65532 -m 700 /var/lib/oarlock

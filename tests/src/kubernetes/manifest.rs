@@ -8,6 +8,7 @@ use crate::{Failure, Outcome};
 use serde_json::json;
 
 const MANIFEST: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
+const VOLUME_POD: &str = include_str!("../../../docs/deploy/volume-pod.yaml");
 
 const PODS: &str = "/api/v1/namespaces/deploy/pods";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/deploy/poddisruptionbudgets";
@@ -43,7 +44,8 @@ pub(super) fn apply(api: &Api) -> Outcome {
             let events: Vec<_> = api::items(&events).map(|event| &event["message"]).collect();
             format!("{pods} pods, the budget {}, and the events {events:?}", budget["status"])
         })
-    })
+    })?;
+    api.create_strictly(PODS, VOLUME_POD).map(drop)
 }
 
 /// Shows that a check of the API server is switched on.

@@ -6,10 +6,15 @@ use std::collections::BTreeMap;
 
 const COMPOSE: &str = include_str!("../../../../docs/deploy/compose.yaml");
 const KUBERNETES: &str = include_str!("../../../../docs/deploy/kubernetes.yaml");
+const VOLUME_POD: &str = include_str!("../../../../docs/deploy/volume-pod.yaml");
 
 const NAMESPACE: &str = "example";
+const LIST_FLAG: &str = "--initial-cluster=";
 
+#[derive(Clone)]
 pub(super) struct Container {
+    /// The member's name, which ends in a digit.
+    pub(super) name: String,
     /// The name under which other containers reach this one.
     pub(super) host: String,
     pub(super) args: Vec<String>,
@@ -21,6 +26,32 @@ pub(super) struct Container {
     pub(super) liveness: Vec<Probe>,
 }
 
+impl Container {
+    /// The container with the next number, as a higher `replicas` or a copy of the service gives it.
+    pub(super) fn successor(&self) -> Self {
+        let (stem, digit) = self.name.split_at(self.name.len() - 1);
+        let name = format!("{stem}{}", digit.parse::<u8>().expect("a digit") + 1);
+        let mut next = Self { host: self.host.replace(&self.name, &name), name, ..self.clone() };
+        for arg in next.args.iter_mut().filter(|arg| !arg.starts_with(LIST_FLAG)) {
+            *arg = arg.replace(&self.name, &next.name);
+        }
+        next
+    }
+
+    pub(super) fn peer_url(&self) -> String {
+        format!("http://{}:2380", self.host)
+    }
+
+    /// Replaces the list of the initial cluster, where the file has it.
+    pub(super) fn set_list(&mut self, list: &str) {
+        match self.args.iter_mut().find(|arg| arg.starts_with(LIST_FLAG)) {
+            Some(arg) => *arg = format!("{LIST_FLAG}{list}"),
+            None => list.clone_into(self.env.get_mut("ETCD_INITIAL_CLUSTER").expect("a list")),
+        }
+    }
+}
+
+#[derive(Clone)]
 pub(super) enum Probe {
     Http { port: u16, path: String },
     Command(Vec<String>),
@@ -54,6 +85,7 @@ pub(super) fn compose() -> Vec<Container> {
         assert_eq!(check[0], "CMD");
         let env = service["environment"].as_object().expect("variables");
         containers.push(Container {
+            name: name.clone(),
             host: name.clone(),
             args: items(&service["command"]).map(text).collect(),
             env: env.iter().map(|(name, value)| (name.clone(), text(value))).collect(),
@@ -90,6 +122,12 @@ pub(super) fn stateful_set() -> Vec<Container> {
     assert_eq!(budget["selector"]["matchLabels"], *labels);
     assert_eq!(budget["maxUnavailable"], "1");
 
+    let (member, helper) = (&spec["template"]["spec"], &documents(VOLUME_POD)[0]["spec"]);
+    assert_eq!(helper["securityContext"], member["securityContext"]);
+    for field in ["image", "resources", "volumeMounts"] {
+        assert_eq!(helper["containers"][0][field], member["containers"][0][field]);
+    }
+
     let name = text(&set["metadata"]["name"]);
     (0..number(&spec["replicas"])).map(|ordinal| pod(spec, &format!("{name}-{ordinal}"))).collect()
 }
@@ -116,6 +154,7 @@ fn pod(set: &Value, name: &str) -> Container {
     };
     let claim = &set["volumeClaimTemplates"][0]["metadata"]["name"];
     Container {
+        name: name.to_owned(),
         host: format!("{name}.{}.{NAMESPACE}.svc", text(&set["serviceName"])),
         args: items(&container["args"]).map(|arg| expand(arg, &env)).collect(),
         env,

@@ -3,16 +3,18 @@
 //! Only the addresses and the volume's path are replaced, by loopback ports and a scratch directory.
 
 mod files;
+mod procedures;
 mod yaml;
 
 use crate::repair::{BOUND, answer, await_history, voters};
 use files::{Container, Probe};
 use oarlock_tests::{
-    Cluster, Ledger, Outcome, Process, Scratch, Writers, eventually, free_port, http_get, scenario,
-    server_binary,
+    Cluster, Flags, Ledger, Member, Outcome, Process, Scratch, Writers, eventually, free_port,
+    http_get, scenario, server_binary,
 };
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -66,6 +68,13 @@ impl Replica {
         })?
     }
 
+    fn stop(&mut self) -> Outcome {
+        let process = self.process();
+        process.terminate()?;
+        assert!(process.wait(BOUND)?.success(), "{}", process.failure("did not stop in order"));
+        Ok(())
+    }
+
     fn lose_volume(&mut self) -> Outcome {
         self.process = None;
         Ok(fs::remove_dir_all(&self.volume)?)
@@ -81,15 +90,21 @@ struct Deployment {
 impl Deployment {
     fn new(scratch: &Scratch, containers: Vec<Container>) -> Outcome<Self> {
         assert_eq!(containers.len(), 3);
-        let cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
-        let mut replicas = Vec::new();
-        for (container, member) in containers.into_iter().zip(&cluster.members) {
-            let flags = &member.flags;
-            let ports = [(2379, flags.client_port), (2380, flags.peer_port), (2381, free_port()?)];
-            let volume = flags.data_dir.clone();
-            replicas.push(Replica { container, ports: ports.into(), volume, process: None });
+        let mut this = Self { replicas: Vec::new(), cluster: Cluster { members: Vec::new() } };
+        for container in containers {
+            this.add(scratch, container)?;
         }
-        Ok(Self { replicas, cluster })
+        Ok(this)
+    }
+
+    /// Gives a container its ports and its volume.
+    fn add(&mut self, scratch: &Scratch, container: Container) -> Outcome {
+        let flags = Flags::new(scratch.path(), &container.name)?;
+        let ports = [(2379, flags.client_port), (2380, flags.peer_port), (2381, free_port()?)];
+        let volume = flags.data_dir.clone();
+        self.replicas.push(Replica { container, ports: ports.into(), volume, process: None });
+        self.cluster.members.push(Member::new(scratch, flags)?);
+        Ok(())
     }
 
     /// Moves the addresses and paths in a setting of `own` to this machine.
@@ -124,12 +139,49 @@ impl Deployment {
         Ok(())
     }
 
-    /// Restarts the replicas one by one, and waits only for their probes.
+    /// Starts some replicas at once, and waits for their probes.
+    fn start_together(&mut self, positions: Range<usize>) -> Outcome {
+        for at in positions.clone() {
+            self.start(at)?;
+        }
+        self.replicas[positions].iter_mut().try_for_each(Replica::await_ready)
+    }
+
+    fn set_state(&mut self, state: &str) {
+        for replica in &mut self.replicas {
+            replica.container.env.insert("ETCD_INITIAL_CLUSTER_STATE".into(), state.into());
+        }
+    }
+
+    /// Checks that every member has every acknowledged write.
+    fn read_back(&self, ledger: &mut Ledger) -> Outcome {
+        for member in &self.cluster.members {
+            let lost = ledger.read_back(&member.client()?, "r")?; // the keys of all rounds
+            assert!(lost.is_empty(), "{} has lost writes: {lost:#?}", member.flags.name);
+        }
+        Ok(())
+    }
+
+    /// Carries out `procedure` while clients write to the first three replicas.
+    fn under_writes(
+        &mut self,
+        round: u32,
+        ledger: &mut Ledger,
+        procedure: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let timeout = Duration::from_secs(8);
+        let writers = Writers::start(&self.cluster, 3, round, timeout, &mut fastrand::Rng::new());
+        writers.wait_for(20, BOUND)?;
+        procedure(self)?;
+        writers.wait_for(20, BOUND)?;
+        writers.collect(ledger)?;
+        self.read_back(ledger)
+    }
+
+    /// Restarts the first three replicas one by one, and waits only for their probes.
     fn roll_out(&mut self) -> Outcome {
         for at in (0..3).rev() {
-            let process = self.replicas[at].process();
-            process.terminate()?;
-            assert!(process.wait(BOUND)?.success(), "{}", process.failure("did not stop in order"));
+            self.replicas[at].stop()?;
             self.start(at)?;
             self.replicas[at].await_ready()?;
         }
@@ -146,6 +198,10 @@ impl Deployment {
         self.replicas[at].await_ready()?;
         let ids = voters(&answer("the members", || client.members())?);
         assert!(ids.len() == 3 && !ids.contains(&old_id), "{old_id} is not replaced in {ids:?}");
+        for replica in &mut self.replicas {
+            let log = replica.process().log_text();
+            assert!(!log.contains("cluster 0 "), "a repair looks like a wrong cluster:\n{log}");
+        }
         Ok(())
     }
 
@@ -168,45 +224,31 @@ impl Deployment {
 
 fn play(scratch: &Scratch, containers: Vec<Container>) -> Outcome {
     let mut deployment = Deployment::new(scratch, containers)?;
-    for at in 0..3 {
-        deployment.start(at)?;
-    }
-    for replica in &mut deployment.replicas {
-        replica.await_ready()?;
-    }
-    let timeout = Duration::from_secs(8);
-    let writers = Writers::start(&deployment.cluster, 3, 0, timeout, &mut fastrand::Rng::new());
-    writers.wait_for(20, BOUND)?;
-    deployment.replace_volume(0)?;
-    writers.wait_for(20, BOUND)?;
+    let (ledger, backup) = (&mut Ledger::default(), scratch.path().join("backup.db"));
+    deployment.start_together(0..3)?;
+    deployment.under_writes(0, ledger, |deployment| deployment.replace_volume(0))?;
+    deployment.under_writes(1, ledger, |deployment| deployment.grow(scratch))?;
+    deployment.under_writes(2, ledger, Deployment::shrink)?;
+    deployment.back_up(&backup)?;
 
-    // The rollout makes the change that the files ask for after the first start.
-    for replica in &mut deployment.replicas {
-        replica.container.env.insert("ETCD_INITIAL_CLUSTER_STATE".into(), "existing".into());
-    }
-    deployment.roll_out()?;
-    writers.wait_for(20, BOUND)?;
-    deployment.replace_volume(1)?;
-    writers.wait_for(20, BOUND)?;
-
-    let mut ledger = Ledger::default();
-    writers.collect(&mut ledger)?;
-    for member in &deployment.cluster.members {
-        let lost = ledger.read_back(&member.client()?, &Writers::prefix(0))?;
-        assert!(lost.is_empty(), "{} has lost writes: {lost:#?}", member.flags.name);
-    }
-
+    // One volume still holds its member when the backup is restored.
     deployment.lose_majority(2)?;
     eventually("the survivor is live", BOUND, || deployment.replicas[2].is_live().then_some(()))?;
-    deployment.lose_majority(3)
+    deployment.restore(&backup)?;
+    deployment.read_back(ledger)?;
+    deployment.under_writes(3, ledger, |deployment| deployment.replace_volume(1))?;
+
+    deployment.lose_majority(3)?;
+    deployment.start_over()?;
+    deployment.under_writes(0, &mut Ledger::default(), |_| Ok(()))
 }
 
 #[test]
-fn the_stateful_set_keeps_its_writes_through_a_rollout_and_a_lost_volume() {
+fn the_stateful_set_keeps_its_writes_through_lost_volumes_and_all_procedures() {
     scenario("deploy-kubernetes", |scratch| play(scratch, files::stateful_set()));
 }
 
 #[test]
-fn the_compose_file_keeps_its_writes_through_a_rollout_and_a_lost_volume() {
+fn the_compose_file_keeps_its_writes_through_lost_volumes_and_all_procedures() {
     scenario("deploy-compose", |scratch| play(scratch, files::compose()));
 }
