@@ -186,19 +186,5 @@ fn outcome(succeeded: bool, messages: &str) -> Outcome {
 
 /// Parses a date such as `Thu, 12 Dec 2024 14:24:53 GMT` at the start of `text`.
 fn parse_http_date(text: &str) -> Option<SystemTime> {
-    // The year begins in March here, so that a leap day is its last day.
-    const MONTHS: [&str; 12] =
-        ["Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec", "Jan", "Feb"];
-    const DAYS_BEFORE_1970: u64 = 719_468;
-    let words: Vec<&str> = text.split([' ', ':']).take(7).collect();
-    let [_, day, month, year, hour, minute, second] = words[..] else { return None };
-    let number = |word: &str| word.parse::<u16>().ok().map(u64::from);
-    let month = MONTHS.iter().position(|name| *name == month)? as u64;
-    let year = number(year)?.checked_sub(month / 10)?;
-    let days_before_year = year * 365 + year / 4 - year / 100 + year / 400;
-    let days_before_month = (153 * month + 2) / 5;
-    let days =
-        (days_before_year + days_before_month + number(day)?).checked_sub(DAYS_BEFORE_1970 + 1)?;
-    let seconds = ((days * 24 + number(hour)?) * 60 + number(minute)?) * 60 + number(second)?;
-    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+    httpdate::parse_http_date(text.split_inclusive("GMT").next()?).ok()
 }
