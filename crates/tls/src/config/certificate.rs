@@ -52,7 +52,8 @@ impl Certificate {
     #[must_use]
     pub fn hosts(&self) -> Vec<String> {
         let Some(certificate) = self.parse() else { return Vec::new() };
-        let Ok(Some((_, SubjectAltName(names)))) = certificate.tbs_certificate.get() else {
+        let Ok(Some((_, SubjectAltName(names)))) = certificate.tbs_certificate().get_extension()
+        else {
             return Vec::new();
         };
         names.iter().filter_map(host).collect()
@@ -61,15 +62,16 @@ impl Certificate {
     /// The subject's common name, if there is one.
     #[must_use]
     pub fn common_name(&self) -> Option<String> {
-        let subject = self.parse()?.tbs_certificate.subject;
-        let mut parts = subject.0.iter().flat_map(|part| part.0.iter());
+        let certificate = self.parse()?;
+        let mut parts = certificate.tbs_certificate().subject().iter();
         parts.find(|part| part.oid == COMMON_NAME).and_then(|part| text(&part.value))
     }
 
     /// The subject's whole name, for messages.
     pub(super) fn subject(&self) -> String {
-        let subject = self.parse().map(|certificate| certificate.tbs_certificate.subject);
-        subject.map_or_else(|| "an unreadable name".to_owned(), |subject| subject.to_string())
+        let subject =
+            self.parse().map(|certificate| certificate.tbs_certificate().subject().to_string());
+        subject.unwrap_or_else(|| "an unreadable name".to_owned())
     }
 
     /// Its hosts, for messages.
@@ -90,7 +92,8 @@ impl Certificate {
     /// a wrong signature.
     pub(super) fn has_supported_key(&self) -> bool {
         let check = || {
-            let key = self.parse()?.tbs_certificate.subject_public_key_info;
+            let certificate = self.parse()?;
+            let key = certificate.tbs_certificate().subject_public_key_info();
             if key.algorithm.oid == RSA_ENCRYPTION {
                 let numbers = AnyRef::from_der(key.subject_public_key.raw_bytes()).ok()?;
                 let modulus: UintRef<'_> = elements(numbers).ok()?.first()?.decode_as().ok()?;
@@ -105,7 +108,7 @@ impl Certificate {
 
     /// The end of its validity.
     pub(super) fn expiry(&self) -> Option<String> {
-        Some(self.parse()?.tbs_certificate.validity.not_after.to_string())
+        Some(self.parse()?.tbs_certificate().validity().not_after.to_string())
     }
 
     fn parse(&self) -> Option<x509_cert::Certificate> {

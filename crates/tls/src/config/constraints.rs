@@ -78,16 +78,20 @@ pub(super) struct CaConstraints {
 
 impl CaConstraints {
     pub(super) fn parse(der: &[u8]) -> der::Result<Self> {
-        let fields = Certificate::from_der(der)?.tbs_certificate;
-        let constraints = fields.get::<BasicConstraints>()?.map(|(_, constraints)| constraints);
+        let certificate = Certificate::from_der(der)?;
+        let fields = certificate.tbs_certificate();
+        let constraints =
+            fields.get_extension::<BasicConstraints>()?.map(|(_, constraints)| constraints);
         // Version 1 has no extensions, so such a root cannot say that it is a CA.
-        let is_old_root = fields.version == Version::V1 && fields.subject == fields.issuer;
-        let validity = fields.validity;
+        let is_old_root = fields.version() == Version::V1 && fields.subject() == fields.issuer();
+        let validity = fields.validity();
         Ok(Self {
             valid: (validity.not_before.to_date_time(), validity.not_after.to_date_time()),
-            usages: fields.get::<ExtendedKeyUsage>()?.map(|(_, usages)| usages.0),
+            usages: fields.get_extension::<ExtendedKeyUsage>()?.map(|(_, usages)| usages.0),
             is_authority: constraints.as_ref().map_or(is_old_root, |constraints| constraints.ca),
-            signs_certificates: fields.get::<KeyUsage>()?.is_none_or(|(_, it)| it.key_cert_sign()),
+            signs_certificates: fields
+                .get_extension::<KeyUsage>()?
+                .is_none_or(|(_, it)| it.key_cert_sign()),
             path_length: constraints.and_then(|constraints| constraints.path_len_constraint),
         })
     }

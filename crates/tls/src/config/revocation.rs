@@ -107,7 +107,7 @@ impl List {
         let has_version = fields.first().is_some_and(|field| field.tag() == Tag::Integer);
         let [_algorithm, issuer, this_update, rest @ ..] = &fields[usize::from(has_version)..]
         else {
-            return Err(Tag::Sequence.length_error().into());
+            return Err(ListError::Damaged(Tag::Sequence.length_error().into()));
         };
         this_update
             .tag()
@@ -142,7 +142,7 @@ impl List {
 
 fn entry_serial(entry: AnyRef<'_>) -> Result<&[u8], ListError> {
     let [serial, _date, extensions @ ..] = &elements(entry)?[..] else {
-        return Err(Tag::Sequence.length_error().into());
+        return Err(ListError::Damaged(Tag::Sequence.length_error().into()));
     };
     serial.tag().assert_eq(Tag::Integer)?;
     extensions.iter().copied().try_for_each(check_extensions)?;
@@ -178,7 +178,7 @@ impl CanonicalName {
             let parts = [(None, der.value().to_vec())].into();
             return Self { parts, shown: "an unreadable name".to_owned() };
         };
-        let parts = name.0.iter().flat_map(|part| part.0.iter()).map(|part| {
+        let parts = name.iter().map(|part| {
             let words = text(&part.value)
                 .map(|text| text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" "));
             (Some(part.oid), words.map_or_else(|| part.value.value().to_vec(), String::into_bytes))

@@ -35,7 +35,7 @@ impl<'a> Signed<'a> {
     /// The serial number and the issuer of a certificate.
     pub(super) fn serial_and_issuer(&self) -> der::Result<(AnyRef<'a>, AnyRef<'a>)> {
         AnyRef::from_der(self.content)?.sequence(|fields| {
-            if fields.peek_tag()? != Tag::Integer {
+            if Tag::peek(fields)? != Tag::Integer {
                 fields.tlv_bytes()?; // the version
             }
             let (serial, _algorithm, issuer) =

@@ -27,6 +27,8 @@ pub(super) struct Peer {
     pub(super) reverse_snapshot: ReverseSnapshotSlot,
     /// The reverse connections that this side opens for the peer.
     pub(super) reverse_dials: ReverseDialLimiter,
+    /// Since when another member of the cluster answers at the peer's URLs.
+    pub(super) displaced_since: Mutex<Option<Instant>>,
     removed: AtomicBool,
     /// Whether the URLs come from the owner (`add_peer`), and not from the peer's own greeting.
     listed: AtomicBool,
@@ -45,6 +47,7 @@ impl Peer {
             snapshot_sockets: Arc::default(),
             reverse_snapshot: ReverseSnapshotSlot::default(),
             reverse_dials: ReverseDialLimiter::default(),
+            displaced_since: Mutex::default(),
             removed: AtomicBool::new(false),
             listed: AtomicBool::new(false),
             lanes: [mailbox(), mailbox()],

@@ -150,7 +150,7 @@ pub(super) fn public(method: Method, file: &[u8]) -> Option<VerifyingKey> {
     pem::parse_many(file).ok()?.iter().find_map(|block| {
         let der = block.contents();
         let info = Certificate::from_der(der)
-            .map(|certificate| certificate.tbs_certificate.subject_public_key_info)
+            .map(|certificate| certificate.tbs_certificate().subject_public_key_info().clone())
             .or_else(|_| SubjectPublicKeyInfoOwned::from_der(der));
         let key = info.as_ref().map_or(der, |info| info.subject_public_key.raw_bytes());
         method.verifying_key(key).filter(|_| fits(method, key))
@@ -162,9 +162,9 @@ fn fits(method: Method, public: &[u8]) -> bool {
     match method {
         Method::Hmac(_) => false,
         Method::Rsa(..) => {
-            <[UintRef<'_>; 2]>::from_der(public).is_ok_and(|[modulus, _exponent]| {
-                RSA_MODULUS_BYTES.contains(&modulus.as_bytes().len())
-            })
+            let numbers = Vec::<UintRef<'_>>::from_der(public).unwrap_or_default();
+            let [modulus, _exponent] = numbers[..] else { return false };
+            RSA_MODULUS_BYTES.contains(&modulus.as_bytes().len())
         }
         Method::P256 => is_uncompressed && p256::PublicKey::from_sec1_bytes(public).is_ok(),
         Method::P384 => is_uncompressed && p384::PublicKey::from_sec1_bytes(public).is_ok(),
