@@ -1,29 +1,40 @@
-//! Seeded sequences of an operator's actions on real processes, each once on etcd and once on Oarlock.
+//! Seeded sequences of an operator's actions and mistakes on real processes, with etcd as the judge.
 //!
-//! - A member of Oarlock stops acknowledging writes once it can reach the member that was rescued from its cluster.
+//! - If a member of Oarlock is ready without an acknowledged key, or two of its clusters acknowledge writes, then etcd
+//!   does the same in that sequence, and the manual lists the case among those that cannot be detected.
+//! - A member that a rescue has left out, or the copy of a sole voter, stops serving once the other side runs.
 //! - Clusters of Oarlock with different ids exchange no keys.
 //! - Where etcd ends healthy and has lost nothing, so does Oarlock, or the difference is a documented one.
 
+mod action;
 mod differences;
+mod directory;
+mod end;
+mod harm;
 mod machine;
+mod pace;
 mod plan;
 mod run;
+mod undetectable;
 
 use crate::failure::ensure;
 use crate::require::look_for;
 use crate::{Failure, Outcome, Scratch};
+use action::Action;
 use differences::{DIFFERENCES, Difference};
-use machine::System;
+use end::End;
+use harm::{Cause, Harm};
+use machine::{Site, System};
 use parking_lot::Mutex;
-use plan::Action;
-use run::{End, Run};
-use std::collections::BTreeMap;
+use run::Run;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
+use undetectable::Manual;
 
-/// Among this many sequences, some end healthy on both systems unless the proof itself is broken.
-const ENOUGH_SEQUENCES: u64 = 20;
+/// Among this many comparisons, some end healthy on both systems unless the proof itself is broken.
+const ENOUGH_COMPARISONS: u64 = 40;
 
 /// The sequences that [`procedures`] runs.
 #[derive(Clone, Copy, Debug)]
@@ -32,13 +43,16 @@ pub struct ProcedureOptions {
     pub first_seed: u64,
     /// The number of sequences.
     pub count: u64,
-    /// How many sequences run at once.
+    /// How many sequences run at once, at most. A busy machine gets fewer.
     pub jobs: u64,
+    /// The ends on both systems are compared for the seeds that are multiples of this number. etcd runs another
+    /// sequence only if it has a missing key or a second cluster to judge.
+    pub compare_every: u64,
 }
 
 impl Default for ProcedureOptions {
     fn default() -> Self {
-        Self { first_seed: 0, count: 200, jobs: 8 }
+        Self { first_seed: 0, count: 500, jobs: 12, compare_every: 5 }
     }
 }
 
@@ -99,22 +113,36 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
     let mut counts: BTreeMap<String, u64> = kinds.map(|kind| (kind.label(), 0)).collect();
     let mut failed = Vec::new();
     let seeds = Mutex::new(options.first_seed..options.first_seed.saturating_add(options.count));
+    let compare_every = options.compare_every.max(1);
+    let manual = Manual::read()?;
+    let job = |_| {
+        Ok(Job {
+            programs: &programs,
+            manual: &manual,
+            compare_every,
+            ours: Site::new()?,
+            etcds: Site::new()?,
+        })
+    };
+    let jobs: Vec<_> = (0..options.jobs.max(1)).map(job).collect::<Outcome<_>>()?;
     std::thread::scope(|scope| {
         let (sender, results) = mpsc::channel();
-        for _ in 0..options.jobs.max(1) {
-            let (sender, seeds, programs) = (sender.clone(), &seeds, &programs);
+        for job in jobs {
+            let (sender, seeds) = (sender.clone(), &seeds);
             scope.spawn(move || {
                 std::iter::from_fn(|| seeds.lock().next())
-                    .try_for_each(|seed| sender.send((seed, sequence(programs, seed))))
+                    .try_for_each(|seed| sender.send((seed, job.sequence(seed))))
             });
         }
         drop(sender);
         for (seed, result) in results {
-            let actions = plan::describe(&plan::generate(seed));
+            let actions = action::describe(&plan::generate(seed));
             match result {
-                Ok(verdict) => {
-                    say(&format!("seed {seed}: {}", verdict.label()));
-                    *counts.entry(verdict.label()).or_default() += 1;
+                Ok(labels) => {
+                    for label in labels {
+                        say(&format!("seed {seed}: {label}"));
+                        *counts.entry(label).or_default() += 1;
+                    }
                 }
                 Err(failure) => {
                     say(&format!("seed {seed} FAILED: {failure}\nactions: {actions}"));
@@ -132,33 +160,84 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
     ensure(failed.is_empty(), || {
         format!("failed seeds: {failed:?}; `prove procedures --seed SEED --count 1` repeats one")
     })?;
-    ensure(options.count < ENOUGH_SEQUENCES || counts[&Ending::BothHealthy.label()] > 0, || {
+    let comparisons = options.count / compare_every;
+    ensure(comparisons < ENOUGH_COMPARISONS || counts[&Ending::BothHealthy.label()] > 0, || {
         "no sequence ended healthy on both systems".to_owned()
     })
 }
 
-/// Runs the sequence of `seed`, and keeps its files if it fails.
-fn sequence(programs: &Programs, seed: u64) -> Outcome<Ending> {
-    let scratch = Scratch::new(&format!("procedures-{seed}"))?;
-    compare(programs, &plan::generate(seed), scratch.path())
-        .map_err(|failure| Failure::new(format!("{failure}\nkept: {}", scratch.keep().display())))
+/// Runs one sequence after the other, on ports of its own.
+struct Job<'a> {
+    programs: &'a Programs,
+    manual: &'a Manual,
+    compare_every: u64,
+    ours: Site,
+    etcds: Site,
 }
 
-/// Runs `actions` on both systems, and compares their ends.
-fn compare(programs: &Programs, actions: &[Action], dir: &Path) -> Outcome<Ending> {
-    let run = |system, name| Run::new(programs, system, &dir.join(name));
-    let etcd = run(System::Etcd, "etcd")?.play(actions, None)?;
-    // Only etcd's logs help to understand a failure, and each of its members allocates 128 MB.
-    for entry in std::fs::read_dir(dir.join("etcd"))? {
-        let path = entry?.path();
-        if path.is_dir() {
-            std::fs::remove_dir_all(path)?;
-        }
+impl Job<'_> {
+    /// Runs the sequence of `seed`, and keeps its files if it fails.
+    fn sequence(&self, seed: u64) -> Outcome<BTreeSet<String>> {
+        let scratch = Scratch::new(&format!("procedures-{seed}"))?;
+        self.compare(seed, scratch.path()).map_err(|failure| {
+            Failure::new(format!("{failure}\nkept: {}", scratch.keep().display()))
+        })
     }
-    let expected = etcd.is_healthy().then_some(&etcd);
-    let ours = run(System::Oarlock, "oarlock")?.play(actions, expected)?;
-    judge(&etcd, &ours)
-        .ok_or_else(|| Failure::new(format!("etcd ends healthy, and Oarlock does not:\n{ours}")))
+
+    /// Returns the labels under which the sequence is counted: that of its ending, and those of its excuses.
+    fn compare(&self, seed: u64, dir: &Path) -> Outcome<BTreeSet<String>> {
+        let actions = plan::generate(seed);
+        let mut run = Run::new(self.programs, System::Oarlock, &self.ours, &dir.join("oarlock"))?;
+        let mut ours = run.play(&actions, |_| false)?;
+        let compares_ends = seed.is_multiple_of(self.compare_every);
+        let harms = run.harms.clone();
+        let has_judged =
+            |in_etcd: &[Harm]| !compares_ends && harms.iter().all(|harm| harm.is_among(in_etcd));
+        if has_judged(&[]) {
+            return Ok(["no key missing, and one cluster at most".to_owned()].into());
+        }
+        let (mut etcd, in_etcd) =
+            run.suspended(|| self.play_on_etcd(&actions, &dir.join("etcd"), has_judged))?;
+        // An end that etcd has reached through a harm of its own is no model.
+        etcd.lacks_keys |= in_etcd.iter().any(|harm| !harm.is_among(&harms));
+        if compares_ends && etcd.is_healthy() {
+            ours = run.catch_up_with(&etcd)?;
+        }
+
+        let mut labels = BTreeSet::new();
+        run.harms.sort_by_key(|harm| harm.cause != Cause::Detectable);
+        for harm in &run.harms {
+            let case = harm.excuse(&in_etcd, self.manual)?;
+            let excuse =
+                if harm.is_among(&in_etcd) { "as in etcd" } else { "until the first contact" };
+            labels.insert(format!("undetectable, {excuse}: {case:?}"));
+        }
+        if compares_ends {
+            let falls_short =
+                || Failure::new(format!("etcd ends healthy, and Oarlock does not:\n{ours}"));
+            labels.insert(judge(&etcd, &ours).ok_or_else(falls_short)?.label());
+        }
+        Ok(labels)
+    }
+
+    fn play_on_etcd(
+        &self,
+        actions: &[Action],
+        dir: &Path,
+        is_enough: impl Fn(&[Harm]) -> bool,
+    ) -> Outcome<(End, Vec<Harm>)> {
+        let mut run = Run::new(self.programs, System::Etcd, &self.etcds, dir)?;
+        let outcome = (run.play(actions, is_enough)?, std::mem::take(&mut run.harms));
+        drop(run);
+        // Only etcd's logs help to understand a failure, and each of its members allocates 128 MB.
+        for entry in std::fs::read_dir(dir)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                std::fs::remove_dir_all(path)?;
+            }
+        }
+        Ok(outcome)
+    }
 }
 
 /// Returns `None` if Oarlock falls short of etcd without a documented reason.

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
-    | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE]";
+    | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";
 
 /// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
 /// these.
@@ -60,6 +60,7 @@ fn sequences(args: &[&str]) -> Outcome {
         match pair {
             ["--seed", seed] => options.first_seed = seed.parse()?,
             ["--count", count] => options.count = count.parse()?,
+            ["--compare-every", seeds] => options.compare_every = seeds.parse()?,
             ["--jobs", jobs] => options.jobs = jobs.parse()?,
             _ => return Err(Failure::new(USAGE)),
         }

@@ -1,12 +1,12 @@
 //! The cases in which Oarlock refuses on purpose what etcd accepts.
 
-use super::run::End;
+use super::end::End;
 use std::collections::BTreeSet;
 
 /// What was true of a start, by the operator's actions and not by the server's word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fact {
-    /// The start is forced while another machine runs on a directory that has served.
+    /// The start is forced while another machine runs.
     ForcedBesideOthers,
     /// The start is forced, and so was the previous start on this directory, whose member has peers.
     ForcedBefore,
@@ -40,7 +40,7 @@ pub(super) static DIFFERENCES: [Difference; 5] = [
     Difference {
         row: "`--force-new-cluster` while other members run",
         fact: Fact::ForcedBesideOthers,
-        is_refusal: |start| start.exited_with("--skip-rescue-check"),
+        is_refusal: |start| start.exited_with("`oarlock rescue`"),
     },
     Difference {
         row: "`--force-new-cluster` at two starts in a row",
@@ -86,7 +86,7 @@ impl Start {
 
 /// The reason why Oarlock is not healthy where etcd is, if there is a documented one.
 pub(super) fn explain(etcd: &End, ours: &End) -> Option<&'static Difference> {
-    if !ours.lost.is_empty() {
+    if ours.lacks_keys {
         return None;
     }
     let missing: Vec<_> =
@@ -163,7 +163,7 @@ mod tests {
     /// An end at which the first machine was refused a force, and has started again as usual. All that are `running`
     /// list the three founders.
     fn after_refused_force(running: &[usize], serving: &[usize]) -> End {
-        let log = "--skip-rescue-check".to_owned();
+        let log = "run `oarlock rescue`".to_owned();
         let forced = Start { facts: [Fact::ForcedBesideOthers].into(), log, exit_code: Some(78) };
         let usual = Start { facts: BTreeSet::new(), log: String::new(), exit_code: None };
         let starts = vec![vec![forced, usual.clone()], vec![usual.clone()], vec![usual]];

@@ -1,10 +1,13 @@
 //! One machine of a sequence: its process, its files, and what the operator has done to them.
 
 use super::Programs;
+use super::action::{self, MACHINES, Setting};
 use super::differences::{Fact, Start};
-use super::plan::{self, NEW};
+use super::directory::{Directory, Event, Origin};
 use crate::failure::ensure;
-use crate::{Flags, Member, Outcome, eventually};
+use crate::http::HttpClient;
+use crate::wait::retry;
+use crate::{Client, Flags, Member, Outcome, eventually};
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
@@ -12,15 +15,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Short timeouts keep a sequence short. With the strict check, each change of members would wait for five seconds.
+/// A short timeout keeps a sequence short. With the strict check, each change of members would wait for five seconds.
+/// No machine loses power here, so syncs would only make the sequences wait for each other.
 const FLAGS: [&str; 3] =
-    ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
+    ["--election-timeout=700", "--strict-reconfig-check=false", "--unsafe-no-fsync"];
+
+/// The deadline of one call.
+const CALL_BOUND: Duration = Duration::from_millis(1500);
 
 /// How long a member has after SIGTERM. A leader of etcd without a majority would take seven seconds.
 const STOP_BOUND: Duration = Duration::from_secs(1);
 
-/// How long a process may take to open its peer port.
-const LISTEN_BOUND: Duration = Duration::from_secs(10);
+/// How long a process may take to open its peer port, or to serve alone.
+const START_BOUND: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum System {
@@ -28,20 +35,42 @@ pub(super) enum System {
     Oarlock,
 }
 
-/// What is known of a data directory. It is copied and reverted with the directory.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Directory {
-    /// The cluster for which a member on this directory has last answered.
-    pub(super) cluster: Option<u64>,
-    /// Whether that member was its cluster's only one, and none has been added since.
-    pub(super) is_alone: bool,
-    pub(super) facts: BTreeSet<Fact>,
+/// The names and ports of a run. A job keeps them for all its sequences, since ports are never given back.
+#[derive(Debug)]
+pub(super) struct Site {
+    pub(super) machines: Vec<Flags>,
+    /// The default flags, except that ports of the run stand in for 2379 and 2380, which may be someone else's.
+    pub(super) defaults: Flags,
+}
+
+impl Site {
+    pub(super) fn new() -> Outcome<Self> {
+        let flags = |name: &str| Flags::new(Path::new(""), name);
+        Ok(Self {
+            machines: (0..MACHINES).map(|at| flags(&action::name(at))).collect::<Outcome<_>>()?,
+            defaults: Flags { token: "etcd-cluster".to_owned(), ..flags("default")? },
+        })
+    }
+
+    /// The machine with these peer URLs.
+    pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
+        self.machines.iter().position(|flags| urls == [flags.peer_url()])
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Machine {
+    system: System,
     pub(super) member: Member,
+    pub(super) client: Client,
     pub(super) directory: Directory,
+    pub(super) settings: BTreeSet<Setting>,
+    /// The settings that the last start had.
+    pub(super) in_effect: BTreeSet<Setting>,
+    /// The machines in `--initial-cluster`.
+    pub(super) list: Vec<usize>,
+    /// The token that the operator means to give.
+    pub(super) token: String,
     /// Whether the machine has served under an id that the operator has not replaced since.
     pub(super) has_served: bool,
     copy: Option<Directory>,
@@ -49,11 +78,24 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(dir: &Path, number: usize, binary: &Path) -> Outcome<Self> {
-        let flags = Flags::new(dir, &plan::name(number))?;
+    pub(super) fn new(
+        programs: &Programs,
+        system: System,
+        dir: &Path,
+        flags: &Flags,
+    ) -> Outcome<Self> {
+        let binary = if system == System::Etcd { &programs.etcd } else { &programs.oarlock };
+        let own = Flags { data_dir: dir.join(&flags.name), ..flags.clone() };
+        let member = Member::with_binary(dir, own, binary.clone());
         Ok(Self {
-            member: Member::with_binary(dir, flags, binary.to_owned()),
+            system,
+            client: member.impatient_client(CALL_BOUND)?,
+            member,
             directory: Directory::default(),
+            settings: BTreeSet::new(),
+            in_effect: BTreeSet::new(),
+            list: Vec::new(),
+            token: flags.token.clone(),
             has_served: false,
             copy: None,
             starts: Vec::new(),
@@ -62,6 +104,17 @@ impl Machine {
 
     pub(super) fn is_running(&mut self) -> bool {
         self.member.process().is_ok_and(|process| process.ended().is_none())
+    }
+
+    /// Whether the process has ended although the operator has not stopped it.
+    pub(super) fn has_exited(&mut self) -> bool {
+        self.member.process().is_ok_and(|process| process.ended().is_some())
+    }
+
+    pub(super) fn passes_probe(&self) -> bool {
+        let port = self.member.flags.client_port;
+        let client = HttpClient { port, tls: None, timeout: CALL_BOUND };
+        client.send("GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
     }
 
     /// Every start so far, with its log up to now.
@@ -73,16 +126,38 @@ impl Machine {
         &self.starts
     }
 
-    /// Starts the process, and waits until it listens or has ended. `facts` are those that the directory does not know.
-    pub(super) fn start(&mut self, is_forced: bool, facts: &[Fact]) -> Outcome {
-        self.stop()?;
+    /// Notes what is true of the last start.
+    pub(super) fn add_fact(&mut self, fact: Fact) {
+        if let Some(start) = self.starts.last_mut() {
+            start.facts.insert(fact);
+        }
+    }
+
+    /// The flags that follow from the settings.
+    pub(super) fn flags(&self) -> Flags {
+        let has = |setting| self.settings.contains(&setting);
+        let is_ours = self.system == System::Oarlock;
+        let mut extra = FLAGS.to_vec();
+        if has(Setting::Force) {
+            extra.push("--force-new-cluster");
+            extra.extend((is_ours && has(Setting::SkipCheck)).then_some("--skip-rescue-check"));
+        }
+        extra.extend((is_ours && has(Setting::SelfRepair)).then_some("--self-repair"));
+        let typo = if has(Setting::MistypedToken) { "x" } else { "" };
+        Flags {
+            extra: extra.into_iter().map(str::to_owned).collect(),
+            token: format!("{}{typo}", self.token),
+            ..self.member.flags.clone()
+        }
+    }
+
+    /// Starts the process, and waits until it listens or has ended.
+    pub(super) fn start(&mut self) -> Outcome {
+        let is_forced = self.settings.contains(&Setting::Force);
         let mut all = self.directory.facts.clone();
-        all.extend(facts);
-        if self.has_served && self.directory.cluster.is_none() {
+        if self.has_served && self.directory.view.is_none() {
             all.insert(Fact::Wiped);
         }
-        let force = is_forced.then_some("--force-new-cluster");
-        self.member.flags.extra = FLAGS.into_iter().chain(force).map(str::to_owned).collect();
         if is_forced {
             self.directory.facts.insert(Fact::ForcedBefore);
         } else {
@@ -92,17 +167,40 @@ impl Machine {
             all.remove(&Fact::ForcedBefore);
         }
         self.starts.push(Start { facts: all, log: String::new(), exit_code: None });
+        self.in_effect.clone_from(&self.settings);
+        self.member.flags = self.flags();
+        self.client = self.member.impatient_client(CALL_BOUND)?;
 
         let address = (Ipv4Addr::LOCALHOST, self.member.flags.peer_port);
         let process = self.member.spawn()?;
         let is_up =
             || (process.ended().is_some() || TcpStream::connect(address).is_ok()).then_some(());
-        let _ = eventually("the peer port", LISTEN_BOUND, is_up); // a member may wait before it listens
+        let _ = eventually("the peer port", START_BOUND, is_up); // a member may wait before it listens
         Ok(())
+    }
+
+    /// Bootstraps a cluster with the `defaults`, and stops it. Only stops the process if the machine has a directory.
+    pub(super) fn run_with_defaults(&mut self, defaults: &Flags) -> Outcome {
+        self.stop()?;
+        let data_dir = self.member.flags.data_dir.clone();
+        if data_dir.exists() {
+            return Ok(());
+        }
+        let own = std::mem::replace(&mut self.member.flags, Flags { data_dir, ..defaults.clone() });
+        self.starts.push(Start { facts: BTreeSet::new(), log: String::new(), exit_code: None });
+        self.member.spawn()?;
+        retry("a start with default flags", 3 * START_BOUND, || {
+            ensure(self.passes_probe(), || "it is not ready".to_owned())
+        })?;
+        self.member.flags = own;
+        let origin = Origin::new(Event::RunWithDefaults);
+        self.directory = Directory { origin, is_alone: true, ..Directory::default() };
+        self.stop()
     }
 
     pub(super) fn stop(&mut self) -> Outcome {
         if self.is_running() {
+            self.client = self.member.impatient_client(CALL_BOUND)?; // a server waits for open connections
             let process = self.member.process()?;
             process.terminate()?;
             let _ = process.wait(STOP_BOUND); // it is killed otherwise
@@ -118,15 +216,19 @@ impl Machine {
         remove(&self.member.flags.data_dir)
     }
 
-    pub(super) fn copy(&mut self) -> Outcome {
+    /// Copies the data directory to `path`, if there is one.
+    pub(super) fn copy_to(&mut self, path: &Path) -> Outcome<Option<Directory>> {
         self.stop()?;
-        if self.member.flags.data_dir.exists() {
-            self.copy = Some(self.directory.clone());
-            remove(&self.copy_path())?;
-            succeed(
-                Command::new("cp").arg("-a").arg(&self.member.flags.data_dir).arg(self.copy_path()),
-            )?;
+        remove(path)?;
+        if !self.member.flags.data_dir.exists() {
+            return Ok(None);
         }
+        succeed(Command::new("cp").arg("-a").arg(&self.member.flags.data_dir).arg(path))?;
+        Ok(Some(self.directory.clone()))
+    }
+
+    pub(super) fn copy(&mut self) -> Outcome {
+        self.copy = self.copy_to(&self.copy_path())?;
         Ok(())
     }
 
@@ -138,27 +240,23 @@ impl Machine {
             fs::rename(self.copy_path(), &self.member.flags.data_dir)?;
             self.directory = copy;
             self.directory.facts.insert(Fact::OldCopy);
+            self.directory.set_origin(Origin::new(Event::Revert));
         }
         Ok(())
     }
 
-    /// Restores `backup` with the system's own tool, for the founders and the token in the member's flags.
-    pub(super) fn restore(
-        &mut self,
-        programs: &Programs,
-        system: System,
-        backup: &Path,
-    ) -> Outcome {
+    /// Restores `backup` with the system's own tool, for the member, the founders and the token in `flags`.
+    pub(super) fn restore(&mut self, programs: &Programs, backup: &Path, flags: &Flags) -> Outcome {
         self.wipe()?;
         self.has_served = false;
-        self.member.flags.initial_cluster_state = NEW;
-        let flags = &self.member.flags;
-        let mut command = Command::new(match system {
+        self.directory.origin = Origin::new(Event::Restore);
+        self.directory.is_alone = flags.initial_cluster == flags.as_initial();
+        let mut command = Command::new(match self.system {
             System::Etcd => &programs.etcdutl,
             System::Oarlock => &programs.oarlock,
         });
         command.env_clear().args(["snapshot", "restore"]).arg(backup);
-        command.args(["--name", &flags.name]).arg("--data-dir").arg(&flags.data_dir);
+        command.args(["--name", &flags.name]).arg("--data-dir").arg(&self.member.flags.data_dir);
         command.args(["--initial-cluster", &flags.initial_cluster]);
         command.args(["--initial-cluster-token", &flags.token]);
         succeed(command.args(["--initial-advertise-peer-urls", &flags.peer_url()]))

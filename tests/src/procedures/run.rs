@@ -1,474 +1,479 @@
-//! Takes the actions of one sequence on one system, and checks the members after each write.
+//! Takes the actions of one sequence on one system.
+
+mod checks;
 
 use super::Programs;
-use super::differences::{self, Fact, Start};
-use super::machine::{Machine, System};
-use super::plan::{Action, FOUNDERS, MACHINES, name, names};
+use super::action::{Action, Disk, ELSEWHERE, MACHINES, Setting, name};
+use super::differences::{self, Fact};
+use super::directory::{Event, Origin};
+use super::end::End;
+use super::harm::Harm;
+use super::machine::{Machine, Site, System};
+use super::pace;
 use crate::failure::ensure;
-use crate::{Client, Failure, ListedMember, Member, MemberStatus, Outcome, etcdctl};
+use crate::{Client, Failure, Flags, Outcome, etcdctl};
+use checks::Put;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// The deadline of one call.
-const CALL_BOUND: Duration = Duration::from_secs(1);
+/// How long the operator waits for a member that seems to lack a majority.
+const SHORT_BOUND: Duration = Duration::from_secs(1);
 
-/// How long the operator repeats a step before going on without it.
-const STEP_BOUND: Duration = Duration::from_secs(3);
+/// How long the operator waits for a member that seems to have a majority. It covers the founding delay and elections.
+const STEP_BOUND: Duration = Duration::from_secs(6);
 
 /// The bound on what has to happen. A sequence that passes does not wait this long.
 const LONG_BOUND: Duration = Duration::from_secs(20);
 
-/// How long a member may go on acknowledging once it can reach the member that was rescued.
-const RESCUE_BOUND: Duration = Duration::from_secs(10);
-
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(150);
-
-const PREFIX: &str = "key/";
-
-/// The state of a system after the last action.
-#[derive(Debug, Default)]
-pub(super) struct End {
-    /// The machines that acknowledge writes.
-    pub(super) serving: Vec<usize>,
-    /// Whether they are one cluster, and all of its members.
-    pub(super) is_whole: bool,
-    /// The acknowledged keys that a member of this whole cluster lacks.
-    pub(super) lost: BTreeSet<String>,
-    /// For each machine that answers, even without a leader: the machines that it lists as members.
-    pub(super) lists: BTreeMap<usize, Vec<usize>>,
-    /// The machines from whose present directory no member has answered yet.
-    pub(super) fresh: Vec<usize>,
-    /// The starts of each machine.
-    pub(super) starts: Vec<Vec<Start>>,
-}
-
-impl End {
-    pub(super) fn is_healthy(&self) -> bool {
-        self.is_whole && self.lost.is_empty()
-    }
-}
-
-impl fmt::Display for End {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "serving: [{}], lost: {:?}", names(&self.serving), self.lost)?;
-        for (at, list) in &self.lists {
-            write!(f, ", {} lists [{}]", name(*at), names(list))?;
-        }
-        for (at, starts) in self.starts.iter().enumerate() {
-            if let Some(Start { facts, log, exit_code }) = starts.last() {
-                let last = log.lines().last().unwrap_or_default();
-                write!(f, "\n{}: facts {facts:?}, exit code {exit_code:?}: {last}", name(at))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// A put that was sent. Each has a key of its own.
-#[derive(Debug)]
-struct Put {
-    step: usize,
-    cluster: u64,
-    /// Whether it was acknowledged, and not given up by a restore.
-    must_last: bool,
-}
-
-/// What a member answers to linearizable reads.
-#[derive(Debug)]
-struct View {
-    status: MemberStatus,
-    members: Vec<ListedMember>,
-    keys: BTreeSet<String>,
-}
-
-impl View {
-    fn of(client: &Client) -> Option<Self> {
-        let keys = client.prefix(PREFIX).ok()?.kvs.into_iter().map(|kv| kv.key).collect();
-        Some(Self { keys, members: client.members().ok()?, status: client.status().ok()? })
-    }
-}
-
-/// A forced start that has given its member another cluster id.
-#[derive(Debug)]
-struct Rescue {
-    machine: usize,
-    from: u64,
-    to: u64,
-}
+const PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
 pub(super) struct Run<'a> {
     programs: &'a Programs,
     system: System,
+    site: &'a Site,
     dir: PathBuf,
+    /// The file `operator.log`, with the actions and what came of them.
+    journal: File,
+    begin: Instant,
     machines: Vec<Machine>,
     /// The position of the present action.
     step: usize,
+    /// The machines that the supervisor has restarted during this action; `None` without a supervisor.
+    restarted: Option<BTreeSet<usize>>,
+    /// The machines that were awaited in vain since the last start or change of members. They get one attempt.
+    given_up: BTreeSet<usize>,
     puts: BTreeMap<String, Put>,
+    /// The machines that have acknowledged the last write.
+    serving: Vec<usize>,
     /// The step of the last backup.
     backup: Option<usize>,
     /// The step at which each cluster has first answered.
     first_answers: BTreeMap<u64, usize>,
-    /// The machines whose present start is forced, with the cluster that they had before.
-    forced: BTreeMap<usize, u64>,
-    rescues: Vec<Rescue>,
+    pub(super) harms: Vec<Harm>,
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(programs: &'a Programs, system: System, dir: &Path) -> Outcome<Self> {
+    pub(super) fn new(
+        programs: &'a Programs,
+        system: System,
+        site: &'a Site,
+        dir: &Path,
+    ) -> Outcome<Self> {
         std::fs::create_dir_all(dir)?;
-        let binary = if system == System::Etcd { &programs.etcd } else { &programs.oarlock };
+        let machine = |flags| Machine::new(programs, system, dir, flags);
         Ok(Self {
             programs,
             system,
+            site,
             dir: dir.to_owned(),
-            machines: (0..MACHINES)
-                .map(|at| Machine::new(dir, at, binary))
-                .collect::<Outcome<_>>()?,
+            journal: File::create(dir.join("operator.log"))?,
+            begin: Instant::now(),
+            machines: site.machines.iter().map(machine).collect::<Outcome<_>>()?,
             step: 0,
+            restarted: None,
+            given_up: BTreeSet::new(),
             puts: BTreeMap::new(),
+            serving: Vec::new(),
             backup: None,
             first_answers: BTreeMap::new(),
-            forced: BTreeMap::new(),
-            rescues: Vec::new(),
+            harms: Vec::new(),
         })
     }
 
-    /// Takes the actions, and waits for a healthy end. It waits longer if etcd has reached one, which is `expected`.
-    pub(super) fn play(mut self, actions: &[Action], expected: Option<&End>) -> Outcome<End> {
+    /// Takes the actions, the last of which is a write, or only those until the harm `is_enough`. The
+    /// processes go on running.
+    pub(super) fn play(
+        &mut self,
+        actions: &[Action],
+        is_enough: impl Fn(&[Harm]) -> bool,
+    ) -> Outcome<End> {
+        pace::await_spare_time();
+        self.begin = Instant::now();
         for (step, action) in actions.iter().enumerate() {
             self.step = step;
-            let goes_on = self.take(action).map_err(|failure| {
-                Failure::new(format!(
-                    "{:?}, action {} ({action}): {failure}",
-                    self.system,
-                    step + 1
-                ))
-            })?;
-            if !goes_on {
+            if let Some(restarted) = &mut self.restarted {
+                restarted.clear();
+            }
+            let place = format!("{:?}, action {} ({action})", self.system, step + 1);
+            self.note(&place)?;
+            let goes_on =
+                self.take(action).map_err(|failure| Failure::new(format!("{place}: {failure}")))?;
+            if !goes_on || is_enough(&self.harms) {
                 return Ok(End { is_whole: false, ..self.end()? });
             }
+            self.note_witnesses();
         }
-        let bound = if expected.is_some() { LONG_BOUND } else { STEP_BOUND };
-        let mut end = End::default();
-        self.repeat(bound, |run| {
-            end = run.end()?;
-            let is_explained = expected.is_some_and(|it| differences::explain(it, &end).is_some());
-            Ok(end.is_whole || is_explained)
-        })?;
-        self.check_rescues()?;
-        Ok(end)
+        self.end()
+    }
+
+    /// Suspends the processes during `work`, so that they take no processor time.
+    pub(super) fn suspended<T>(&mut self, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        let running = self.running();
+        let mut signal = |name| {
+            running.iter().try_for_each(|&at| self.machines[at].member.process()?.signal(name))
+        };
+        signal("STOP")?;
+        let result = work()?;
+        signal("CONT")?;
+        Ok(result)
+    }
+
+    /// Waits for an end that is as healthy as etcd's, or differs from it for a documented reason.
+    pub(super) fn catch_up_with(&mut self, etcd: &End) -> Outcome<End> {
+        self.restarted = None; // a member that is just starting again has not been refused yet
+        let deadline = Instant::now() + LONG_BOUND;
+        loop {
+            let end = self.end()?;
+            let is_over = Instant::now() >= deadline || self.running().is_empty();
+            if end.is_whole || differences::explain(etcd, &end).is_some() || is_over {
+                return Ok(end);
+            }
+            std::thread::sleep(SHORT_BOUND);
+            self.write()?;
+        }
+    }
+
+    fn note(&self, text: impl fmt::Display) -> Outcome {
+        let line = format!("{:5.1} s  {text}\n", self.begin.elapsed().as_secs_f32());
+        Ok((&self.journal).write_all(line.as_bytes())?)
     }
 
     /// Returns whether the sequence goes on. Of the steps that the system refuses, only the bootstrap ends it.
     fn take(&mut self, action: &Action) -> Outcome<bool> {
         match *action {
             Action::Start(at, state, ref list) => {
-                self.forced.remove(&at);
+                self.machines[at].stop()?;
                 self.machines[at].member.flags.initial_cluster = self.initial_cluster(list);
                 self.machines[at].member.flags.initial_cluster_state = state;
-                self.machines[at].start(false, &[])?;
+                self.machines[at].list.clone_from(list);
+                self.start(at)?;
             }
-            Action::Force(at) => self.force(at)?,
+            Action::Restart(at) => self.start(at)?,
+            Action::RunWithDefaults(at) => {
+                self.machines[at].run_with_defaults(&self.site.defaults)?
+            }
+            Action::Set(setting, ref list) => {
+                for &at in list {
+                    self.machines[at].settings.insert(setting);
+                }
+            }
+            Action::Unset(setting, ref list) => {
+                for &at in list {
+                    self.machines[at].settings.remove(&setting);
+                }
+            }
+            Action::Supervise => self.restarted = Some(BTreeSet::new()),
+            Action::RollOut(disk, state, ref list) => self.roll_out(disk, state, list)?,
             Action::Stop(at) => self.machines[at].stop()?,
             Action::Wipe(at) => self.machines[at].wipe()?,
             Action::Copy(at) => self.machines[at].copy()?,
             Action::Revert(at) => self.machines[at].revert()?,
+            Action::CopyElsewhere(at) => self.copy_elsewhere(at)?,
+            Action::Drill => self.drill()?,
             Action::Add(at) => self.add(at)?,
             Action::Remove(at) => self.remove(at)?,
             Action::Backup => self.back_up()?,
-            Action::Restore(at, ref list) => self.restore(at, list)?,
+            Action::Restore(at, ref list) => self.restore(at, Some(list))?,
+            Action::RestoreWithDefaults(at) => self.restore(at, None)?,
             Action::Write => self.write()?,
-            Action::AwaitFounders => return self.await_founders(),
+            Action::Probe(at) => _ = self.probe(at)?,
+            Action::AwaitFounders(ref founders) => return self.await_founders(founders),
         }
         Ok(true)
     }
 
-    /// Repeats `attempt` until it returns true, and says whether it did so within `bound`.
+    /// Repeats `attempt` until none of the machines that it returns is worth waiting for. A member that seems to have
+    /// a majority is waited for until `bound`.
     fn repeat(
         &mut self,
         bound: Duration,
-        mut attempt: impl FnMut(&mut Self) -> Outcome<bool>,
-    ) -> Outcome<bool> {
-        let deadline = Instant::now() + bound;
-        while !attempt(self)? {
-            if Instant::now() >= deadline || self.running().is_empty() {
-                return Ok(false);
+        mut attempt: impl FnMut(&mut Self) -> Outcome<Vec<usize>>,
+    ) -> Outcome {
+        let mut waited = Duration::ZERO;
+        self.supervise()?;
+        loop {
+            let begin = Instant::now();
+            let mut awaited = attempt(self)?;
+            if !awaited.is_empty() && self.supervise()? {
+                waited = Duration::ZERO;
             }
-            std::thread::sleep(PAUSE);
+            awaited.retain(|&at| self.machines[at].is_running() && !self.given_up.contains(&at));
+            if awaited.iter().all(|&at| waited >= self.patience(at, bound)) {
+                self.given_up.extend(awaited);
+                return Ok(());
+            }
+            let slowdown = pace::pause(PAUSE);
+            waited += begin.elapsed().div_f32(slowdown);
         }
-        Ok(true)
     }
 
+    /// How long the operator waits for a member: until `bound` if it seems to have a majority.
+    fn patience(&mut self, at: usize, bound: Duration) -> Duration {
+        let running = self.running();
+        let Machine { directory, list, in_effect, .. } = &self.machines[at];
+        let members = if directory.view.is_some() { directory.listed() } else { list.clone() };
+        let takes_part = |peer: &&usize| {
+            let clusters = self.machines[**peer].directory.cluster().zip(directory.cluster());
+            running.contains(peer) && clusters.is_none_or(|(theirs, own)| theirs == own)
+        };
+        let has_majority = 2 * members.iter().filter(takes_part).count() > members.len();
+        if has_majority || directory.is_alone || in_effect.contains(&Setting::Force) {
+            bound
+        } else {
+            SHORT_BOUND
+        }
+    }
+
+    /// Lets the supervisor start the processes that have exited, and says whether there were any.
+    fn supervise(&mut self) -> Outcome<bool> {
+        self.note_witnesses();
+        let mut has_restarted = false;
+        for at in 0..MACHINES {
+            let has_exited = self.machines[at].has_exited();
+            if has_exited && self.restarted.as_mut().is_some_and(|restarted| restarted.insert(at)) {
+                self.note(format_args!("the supervisor restarts {}", name(at)))?;
+                self.start(at)?;
+                has_restarted = true;
+            }
+        }
+        Ok(has_restarted)
+    }
+
+    /// Whether the machine is meant to be a cluster of its own, which clients do not use.
+    fn is_drill(&self, at: usize) -> bool {
+        at == ELSEWHERE && self.machines[at].in_effect.contains(&Setting::Force)
+    }
+
+    /// The machines that run, apart from a drill.
     fn running(&mut self) -> Vec<usize> {
-        (0..MACHINES).filter(|&at| self.machines[at].is_running()).collect()
-    }
-
-    fn member(&self, at: usize) -> &Member {
-        &self.machines[at].member
-    }
-
-    fn client(&self, at: usize) -> Outcome<Client> {
-        self.member(at).impatient_client(CALL_BOUND)
+        (0..MACHINES).filter(|&at| self.machines[at].is_running() && !self.is_drill(at)).collect()
     }
 
     fn initial_cluster(&self, list: &[usize]) -> String {
-        list.iter().map(|&at| self.member(at).flags.as_initial()).collect::<Vec<_>>().join(",")
+        let members = list.iter().map(|&at| self.machines[at].member.flags.as_initial());
+        members.collect::<Vec<_>>().join(",")
     }
 
-    /// Asks `machines` at the same time, and returns the answers of those that gave one.
-    fn ask<T: Send>(
-        &self,
-        machines: &[usize],
-        question: impl Fn(usize, &Client) -> Option<T> + Sync,
-    ) -> Outcome<BTreeMap<usize, T>> {
-        let clients = machines.iter().map(|&at| self.client(at)).collect::<Outcome<Vec<_>>>()?;
-        std::thread::scope(|scope| {
-            let question = &question;
-            let spawn = |(&at, client)| scope.spawn(move || Some((at, question(at, client)?)));
-            let threads: Vec<_> = machines.iter().zip(&clients).map(spawn).collect();
-            let answers = threads.into_iter().filter_map(|thread| thread.join().transpose());
-            answers.map(|answer| answer.map_err(|_| Failure::new("a client panicked"))).collect()
-        })
+    /// Starts the machine with its present settings, unless it has never been given any.
+    fn start(&mut self, at: usize) -> Outcome {
+        self.machines[at].stop()?;
+        self.note_witnesses();
+        if self.machines[at].list.is_empty() {
+            return Ok(());
+        }
+        self.given_up.clear();
+        let machine = &mut self.machines[at];
+        machine.member.flags.has_founding_delay = !self.puts.is_empty(); // the first founders have nobody to hear
+        if machine.settings.contains(&Setting::Force) {
+            machine.directory.rescue.get_or_insert(Origin::new(Event::Rescue(at)));
+        } else if let Event::CopyOf(original) = machine.directory.origin.event {
+            // The copy takes the member's place, like a member that has moved, and so outdates the original.
+            self.machines[original].directory.facts.insert(Fact::OldCopy);
+        }
+        self.machines[at].start()?;
+        let mut running = self.running();
+        running.retain(|&other| other != at);
+        if !running.is_empty() {
+            // A forced start also hears the members that start while it listens.
+            for forced in running.into_iter().chain([at]) {
+                let machine = &mut self.machines[forced];
+                if machine.in_effect.contains(&Setting::Force) && machine.directory.rescue.is_some()
+                {
+                    machine.add_fact(Fact::ForcedBesideOthers);
+                }
+            }
+        }
+        self.note_witnesses();
+        Ok(())
     }
 
-    /// Notes that the member on a machine answers for `cluster`.
-    fn observe(&mut self, at: usize, cluster: u64) {
-        self.first_answers.entry(cluster).or_insert(self.step);
-        let directory = &mut self.machines[at].directory;
-        directory.cluster = Some(cluster);
-        if let Some(from) = self.forced.remove(&at).filter(|&from| from != cluster) {
-            directory.facts.retain(|fact| *fact == Fact::ForcedBefore);
-            self.first_answers.insert(cluster, self.step);
-            self.rescues.push(Rescue { machine: at, from, to: cluster });
-            for machine in self.machines.iter_mut().filter(|it| it.directory.cluster == Some(from))
-            {
-                machine.directory.facts.insert(Fact::LeftOut);
+    /// Notes, for each running member, the others with data that it lists or that dial it.
+    fn note_witnesses(&mut self) {
+        let running = self.running();
+        for &at in &running {
+            let Machine { directory, list, .. } = &self.machines[at];
+            let is_in_reach = |&other: &usize| {
+                let theirs = &self.machines[other].directory;
+                let dials =
+                    directory.origin.event != Event::Restore && theirs.listed().contains(&at);
+                let is_survivor = theirs.has_data() && !theirs.is_removed;
+                other != at && is_survivor && (list.contains(&other) || dials)
+            };
+            let in_reach: BTreeSet<_> = running.iter().copied().filter(is_in_reach).collect();
+            let machine = &mut self.machines[at];
+            machine.directory.origin.hears(self.step, &in_reach);
+            if let Some(rescue) = &mut machine.directory.rescue {
+                rescue.hears(self.step, &in_reach);
             }
         }
     }
 
-    /// Puts a new key through each of `machines`, and returns those that acknowledge it.
-    fn put(&mut self, machines: &[usize]) -> Outcome<Vec<usize>> {
-        let number = self.puts.len();
-        let key = |at| format!("{PREFIX}{number:04}-{}", name(at));
-        let answers = self.ask(machines, |at, client| {
-            Some((client.status().ok()?.cluster_id, client.put(&key(at), "value").is_ok()))
-        })?;
-        let mut serving = Vec::new();
-        for (at, (cluster, is_acked)) in answers {
-            self.observe(at, cluster);
-            self.puts.insert(key(at), Put { step: self.step, cluster, must_last: is_acked });
-            self.machines[at].has_served |= is_acked;
-            serving.extend(is_acked.then_some(at));
-        }
-        Ok(serving)
-    }
-
-    /// Reads from `machines`, and checks that none holds a key that another cluster took after its own had begun.
-    fn read(&mut self, machines: &[usize]) -> Outcome<BTreeMap<usize, View>> {
-        let views = self.ask(machines, |_, client| View::of(client))?;
-        for (&at, view) in &views {
-            self.observe(at, view.status.cluster_id);
-            self.machines[at].directory.is_alone = view.members.len() == 1;
-            self.check_origin(at, view.status.cluster_id, &view.keys)?;
-        }
-        Ok(views)
-    }
-
-    fn check_origin(&self, at: usize, cluster: u64, keys: &BTreeSet<String>) -> Outcome {
-        let begin = self.first_answers[&cluster];
-        let is_foreign = |put: &Put| put.cluster != cluster && put.step >= begin;
-        let foreign: Vec<_> =
-            keys.iter().filter(|key| self.puts.get(*key).is_some_and(is_foreign)).collect();
-        ensure(self.system == System::Etcd || foreign.is_empty(), || {
-            format!("{} of cluster {cluster:x} holds keys of another one: {foreign:?}", name(at))
-        })
-    }
-
-    fn write(&mut self) -> Outcome {
-        let mut served = Vec::new();
-        let mut waiting = Vec::new();
-        self.repeat(STEP_BOUND, |run| {
-            waiting = run.running();
-            waiting.retain(|at| !served.contains(at));
-            served.extend(run.put(&waiting)?);
-            waiting.retain(|at| !served.contains(at));
-            Ok(waiting.is_empty())
-        })?;
-        // After this read every serving member holds all keys, so that any of them can be rescued without a loss.
-        self.read(&served)?;
-        // A member without a majority must not have taken another cluster's keys either.
-        let stale = self.ask(&waiting, |_, client| {
-            Some((client.status().ok()?.cluster_id, client.range(PREFIX, "\0", 0, true).ok()?))
-        })?;
-        for (at, (cluster, page)) in stale {
-            self.observe(at, cluster);
-            self.check_origin(at, cluster, &page.kvs.into_iter().map(|kv| kv.key).collect())?;
-        }
-        self.check_rescues()
-    }
-
-    /// Waits until no member acknowledges writes that can reach the member rescued from its cluster.
-    fn check_rescues(&mut self) -> Outcome {
-        let mut left_out = Vec::new();
-        self.repeat(RESCUE_BOUND, |run| {
-            left_out = run.left_out()?;
-            left_out = run.put(&left_out)?;
-            Ok(left_out.is_empty())
-        })?;
-        ensure(left_out.is_empty(), || {
-            format!("{} still acknowledge writes beside the rescued member", names(&left_out))
-        })
-    }
-
-    /// The members with a majority that list a running member which was rescued from their cluster.
-    fn left_out(&mut self) -> Outcome<Vec<usize>> {
-        let running = self.running();
-        let runs_in = |at: usize, cluster| {
-            running.contains(&at) && self.machines[at].directory.cluster == Some(cluster)
-        };
-        let mut pairs = Vec::new();
-        for rescue in self.rescues.iter().filter(|it| runs_in(it.machine, it.to)) {
-            let old = (0..MACHINES).filter(|&at| runs_in(at, rescue.from));
-            pairs.extend(old.map(|at| (at, rescue.machine)));
-        }
-        if pairs.is_empty() {
-            return Ok(Vec::new());
-        }
-        let views = self.read(&running)?;
-        let has_proof = |at, rescued| {
-            let (old, new) = (views.get(&at)?, views.get(&rescued)?);
-            let urls = [self.member(rescued).flags.peer_url()];
-            let is_listed =
-                old.members.iter().any(|it| it.id == new.status.id && it.peer_urls == urls);
-            // Wiped founders that bootstrap again get the old cluster's id, but share no key with it.
-            (is_listed && !old.keys.is_disjoint(&new.keys)).then_some(at)
-        };
-        let all: BTreeSet<_> = pairs.into_iter().filter_map(|(at, it)| has_proof(at, it)).collect();
-        Ok(all.into_iter().collect())
-    }
-
-    /// Oarlock's guards need the history id and the ids of the directories, which follow soon after the bootstrap.
-    fn await_founders(&mut self) -> Outcome<bool> {
+    /// Waits for the machine's probe, and checks its keys as soon as it passes.
+    fn probe(&mut self, at: usize) -> Outcome<bool> {
         let mut is_ready = false;
-        self.repeat(LONG_BOUND, |run| {
-            is_ready = run.read(&FOUNDERS)?.len() == FOUNDERS.len()
-                && (run.system == System::Etcd
-                    || FOUNDERS.iter().all(|&at| run.member(at).knows_history_and_voters()));
-            Ok(is_ready || run.running() != FOUNDERS)
+        self.repeat(STEP_BOUND, |run| {
+            is_ready = run.machines[at].passes_probe();
+            Ok(if is_ready { Vec::new() } else { vec![at] })
         })?;
+        self.note(format_args!("{} is ready: {is_ready}", name(at)))?;
+        if is_ready && !self.is_drill(at) {
+            // The member may have joined one that has not been seen yet.
+            let mut unseen = self.running();
+            unseen.retain(|&other| other != at && self.machines[other].directory.view.is_none());
+            self.read(&unseen)?;
+            self.read_locally(&[at])?;
+        }
         Ok(is_ready)
     }
 
-    fn force(&mut self, at: usize) -> Outcome {
-        self.machines[at].stop()?;
-        let has_others =
-            self.running().iter().any(|&it| self.machines[it].directory.cluster.is_some());
-        self.forced.remove(&at);
-        self.forced.extend(self.machines[at].directory.cluster.map(|cluster| (at, cluster)));
-        self.machines[at].start(true, has_others.then_some(Fact::ForcedBesideOthers).as_slice())?;
-        self.repeat(STEP_BOUND, |run| {
-            Ok(!run.machines[at].is_running() || !run.put(&[at])?.is_empty())
-        })?;
+    fn roll_out(&mut self, disk: Disk, state: &'static str, machines: &[usize]) -> Outcome {
+        for &at in machines {
+            if disk == Disk::Empty {
+                self.machines[at].wipe()?;
+            }
+            self.machines[at].member.flags.initial_cluster_state = state;
+            self.start(at)?;
+            if !self.probe(at)? {
+                break;
+            }
+        }
         Ok(())
+    }
+
+    fn copy_elsewhere(&mut self, original: usize) -> Outcome {
+        self.machines[ELSEWHERE].wipe()?;
+        let path = self.machines[ELSEWHERE].member.flags.data_dir.clone();
+        let copy = self.machines[original].copy_to(&path)?;
+        let machine = &mut self.machines[ELSEWHERE];
+        machine.member.flags.name = name(original);
+        machine.directory = copy.unwrap_or_default();
+        machine.directory.set_origin(Origin::new(Event::CopyOf(original)));
+        Ok(())
+    }
+
+    fn drill(&mut self) -> Outcome {
+        if self.is_drill(ELSEWHERE) && self.probe(ELSEWHERE)? {
+            let client = &self.machines[ELSEWHERE].client;
+            let deleted = self.puts.keys().take_while(|key| client.delete(key).is_ok()).count();
+            self.note(format_args!("the drill has deleted {deleted} keys"))?;
+        }
+        Ok(())
+    }
+
+    /// Oarlock's guards need the history id and the ids of the directories, which follow soon after the bootstrap.
+    fn await_founders(&mut self, founders: &[usize]) -> Outcome<bool> {
+        let mut awaited = founders.to_vec();
+        self.repeat(LONG_BOUND, |run| {
+            let mut ready = run.read(&awaited)?;
+            if run.system == System::Oarlock {
+                ready.retain(|&at| run.machines[at].member.knows_history_and_voters());
+            }
+            awaited.retain(|at| !ready.contains(at));
+            Ok(awaited.clone())
+        })?;
+        let is_refused = self.running() != founders;
+        ensure(awaited.is_empty() || is_refused, || {
+            "all founders run, but not all serve".to_owned()
+        })?;
+        Ok(awaited.is_empty())
+    }
+
+    /// Repeats `request` until it succeeds on a member that has all keys, and is not on the machine `except`.
+    fn administer(
+        &mut self,
+        except: Option<usize>,
+        mut request: impl FnMut(&Machine) -> bool,
+    ) -> Outcome<bool> {
+        let mut is_done = false;
+        self.repeat(STEP_BOUND, |run| {
+            let mut members = run.running();
+            members.retain(|&at| Some(at) != except && !run.machines[at].directory.lacks_keys);
+            let mut ready = run.read(&members)?.into_iter().map(|at| &run.machines[at]);
+            is_done = ready.find(|machine| machine.directory.has_data()).is_some_and(&mut request);
+            Ok(if is_done { Vec::new() } else { members })
+        })?;
+        self.note(format_args!("done: {is_done}"))?;
+        if is_done {
+            self.given_up.clear();
+        }
+        Ok(is_done)
     }
 
     /// Repeats `change` until a member other than `at` accepts it. `change` gets the id that `at` is listed with.
     fn change_members(
         &mut self,
         at: usize,
-        change: impl Fn(&Client, Option<u64>) -> Result<(), Status>,
+        mut change: impl FnMut(&Client, Option<u64>) -> Result<(), Status>,
     ) -> Outcome<bool> {
-        let urls = [self.member(at).flags.peer_url()];
-        self.repeat(STEP_BOUND, |run| {
-            let mut others = run.running();
-            others.retain(|&other| other != at);
-            let lists = run.ask(&others, |_, client| client.members().ok())?;
-            let Some((&asked, members)) = lists.first_key_value() else { return Ok(false) };
-            let id = members.iter().find(|it| it.peer_urls == urls).map(|it| it.id);
-            Ok(change(&run.client(asked)?, id).is_ok())
+        self.administer(Some(at), |asked| {
+            let mut members = asked.directory.view.iter().flat_map(|view| &view.members);
+            let id = members.find(|(_, machine)| **machine == Some(at)).map(|(&id, _)| id);
+            change(&asked.client, id).is_ok()
         })
     }
 
     fn add(&mut self, at: usize) -> Outcome {
-        let url = self.member(at).flags.peer_url();
-        for machine in &mut self.machines {
-            machine.directory.is_alone = false;
-        }
-        let is_new = std::cell::Cell::new(false);
+        let url = self.machines[at].member.flags.peer_url();
+        let mut is_new = false;
         self.change_members(at, |client, id| {
             if id.is_none() {
-                is_new.set(true); // also if the answer is lost
+                is_new = true; // also if the answer is lost
                 client.member_add(&url, false)?;
             }
             Ok(())
         })?;
-        self.machines[at].has_served &= !is_new.get();
+        if is_new {
+            self.machines[at].has_served = false;
+            for other in self.running() {
+                self.machines[other].directory.is_alone = false;
+            }
+        }
         Ok(())
     }
 
     fn remove(&mut self, at: usize) -> Outcome {
-        self.change_members(at, |client, id| id.map_or(Ok(()), |id| client.member_remove(id)))?;
+        if self.change_members(at, |client, id| id.map_or(Ok(()), |id| client.member_remove(id)))? {
+            let directory = &mut self.machines[at].directory;
+            directory.is_removed = directory.view.is_some();
+            let mut others = self.running();
+            others.retain(|&other| other != at);
+            self.read(&others)?; // they no longer dial that machine
+        }
         Ok(())
     }
 
     fn back_up(&mut self) -> Outcome {
         let file = self.dir.join("backup.db").to_string_lossy().into_owned();
-        self.repeat(STEP_BOUND, |run| {
-            let running = run.running();
-            let Some(&at) = run.read(&running)?.keys().next() else { return Ok(false) };
-            let url = run.member(at).flags.client_url();
-            let is_saved =
-                etcdctl(&run.programs.etcdctl, &url, &["snapshot", "save", &file]).is_ok();
-            if is_saved {
-                run.backup = Some(run.step);
-            }
-            Ok(is_saved)
-        })?;
+        let program = &self.programs.etcdctl;
+        let save = |asked: &Machine| {
+            etcdctl(program, &asked.member.flags.client_url(), &["snapshot", "save", &file]).is_ok()
+        };
+        if self.administer(None, save)? {
+            self.backup = Some(self.step);
+        }
         Ok(())
     }
 
-    /// Without a backup, the operator leaves the directory as it is.
-    fn restore(&mut self, at: usize, list: &[usize]) -> Outcome {
+    /// Restores for these `founders`, or with the default flags. Without a backup, the directory stays as it is.
+    fn restore(&mut self, at: usize, founders: Option<&[usize]>) -> Outcome {
         let Some(backup) = self.backup else { return Ok(()) };
-        for put in self.puts.values_mut().filter(|put| put.step > backup) {
-            put.must_last = false;
+        self.give_up_writes_since(backup);
+        if !self.machines[at].settings.contains(&Setting::OldToken) {
+            self.machines[at].token = format!("restored-{backup}");
         }
-        let initial_cluster = self.initial_cluster(list);
-        let machine = &mut self.machines[at];
-        machine.member.flags.initial_cluster = initial_cluster;
-        machine.member.flags.token = format!("restored-{backup}");
-        machine.restore(self.programs, self.system, &self.dir.join("backup.db"))
-    }
-
-    fn end(&mut self) -> Outcome<End> {
-        let running = self.running();
-        let serving = self.put(&running)?;
-        let views = self.read(&serving)?;
-        let ids: BTreeSet<u64> = views.values().map(|view| view.status.id).collect();
-        let clusters: BTreeSet<u64> = views.values().map(|view| view.status.cluster_id).collect();
-        let lists_all = |view: &View| ids == view.members.iter().map(|it| it.id).collect();
-        let is_whole =
-            clusters.len() == 1 && ids.len() == serving.len() && views.values().all(lists_all);
-        let is_lost = |key: &String| is_whole && views.values().any(|it| !it.keys.contains(key));
-        let lost = self.puts.iter().filter(|(key, put)| put.must_last && is_lost(key));
-        let lost = lost.map(|(key, _)| key.clone()).collect();
-        let mut lists = BTreeMap::new();
-        for (at, members) in self.ask(&running, |_, client| client.members_serializable().ok())? {
-            let is_listed = |other: &usize| {
-                let urls = [self.member(*other).flags.peer_url()];
-                members.iter().any(|member| member.peer_urls == urls)
-            };
-            lists.insert(at, (0..MACHINES).filter(is_listed).collect());
-        }
-        let fresh =
-            (0..MACHINES).filter(|&at| self.machines[at].directory.cluster.is_none()).collect();
-        let starts = self.machines.iter_mut().map(|machine| machine.starts().to_vec()).collect();
-        Ok(End { serving, is_whole, lost, lists, fresh, starts })
+        let flags = match founders {
+            Some(list) => {
+                Flags { initial_cluster: self.initial_cluster(list), ..self.machines[at].flags() }
+            }
+            None => self.site.defaults.clone(),
+        };
+        self.machines[at].restore(self.programs, &self.dir.join("backup.db"), &flags)
     }
 }
