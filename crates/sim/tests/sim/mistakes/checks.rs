@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::iter::successors;
 
 use oarlock_admission::setup::DataFault;
 use oarlock_core::bootstrap::{
@@ -75,11 +76,14 @@ impl World {
                 .filter(|it| it.id == peer.id && it.id != own.id && it.history != own.history);
             theirs.is_some_and(|it| first(&it) && self.descends(it.history, own.history))
         };
-        let has_proof = known_members(node).iter().any(is_rescuer);
+        let mut rescuers = known_members(node);
+        rescuers.retain(is_rescuer);
+        let has_proof =
+            rescuers.iter().any(|peer| self.proves_rescue(self.homes[&peer.id], own.history));
         match checked {
             Err(Unwelcome::Verdict { verdict, .. }) => {
                 assert!(
-                    has_proof,
+                    !rescuers.is_empty(),
                     "machine {at} is ended by a member that was not rescued from its history (M14)"
                 );
                 self.bar(at, own);
@@ -102,6 +106,13 @@ impl World {
                 "machine {at} goes on beside a rescued member (M14)"
             ),
         }
+    }
+
+    /// Whether the rescue that has led from `ancestor` towards a machine's history has left a proof.
+    fn proves_rescue(&self, at: usize, ancestor: usize) -> bool {
+        let mut line =
+            successors(Some(self.history(at)), |it| Some(&self.histories[it.rescued_from?]));
+        line.any(|history| history.rescued_from == Some(ancestor) && history.proves_rescue)
     }
 
     /// Keeps a directory as it is, before its member makes every later start fail.
@@ -169,7 +180,7 @@ impl World {
     /// A sole voter asks the machine that has dialled its address for another member.
     pub(super) fn check_outgrown(&mut self, at: usize, dialler: usize) -> Option<()> {
         let node = self.node(at).filter(|it| !is_replaying(it) && it.core.is_sole_voter())?;
-        let known = self.at_home(at, self.machines[dialler].directory?)?.reported_members();
+        let known = self.answering(at, dialler)?.reported_members();
         let reason = running_member(node).check_outgrown(&known, &node.core.vitals()).err()?;
         let Unwelcome::Verdict { verdict, .. } = reason else { panic!("no verdict: {reason}") };
         assert!(

@@ -67,6 +67,7 @@ impl World {
         }
         let mut serving = self.compare_reads();
         serving.retain(|at| self.has_written(*at));
+        self.check_restored(&serving);
         serving
     }
 
@@ -107,14 +108,19 @@ impl World {
             && 2 * known.iter().filter(|id| counts(id)).count() > known.len()
     }
 
-    /// Whether the copy of a sole voter leads beside another leader of its history.
+    /// Whether a sole voter leads while a member of its history dials it that has applied writes which it lacks.
     fn is_outgrown(&self, at: usize) -> bool {
         let is_rival = |other| {
-            other != at
-                && self.label(other) == self.label(at)
-                && self.node(other).is_some_and(Node::leads)
+            let has_more = |node: &Node| {
+                let held = self.machines[at].volume.words();
+                node.machine.state.words.iter().any(|word| !held.contains(word))
+            };
+            self.label(other) == self.label(at)
+                && self.dials(other, at)
+                && self.node(other).is_some_and(has_more)
         };
-        self.node(at).is_some_and(|node| node.leads() && node.core.is_sole_voter())
+        self.node(at)
+            .is_some_and(|node| node.leads() && node.core.is_driven() && node.core.is_sole_voter())
             && self.history(at).has_gone_back
             && (0..MACHINES).any(is_rival)
     }
@@ -122,8 +128,12 @@ impl World {
     /// Reads on every machine that knows a leader, and returns those that answer.
     fn compare_reads(&mut self) -> Vec<usize> {
         if let Some(at) = (0..MACHINES).find(|at| self.is_outgrown(*at)) {
-            self.excuse(at, Limit::UnprovenMajority);
-            self.wait(3 * REQUEST_ROUNDS, |world| !world.is_outgrown(at));
+            self.excuse(at, Limit::UndialledCopy);
+            let stops = self.wait(3 * REQUEST_ROUNDS, |world| !world.is_outgrown(at));
+            assert!(
+                stops,
+                "the sole voter on machine {at} serves although a later member dials it (M20)"
+            );
         }
         let acknowledged: Vec<_> =
             self.histories.iter().map(|history| history.outputs.acknowledged.clone()).collect();
@@ -171,17 +181,27 @@ impl World {
     }
 
     /// Settles, and checks that a `majority` which the operator has left alone still serves. It may yield to a larger
-    /// one, and for the reasons that M9 and M14 list, which [`end`](Self::end) checks.
+    /// one, and for the reasons that M9 and M14 list, which [`end`](Self::end) checks. The older copy of a sole
+    /// voter is no majority.
     pub(super) fn settle_beside(&mut self, majority: &[usize]) {
-        self.yielded.clear();
         self.serving = self.settle();
         if majority.iter().any(|at| self.yielded.contains(at)) {
             return;
         }
         let others = self.serving.iter().filter(|at| !majority.contains(at)).count();
         for at in majority {
+            let known = self.known_voters(*at);
+            let is_sole_copy =
+                matches!(known[..], [id] if self.history(*at).reverted.contains(&id));
+            // A joiner may have got its vote meanwhile, and be needed now.
+            let is_among = |id: &&u64| {
+                majority
+                    .iter()
+                    .any(|it| self.machines[*it].directory.is_some_and(|own| own.id == **id))
+            };
+            let has_grown = 2 * known.iter().filter(is_among).count() <= known.len();
             assert!(
-                self.serving.contains(at) || others > majority.len(),
+                self.serving.contains(at) || others > majority.len() || is_sole_copy || has_grown,
                 "a minority ends machine {at} of the serving majority (M20): {:?}",
                 self.machines[*at].refusal
             );

@@ -31,6 +31,10 @@ pub(super) struct History {
     pub(super) outputs: Outputs,
     /// The members whose addition was proposed.
     pub(super) invited: Vec<u64>,
+    /// The member of each node that has run, in order.
+    pub(super) launched: Vec<u64>,
+    /// Whether it was rescued from a directory with a settled history id, and so can prove that (M14).
+    pub(super) proves_rescue: bool,
     /// Whether an older copy of a directory has come back. Raft's invariants assume that none does, so the witness and
     /// its ledger end there, and the clients' checks go on alone.
     pub(super) is_reverted: bool,
@@ -50,6 +54,8 @@ impl History {
             cluster,
             outputs,
             invited,
+            launched: Vec::new(),
+            proves_rescue: false,
             is_reverted: false,
             reverted: Vec::new(),
             has_gone_back: false,

@@ -7,7 +7,8 @@ pub(super) enum Limit {
     SecondBootstrap,
     UnknownDirectory,
     RevertedMajority,
-    UnprovenMajority,
+    UndialledCopy,
+    MovedCopy,
     NothingToCompare,
     UnstoredCommit,
     SilentSurvivor,
@@ -15,11 +16,12 @@ pub(super) enum Limit {
 }
 
 impl Limit {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::SecondBootstrap,
         Self::UnknownDirectory,
         Self::RevertedMajority,
-        Self::UnprovenMajority,
+        Self::UndialledCopy,
+        Self::MovedCopy,
         Self::NothingToCompare,
         Self::UnstoredCommit,
         Self::SilentSurvivor,
@@ -32,7 +34,8 @@ impl Limit {
             Self::SecondBootstrap => "Wiped founders that hear no survivor bootstrap again",
             Self::UnknownDirectory => "A peer that never learned an id accepts a wiped member",
             Self::RevertedMajority => "A majority on older copies serves without the later writes",
-            Self::UnprovenMajority => "A hello does not prove that its sender has a majority",
+            Self::UndialledCopy => "The copy of a sole voter serves until it is dialled",
+            Self::MovedCopy => "A copy at another address looks like a member that has moved",
             Self::NothingToCompare => "A damaged or compacted entry cannot be compared",
             Self::UnstoredCommit => "Entries beyond the stored commit index look uncommitted",
             Self::SilentSurvivor => {

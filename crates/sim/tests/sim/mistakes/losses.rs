@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use super::history::Directory;
 use super::limits::Limit;
+use super::process::Node;
 use super::volume::Volume;
-use super::world::{MACHINES, Refusal, World};
+use super::world::{MACHINES, Refusal, World, url};
 
 /// A message has to contain one of these before the operator gives up the last copy of a write.
 const WARNINGS: [&str; 2] = ["only copy", "is known to have"];
 
 impl World {
     /// The acknowledged writes of a machine's history on `volume`.
-    fn acknowledged_on(&self, at: usize, volume: &Volume) -> BTreeSet<String> {
+    pub(super) fn acknowledged_on(&self, at: usize, volume: &Volume) -> BTreeSet<String> {
         &volume.words() & &self.history(at).outputs.acknowledged
     }
 
@@ -47,9 +48,15 @@ impl World {
             })
     }
 
+    pub(super) fn note_reverts(&mut self) {
+        for at in 0..MACHINES {
+            self.note_revert(at);
+        }
+    }
+
     /// Notes whether an acknowledged write is missing after a revert: on a majority of the voters that this member
     /// knows, or on every machine.
-    pub(super) fn note_revert(&mut self, at: usize) {
+    fn note_revert(&mut self, at: usize) {
         let Some(history) = self.label(at).filter(|_| self.history(at).is_reverted) else { return };
         let voters = self.known_voters(at);
         let machines = voters.iter().filter_map(|&id| self.machine_of(Directory { history, id }));
@@ -79,6 +86,11 @@ impl World {
             );
             self.excuse(at, Limit::NothingToCompare);
         }
+        let own = self.machines[at].directory.expect("it had data");
+        assert!(
+            self.history(at).was_removed(own.id),
+            "machine {at} sets its data aside, and its cluster has not removed it (M22)"
+        );
     }
 
     /// A rescue that has asked the others goes on with the words `kept`.
@@ -89,33 +101,40 @@ impl World {
             if lost.is_empty() {
                 continue;
             }
-            let runs = self.node(other).is_some() || survivor.sockets.is_listening();
-            if !runs || !self.reaches(at, other) || self.is_unknown_to(at, before, other) {
+            if !self.holds_port(other)
+                || !self.reaches(at, other)
+                || self.is_unknown_to(at, before, other)
+            {
                 self.excuse(at, Limit::SilentSurvivor);
                 continue;
             }
+            assert!(
+                survivor.volume.before_damage.is_none(),
+                "the rescue of machine {at} passes over the damaged survivor on machine {other} (M18)"
+            );
             if self.looks_replaced(at, &survivor.volume, before) {
                 self.excuse(at, Limit::UnstoredCommit);
                 continue;
             }
             assert!(
-                survivor.volume.before_damage.is_some() || self.cannot_compare(at, before, other),
+                self.cannot_compare(at, before, other),
                 "the rescue of machine {at} gives up {lost:?}, which machine {other} holds (M18)"
             );
             self.excuse(at, Limit::NothingToCompare);
         }
     }
 
-    /// Whether neither the log on `volume` nor the machine's list names `other`, and no member dials the machine.
+    /// Whether neither the log on `volume` nor the machine's list names `other`, and no member that dials the machine
+    /// is that one, or lists it.
     fn is_unknown_to(&self, at: usize, volume: &Volume, other: usize) -> bool {
         let Some(own) = volume.contents().map(|contents| contents.recovered) else { return false };
-        let dials = |fellow| {
-            self.node(fellow)
-                .is_some_and(|node| node.process.peers.iter().any(|id| self.homes[id] == at))
+        let lists = |node: &Node| node.core.cluster().member_by_peer_url(&url(other)).is_some();
+        let reveals = |fellow| {
+            self.dials(fellow, at) && (fellow == other || self.node(fellow).is_some_and(lists))
         };
         own.known_births().keys().all(|id| self.homes[id] != other)
             && !self.contacts(at).contains(&other)
-            && !self.fellows(at).into_iter().any(dials)
+            && !self.fellows(at).into_iter().any(reveals)
     }
 
     /// A refusal says to rescue `survivor` instead.
@@ -139,13 +158,14 @@ impl World {
         }
     }
 
-    /// The operator is about to follow a refusal, and to take a directory away in favour of the cluster of `anchor`.
-    pub(super) fn check_advice(&mut self, at: usize, anchor: usize, refusal: &Refusal) {
+    /// The operator is about to follow a refusal, and to take a directory away in favour of a cluster with the
+    /// words `kept`.
+    pub(super) fn check_advice(&mut self, at: usize, kept: &BTreeSet<String>, refusal: &Refusal) {
         if self.label(at).is_none() {
             return;
         }
         let held = self.acknowledged_on(at, &self.machines[at].volume);
-        let lost = &held - &self.machines[anchor].volume.words();
+        let lost = &held - kept;
         if !lost.is_empty() {
             let advice = format!("{}; {}", refusal.text, refusal.remedy);
             assert!(

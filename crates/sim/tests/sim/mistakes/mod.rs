@@ -7,11 +7,15 @@
 mod checks;
 mod clients;
 mod early_loss;
+mod evidence;
 mod history;
 mod limits;
 mod losses;
 mod network;
 mod operator;
+mod orders;
+mod past;
+mod procedures;
 mod process;
 mod program;
 mod queries;
@@ -37,11 +41,11 @@ use self::world::World;
 const SEEDS: u64 = 32;
 /// The short form of the enumeration takes every nth sequence of each depth. No stride shares a factor with the number
 /// of prepared clusters and programs.
-const STRIDES: [usize; 2] = [23, 997];
+const STRIDES: [usize; 2] = [71, 9973];
 const PASSES: usize = 23;
 
 /// Situations without which the runs would prove little.
-const EXPECTED: [&str; 17] = [
+const EXPECTED: [&str; 16] = [
     "begins a second history from the same call",
     "is refused as a founder",
     "is restored",
@@ -53,7 +57,6 @@ const EXPECTED: [&str; 17] = [
     "is greeted during its replay",
     "refuses the hello of another history",
     "gives way",
-    "ends as a duplicate",
     "is left out by a rescue",
     "is told to join",
     "is replaced",

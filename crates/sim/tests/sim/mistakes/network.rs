@@ -12,7 +12,21 @@ use oarlock_wire::history::is_request;
 use super::process::{Node, is_replaying};
 use super::world::{MACHINES, World};
 
+/// The most rounds between two attempts to dial a peer. The founding delay is a quarter longer, as in the product.
+pub(super) const LONGEST_DIAL_PAUSE: u64 = 8;
+
 impl World {
+    /// Whether a member answers queries on a machine, with or without a node.
+    pub(super) fn holds_port(&self, at: usize) -> bool {
+        self.node(at).is_some() || self.machines[at].sockets.is_listening()
+    }
+
+    /// Whether the node on machine `from` has a peer at the address of machine `to`, and reaches that.
+    pub(super) fn dials(&self, from: usize, to: usize) -> bool {
+        let has_peer = |node: &Node| node.process.peers.iter().any(|id| self.homes[id] == to);
+        self.reaches(from, to) && self.node(from).is_some_and(has_peer)
+    }
+
     /// The node on machine `to`, if it answers a query of machine `from` for the members.
     pub(super) fn answering(&self, from: usize, to: usize) -> Option<&Node> {
         self.node(to)
@@ -51,16 +65,19 @@ impl World {
 
     pub(super) fn dial_peers(&mut self, at: usize) {
         while let Some(peer) = self.node_mut(at).and_then(|node| node.core.poll_disputed_peer()) {
-            self.disconnect(at, self.homes[&peer]);
+            let link = self.node(at).and_then(|node| node.process.links.get(&peer));
+            self.disconnect(at, *link.unwrap_or(&self.homes[&peer]));
         }
         let Some(Node { process, .. }) = self.node(at) else { return };
-        let apart = process.peers.iter().filter(|peer| !process.links.contains_key(peer));
+        let apart =
+            process.peers.iter().filter(|peer| process.links.get(peer) != self.homes.get(peer));
         let apart: Vec<_> = apart.copied().collect();
         let is_eager =
             process.links.is_empty() && self.node(at).is_some_and(|node| node.log.last() == 0);
+        let is_due = is_eager || self.round.is_multiple_of(LONGEST_DIAL_PAUSE);
         for peer in apart {
             // A joiner's first connections are made before it knows its history.
-            if self.reaches(at, self.homes[&peer]) && (is_eager || self.random.one_in(3)) {
+            if self.reaches(at, self.homes[&peer]) && (is_due || self.random.one_in(3)) {
                 self.dial(at, peer);
             }
         }
@@ -68,12 +85,13 @@ impl World {
 
     fn dial(&mut self, from: usize, peer: u64) -> Option<()> {
         let to = self.homes[&peer];
-        let history = self.label(from);
+        let (history, listens) = (self.label(from), self.machines[to].sockets.is_listening());
         if let Some(attempt) = &mut self.machines[to].attempt {
             attempt.dialled_by = history;
+            attempt.evidence.diallers.extend(listens.then_some(from));
         }
         let dialler = &self.node(from)?.process.admission.identity;
-        if self.machines[to].sockets.is_listening() {
+        if listens {
             let Node { process, core, gate, .. } = self.node(from)?;
             let hello = process.admission.introduce(core, gate, peer).expect("a hello");
             self.machines[to].sockets.dial(&hello, peer);
@@ -85,6 +103,11 @@ impl World {
         match self.greet(from, to)? {
             Ok(()) if self.greet(to, from)?.is_ok() => {
                 self.node_mut(from)?.process.links.insert(peer, to);
+                // The peer cannot dial a member at another address, and asks it for a reverse connection.
+                if self.is_misplaced(from) {
+                    let id = self.node(from)?.id;
+                    self.node_mut(to)?.process.links.entry(id).or_insert(from);
+                }
             }
             Err(refusal) if must_stop(&refusal, peer, &self.node(from)?.core, &self.config) => {
                 let id = self.node(from)?.id;

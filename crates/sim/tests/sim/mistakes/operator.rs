@@ -8,7 +8,7 @@ use oarlock_wire::levels::HISTORY;
 use super::history::{Directory, History, Origin};
 use super::process::Node;
 use super::program::Call;
-use super::world::{MACHINES, World, url};
+use super::world::{LOCALHOST, MACHINES, World, url};
 
 /// The rounds that the first cluster gets before the mistakes begin.
 const CAREFUL_ROUNDS: u64 = 40;
@@ -17,8 +17,9 @@ impl World {
     pub(super) fn install(&mut self) {
         let (plan, has_caps) = (self.new_plan(), self.random.one_in(4));
         for at in self.plans[plan].machines.clone() {
+            self.set_up(at, plan);
             let machine = &mut self.machines[at];
-            (machine.call, machine.is_capped) = (Call::Found(plan), has_caps && self.random.coin());
+            machine.is_capped = has_caps && self.random.coin();
             machine.starts_at =
                 if self.random.one_in(8) { self.random.below(CAREFUL_ROUNDS) } else { 0 };
         }
@@ -103,6 +104,9 @@ impl World {
     /// The history of a directory that the founder `id` makes now, which may be a new one. `None` if the members of an
     /// earlier history with the same cluster id could not tell it from their own.
     pub(super) fn history_to_found(&self, id: u64, founders: &Cluster) -> Option<usize> {
+        if self.homes[&id] == LOCALHOST {
+            return Some(self.histories.len()); // no member can dial it
+        }
         let awaits = |it: &History| !it.has_directory(id) && it.members().contains(&id);
         let open = self
             .histories
@@ -158,8 +162,7 @@ impl World {
         wiped.retain(|_| !self.random.one_in(4));
         for at in &wiped {
             self.note(*at, "is wiped");
-            self.mount(*at, None);
-            self.machines[*at].call = Call::Found(plan);
+            self.set_up(*at, plan);
         }
         if !self.random.one_in(3) {
             self.partition(&wiped);
@@ -248,9 +251,7 @@ impl World {
             if self.random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
         let (at, options) = (self.homes[&id], Standalone { tail, keep_cluster_id, again: true });
         self.mount(at, Some(source));
-        self.restart(at);
-        self.machines[at].rescue = Some(Rescue { options, applied: None, asks: false });
-        self.start(at);
+        self.order_rescue(at, Rescue { options, applied: None, asks: false });
         (self.label(at) != Some(history)).then_some(())
     }
 }

@@ -13,6 +13,7 @@ use oarlock_logstore::WalStore;
 use oarlock_membership::{Member, ProposalId};
 use oarlock_sim::harness::{self, Activity, Admission, Error, Job, Proposal, Transmission, Words};
 
+use super::history::Directory;
 use super::queries::{Changed, Slot};
 
 pub(super) type Node = harness::Node<Process>;
@@ -33,6 +34,8 @@ pub(super) struct Process {
     pub(super) links: BTreeMap<u64, usize>,
     /// The machines whose present processes have exchanged hellos with this one, whatever came of it.
     pub(super) greeted: BTreeSet<usize>,
+    /// The listed members of other histories beside which it has started after a restore.
+    pub(super) rivals: Vec<Directory>,
     pub(super) handler: Rc<JoinHandler>,
     /// The words, reads and changes for which callers wait.
     pub(super) proposed: BTreeSet<String>,
@@ -64,6 +67,7 @@ impl Process {
             peers: recovered.others().map(|member| member.id).collect(),
             links: BTreeMap::new(),
             greeted: BTreeSet::new(),
+            rivals: Vec::new(),
             handler: Rc::new(handler),
             proposed: BTreeSet::new(),
             reads: BTreeMap::new(),

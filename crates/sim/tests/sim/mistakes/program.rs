@@ -5,15 +5,17 @@ use std::time::Duration;
 use oarlock_admission::setup::{
     self, Disk, Goal, Intent, MemberList, Recheck, RescueGuard, SetupError, supported_levels,
 };
-use oarlock_core::bootstrap::Admission;
+use oarlock_core::bootstrap::{Admission, found_from_backup};
 use oarlock_core::{SnapshotView, StateMachine};
-use oarlock_logstore::SnapshotId;
+use oarlock_logstore::{LogStore, SnapshotId};
 use oarlock_membership::{Cluster, Levels};
 use oarlock_sim::harness::Words;
 use oarlock_wire::levels::HISTORY;
 
-use super::history::Origin;
-use super::world::{World, machine_at, url};
+use super::history::{Directory, Origin};
+use super::limits::Limit;
+use super::orders;
+use super::world::{LOCALHOST, World, machine_at, url};
 
 const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(4);
@@ -44,19 +46,28 @@ pub(super) struct Plan {
     pub(super) origin: Origin,
     /// The cluster that results.
     pub(super) founders: Cluster,
+    /// The same without the hash of a backup.
+    listed: Cluster,
     token: &'static str,
     levels: Levels,
 }
 
 impl Plan {
+    /// The address that the machine `at` advertises.
+    fn address(&self, at: usize) -> usize {
+        if self.machines == [LOCALHOST] { LOCALHOST } else { at }
+    }
+
     pub(super) fn id_at(&self, at: usize) -> u64 {
-        self.founders.member_by_peer_url(&url(at)).expect("a founder").id
+        self.founders.member_by_peer_url(&url(self.address(at))).expect("a founder").id
     }
 }
 
 pub(super) struct Program {
     pub(super) disk: Disk,
     pub(super) backup: Option<Words>,
+    /// Whether it is `oarlock rescue`.
+    pub(super) is_command: bool,
 }
 
 impl setup::Program for Program {
@@ -68,6 +79,10 @@ impl setup::Program for Program {
 
     fn check(&mut self, _: bool) -> Result<Option<MemberList>, SetupError> {
         Ok(None)
+    }
+
+    fn is_order_explicit(&self) -> bool {
+        self.is_command
     }
 
     fn backup(&mut self) -> Option<&mut dyn SnapshotView> {
@@ -91,16 +106,52 @@ impl World {
         origin: Origin,
     ) -> usize {
         let listed: Vec<_> = machines.iter().map(|at| (url(*at), [url(*at)])).collect();
-        let mut founders =
+        let listed =
             Cluster::from_initial(token, &listed).expect("valid founders").founded_at(levels);
+        let mut founders = listed.clone();
         self.homes.extend(founders.members().map(|it| (it.id, machine_at(&it.name))));
         if origin == Origin::Restored {
             let id = founders.members().next().expect("a founder").id;
             let admission = Admission::restore(id, &founders, &mut backup()).expect("a backup");
             founders = admission.planned().expect("a founder").1.clone();
         }
-        self.plans.push(Plan { machines, origin, founders, token, levels });
+        self.plans.push(Plan { machines, origin, founders, listed, token, levels });
         self.plans.len() - 1
+    }
+
+    /// Wipes a machine, and makes it a founder by this plan. The server is restored by a tool, and then has the flags
+    /// of an ordinary founder.
+    pub(super) fn set_up(&mut self, at: usize, mut plan: usize) {
+        let Plan { origin, token, levels, ref machines, .. } = self.plans[plan];
+        let machines = machines.clone();
+        if origin == Origin::Restored && self.kind == Kind::Server {
+            self.run_restore_tool(at, plan);
+            let is_same = |other: &Plan| other.founders == self.plans[plan].listed;
+            let known = self.plans.iter().position(is_same);
+            plan = known.unwrap_or_else(|| self.add_plan(machines, token, levels, Origin::Founded));
+        } else {
+            self.mount(at, None);
+        }
+        self.machines[at].call = Call::Found(plan);
+    }
+
+    /// Wipes a machine, and does what `oarlock snapshot restore` does. That asks no peer.
+    pub(super) fn run_restore_tool(&mut self, at: usize, plan: usize) {
+        self.mount(at, None);
+        let (id, Plan { founders, listed, .. }) = (self.plans[plan].id_at(at), &self.plans[plan]);
+        if self.history_to_found(id, founders).is_none() {
+            return self.excuse(at, Limit::UnknownDirectory);
+        }
+        let mut log = self.machines[at].volume.disk().log.create().expect("an empty disk");
+        let snapshots = log.snapshots();
+        found_from_backup(&mut log, &*snapshots, id, listed, &mut backup()).expect("a backup");
+        Box::new(log).close().expect("a working disk");
+        let history = self.add_founder(at, plan);
+        self.add_directory(at, Directory { history, id });
+    }
+
+    fn address(&self, at: usize) -> usize {
+        self.plan(at).map_or(at, |plan| plan.address(at))
     }
 
     pub(super) fn plan(&self, at: usize) -> Option<&Plan> {
@@ -114,7 +165,7 @@ impl World {
             Call::Found(plan) => &self.plans[*plan].machines,
             Call::Join(machines) => machines,
         };
-        listed.iter().copied().filter(|other| *other != at).collect()
+        listed.iter().copied().filter(|other| *other != self.address(at)).collect()
     }
 
     /// The call that joins the cluster of the member on machine `contact`. The server has to list all members.
@@ -129,7 +180,7 @@ impl World {
 
     fn goal(&self, at: usize) -> Goal {
         let machine = &self.machines[at];
-        if let Some(rescue) = machine.rescue {
+        if let Some(rescue) = machine.rescue.or(machine.is_forced.then(orders::asking)) {
             return Goal::Rescue(rescue);
         }
         let restores = self.plan(at).is_some_and(|plan| plan.origin == Origin::Restored);
@@ -149,15 +200,21 @@ impl World {
 
     /// The counterpart of `NodeSetup::intent`, and of the server's `intent::of`.
     pub(super) fn intent(&mut self, at: usize) -> Intent {
-        let listed: Vec<_> = self.contacts(at).into_iter().chain([at]).map(url).collect();
+        if self.machines[at].runs_command {
+            let intent = Intent::new(Goal::Rescue(orders::unchecked()), "", &[], Levels::ALL);
+            return Intent { rescue_guard: RescueGuard::Ignore, ..intent };
+        }
+        let address = self.address(at);
+        let listed: Vec<_> = self.contacts(at).into_iter().chain([address]).map(url).collect();
         let reads = if self.machines[at].is_capped { CAP } else { supported_levels(0) };
-        let mut intent = Intent::new(self.goal(at), &url(at), &listed, reads);
+        let mut intent = Intent::new(self.goal(at), &url(address), &listed, reads);
         if let Some(plan) = self.plan(at) {
             (intent.token, intent.founding_levels) = (plan.token.into(), plan.levels);
         }
         let skips_delay =
-            listed.len() == 1 && self.machines[at].rescue.is_none() && self.random.coin();
-        intent.founding_delay = if skips_delay { Duration::ZERO } else { FOUNDING_DELAY };
+            listed.len() == 1 && !matches!(intent.goal, Goal::Rescue(_)) && self.random.coin();
+        intent.founding_delay =
+            if skips_delay || address == LOCALHOST { Duration::ZERO } else { FOUNDING_DELAY };
         intent.timeout = Some(START_TIMEOUT);
         intent.repairs = matches!(intent.goal, Goal::Enter { .. });
         if self.kind == Kind::Server {

@@ -9,13 +9,17 @@ use oarlock_wire::history::stamp;
 
 use super::Tally;
 use super::history::Origin;
+use super::orders;
+use super::past::Past;
 use super::process;
 use super::program::Kind;
 use super::remedies::STEP_ROUNDS;
 use super::sequence::Action::{
-    self, Copy, Damage, Elect, Hide, Kill, Protect, Rescue, Revert, Start, Stop, Wipe,
+    self, Copy, Damage, Defaults, Drill, Elect, Force, Hide, Hurry, Kill, Lose, Protect, Rescue,
+    RescueUnchecked, Restore, RestoreApart, RestoreOne, Revert, Rollout, SetExisting, Start, Stop,
+    Wipe,
 };
-use super::sequence::{Age, Past, Sequence};
+use super::sequence::{Age, Sequence};
 use super::world::{MACHINES, World, url};
 
 fn founders(count: usize) -> Cluster {
@@ -32,7 +36,7 @@ fn founded(count: usize) -> World {
     for at in count..MACHINES {
         world.switch_off(at);
     }
-    world.found(count, Origin::Founded);
+    world.found(&Vec::from_iter(0..count), "token", Origin::Founded);
     world
 }
 
@@ -129,9 +133,13 @@ fn play(is_repairing: bool, actions: &[Action], expected: &[&str]) {
 
 fn play_after(past: Past, is_repairing: bool, actions: &[Action], expected: &[&str]) {
     for kind in [Kind::Server, Kind::Library] {
-        let sequence = Sequence { past, kind, is_repairing, members: 3, actions: actions.into() };
-        Tally::of(0, &format!("{sequence:?}"), |world| sequence.run(world)).conclude(expected);
+        play_as(kind, past, is_repairing, actions, expected);
     }
+}
+
+fn play_as(kind: Kind, past: Past, is_repairing: bool, actions: &[Action], expected: &[&str]) {
+    let sequence = Sequence { past, kind, is_repairing, members: 3, actions: actions.into() };
+    Tally::of(0, &format!("{sequence:?}"), |world| sequence.run(world)).conclude(expected);
 }
 
 #[test]
@@ -218,7 +226,7 @@ fn a_founder_that_has_bootstrapped_again_counts_for_no_majority() {
         world.partition(&[1]);
         world.mount(1, None);
         world.wait(30, |_| false);
-        world.order_rescue(0);
+        world.order_rescue(0, orders::asking());
         world.partition(&[]);
         world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
         let refusal = world.machines[0].refusal.take().expect("it is refused");
@@ -234,7 +242,7 @@ fn a_copy_from_before_the_cluster_grew_does_not_serve_beside_it() {
 
 #[test]
 fn the_rescue_of_such_a_copy_is_refused_while_a_survivor_dials_it() {
-    let actions = [Stop(2), Revert(0b001, Age::Old), Rescue(0)];
+    let actions = [Stop(2), Hurry(0), Revert(0b001, Age::Old), Rescue(0)];
     play_after(Past::Grown, false, &actions, &["is reverted"]); // `check_rescue` has the rule
 }
 
@@ -248,11 +256,8 @@ fn two_members_that_have_diverged_from_each_other_prevent_no_rescue() {
 /// Only the server gets this far. `NodeSetup::start` asks its listed peers first, and repairs the copy.
 #[test]
 fn such_a_copy_gives_way_after_its_member_was_replaced() {
-    let actions = vec![Hide(0), Revert(0b001, Age::Old), Stop(2), Start(2)];
-    let sequence =
-        Sequence { past: Past::Grown, kind: Kind::Server, is_repairing: true, members: 3, actions };
-    Tally::of(0, "the server", |world| sequence.run(world))
-        .conclude(&["ends beside its successor's cluster"]);
+    let actions = [Hide(0), Revert(0b001, Age::Old), Stop(2), Start(2)];
+    play_as(Kind::Server, Past::Grown, true, &actions, &["ends beside its successor's cluster"]);
 }
 
 /// In some schedules, machine 1 loses its last commit index, and the others elect a leader in its term again.
@@ -289,4 +294,116 @@ fn such_a_copy_gives_way_in_any_term_and_after_an_early_hello() {
             Tally::of(seed, &format!("seed {seed}"), |world| sequence.run(world)).conclude(&[]);
         }
     }
+}
+
+#[test]
+fn wiped_founders_hear_a_survivor_that_they_do_not_list() {
+    play_after(Past::Moved, false, &[Lose(0b110)], &["is refused as a founder", "is rescued"]);
+}
+
+#[test]
+fn wiped_founders_wait_for_a_survivor_that_waits_for_its_rescue() {
+    // The repeated order of a library waits for a majority. It lasts longer than the founding delay.
+    let actions = [Rescue(0), Stop(1), Stop(2), Hurry(0), Force(0b001), Lose(0b110)];
+    play_as(Kind::Library, Past::New, false, &actions, &["is rescued"]);
+}
+
+#[test]
+fn a_sole_founder_that_has_bootstrapped_again_ends_when_its_cluster_returns() {
+    let actions = [Stop(1), Stop(2), Wipe(0), Start(1), Start(2)];
+    play_after(Past::Grown, false, &actions, &["ends as a duplicate"]);
+}
+
+#[test]
+fn a_rollout_halts_beside_a_stray_cluster() {
+    play_as(Kind::Server, Past::New, true, &[Defaults(0), Rollout(1)], &["halts a rollout"]);
+}
+
+#[test]
+fn a_rollout_of_empty_disks_keeps_a_healthy_cluster() {
+    play(true, &[Rollout(2)], &["completes a rollout"]);
+}
+
+#[test]
+fn volumes_that_were_restored_apart_do_not_all_serve() {
+    play_as(
+        Kind::Server,
+        Past::New,
+        false,
+        &[RestoreApart(0b111)],
+        &["is refused after a restore"],
+    );
+}
+
+#[test]
+fn a_forgotten_order_does_not_split_a_restored_cluster() {
+    play_as(Kind::Server, Past::New, false, &[Force(0b001), Restore(0b111)], &["is rescued"]);
+}
+
+#[test]
+fn empty_members_join_one_restored_volume() {
+    let sequence = Sequence {
+        past: Past::New,
+        kind: Kind::Server,
+        is_repairing: true,
+        members: 3,
+        actions: vec![RestoreOne(0)],
+    };
+    let tally = Tally::of(0, "the server", |world| sequence.run(world));
+    assert_eq!(tally.counts.get("is told to join"), None, "the operator has to help (M3)");
+    tally.conclude(&["joins", "is healthy after the remedies"]);
+}
+
+#[test]
+fn the_refused_rescue_of_a_copy_stays_refused_until_the_checks_are_skipped() {
+    let expected = ["is refused again as a copy", "is rescued"];
+    play_as(Kind::Server, Past::New, false, &[Drill(0)], &expected);
+}
+
+#[test]
+fn an_order_in_shared_settings_keeps_no_cluster_down() {
+    play(false, &[Force(0b111)], &["restarts in spite of a forgotten order"]);
+}
+
+#[test]
+fn the_command_rescues_after_a_refusal() {
+    play_as(Kind::Server, Past::New, false, &[Force(0b001), RescueUnchecked(0)], &["is rescued"]);
+}
+
+#[test]
+fn a_rescue_names_a_damaged_survivor() {
+    let actions = [Stop(0), Stop(1), Hurry(2), Damage(2), Rescue(0)];
+    play(true, &actions, &["is told of a damaged survivor"]);
+}
+
+#[test]
+fn a_joiner_with_an_empty_log_is_not_rescued_without_the_checks() {
+    with_seeded_ids(|| {
+        let mut world = founded(3);
+        let added = world.invite(0, 3);
+        world.change(0, &added, |world| world.listed(0, 3).is_some());
+        world.machines[3].call = world.join_call(0);
+        world.restart(3);
+        world.wait(STEP_ROUNDS, |world| {
+            world.start(3);
+            world.node(3).is_some()
+        });
+        assert!(world.label(3).is_some(), "it is not admitted");
+        world.rescue_unchecked(3);
+        assert_eq!(world.counts.get("has nothing to rescue"), Some(&1), "(M18)");
+    });
+}
+
+#[test]
+fn a_cluster_with_nothing_to_rescue_is_restored() {
+    play(false, &[SetExisting, Lose(0b111)], &["is healthy after a restore"]);
+}
+
+/// Machine 1 has no majority, and takes long to say so. The answer of machine 2 in that round is outdated by then.
+#[test]
+fn a_repair_is_not_granted_by_a_cluster_that_has_just_taken_over_a_peers_address() {
+    let actions = vec![Stop(3), Stop(4), Hurry(2), Damage(0), Defaults(2)];
+    let sequence =
+        Sequence { past: Past::New, kind: Kind::Server, is_repairing: true, members: 5, actions };
+    Tally::of(0, "the server", |world| sequence.run(world)).conclude(&[]);
 }

@@ -1,11 +1,14 @@
 //! After the mistakes, the operator does what the refusals say, until one cluster is healthy (M21).
 
+use std::collections::BTreeSet;
+
 use oarlock_core::bootstrap::{Remedy, has_run};
 use oarlock_membership::{Change, ChangeEntry, Cluster, Member};
 use oarlock_sim::harness::Proposal;
 
-use super::history::Directory;
+use super::history::{Directory, Origin};
 use super::limits::Limit;
+use super::orders;
 use super::process::{Node, voters};
 use super::program::Call;
 use super::world::{MACHINES, Refusal, World, url};
@@ -19,18 +22,20 @@ impl World {
     /// The faults have stopped, and the machines have settled. The *anchor* is a member of the cluster that is kept.
     pub(super) fn follow_remedies(&mut self) {
         let wanted = self.switched_on();
-        let Some(anchor) = self.await_refusals() else {
-            return self.note(0, "has nothing to rescue");
+        let Some(anchor) = self.await_refusals().or_else(|| self.put_disks_back(&wanted)) else {
+            return self.start_over(&wanted);
         };
         let history = self.label(anchor).expect("it serves");
         let kept = self.node(anchor).expect("it serves").machine.state.words.clone();
-        let mut missing = Vec::new();
+        let (mut missing, mut held_up) = (Vec::new(), Vec::new());
         for &at in &wanted {
             let is_in_place = self.machines[at].directory.is_some()
                 && self.machines[at].directory == self.listed(anchor, at);
             let (refusal, is_on) = (self.refusal(at), self.switched_on().contains(&at));
             if is_in_place && self.is_sound(at) {
-                if let Some(refusal) = refusal {
+                if refusal.as_ref().is_some_and(|it| !it.obstacles.is_empty()) {
+                    held_up.push(at);
+                } else if let Some(refusal) = refusal {
                     // The operator has told a member to join another cluster, and takes that back.
                     let is_foreign = refusal.source.is_some_and(|source| source != history);
                     assert!(
@@ -53,6 +58,9 @@ impl World {
         for (at, _) in &missing {
             self.switch_off(*at);
         }
+        for at in held_up {
+            self.restart(at);
+        }
         if !missing.is_empty() {
             self.settle();
         }
@@ -68,13 +76,42 @@ impl World {
         self.note(0, "is healthy after the remedies");
     }
 
+    /// Nothing could be rescued where it is. Tries each directory that another machine has at its own address.
+    fn put_disks_back(&mut self, wanted: &[usize]) -> Option<usize> {
+        for &at in wanted {
+            if let Some(own) = self.machines[at].directory.filter(|_| self.is_misplaced(at))
+                && let Some(&home) = wanted.iter().find(|home| **home == self.homes[&own.id])
+            {
+                self.mount(home, Some(own));
+                self.machines[home].call = Call::Restart;
+                self.restart(home);
+                self.serving = self.settle();
+                if let Some(anchor) = self.await_refusals() {
+                    return Some(anchor);
+                }
+            }
+        }
+        None
+    }
+
+    /// No machine can be rescued, so the operator restores a backup, as that refusal says.
+    fn start_over(&mut self, wanted: &[usize]) {
+        for &at in wanted {
+            if let Some(refusal) = self.refusal(at).filter(|it| it.remedy != Remedy::Wait) {
+                self.check_advice(at, &BTreeSet::new(), &refusal);
+            }
+        }
+        self.found(wanted, "last resort", Origin::Restored);
+        self.note(0, "is healthy after a restore");
+    }
+
     /// Chooses the anchor, and waits until each machine follows it or is refused. If a member of its cluster stops
     /// meanwhile, for a reason that M9 or M14 lists, the operator leaves that member off, and chooses again.
     fn await_refusals(&mut self) -> Option<usize> {
         loop {
             let anchor = self.choose_cluster()?;
-            let mut members = self.serving.clone();
-            members.retain(|at| self.label(*at) == self.label(anchor));
+            let (mut members, history) = (self.serving.clone(), self.label(anchor));
+            members.retain(|at| self.label(*at) == history);
             for machine in &mut self.machines {
                 machine.refusal = None;
             }
@@ -83,6 +120,11 @@ impl World {
                 world.switched_on().into_iter().all(is_clear)
             });
             members.retain(|at| self.yielded.contains(at));
+            // A member on another's machine may serve through reverse connections, but has to make room.
+            let has_moved = |at: &usize| {
+                self.label(*at) == history && self.is_misplaced(*at) && self.node(*at).is_some()
+            };
+            members.extend((0..MACHINES).filter(has_moved));
             if members.is_empty() {
                 return Some(anchor);
             }
@@ -119,14 +161,22 @@ impl World {
     fn rescue_as_told(&mut self, mut at: usize) -> Option<usize> {
         for _ in 0..2 * MACHINES {
             let own = self.machines[at].directory?;
-            let recovered = self.machines[at].volume.contents()?.recovered;
-            let has_joined = recovered.known_births().contains_key(&own.id);
-            if !has_joined || self.homes[&own.id] != at || !self.order_rescue(at) {
+            if self.is_misplaced(at) {
                 return None;
             }
+            self.order_rescue(at, orders::asking());
             self.wait(REFUSAL_ROUNDS, |world| world.machines[at].attempt.is_none());
+            // The directory is damaged, or holds nothing to rescue, which is the only refusal without a remedy.
+            let machine = &self.machines[at];
+            if machine.volume.before_damage.is_some()
+                || machine.refusal.is_none() && !self.holds_port(at) && machine.last_order.is_none()
+            {
+                return None;
+            }
             match self.machines[at].refusal.take() {
                 Some(Refusal { survivor: Some(survivor), .. }) => at = survivor,
+                // It was restored, and has never served.
+                Some(Refusal { obstacles, .. }) if !obstacles.is_empty() => return None,
                 Some(Refusal { remedy: Remedy::StopOthers, .. }) => {
                     for other in (0..MACHINES).filter(|other| *other != at) {
                         self.switch_off(other);
@@ -159,6 +209,7 @@ impl World {
             self.restart(at);
             self.start(at);
             self.machines[at].volume.delete_rescue_marker();
+            self.machines[at].last_order = None;
         }
         panic!("no cluster serves, and machine {at} cannot be rescued (M21)");
     }
@@ -201,10 +252,20 @@ impl World {
                 || is_empty && (!is_own_plan || awaits_wipe),
             "machine {at} is told to wait, and for nothing (M21)"
         );
+        // These ask for work on another machine, whose directory the operator replaces anyway.
+        if is_empty && matches!(refusal.remedy, Remedy::CorrectFounders | Remedy::Rescue) {
+            let is_kept =
+                |other: &usize| self.label(*other) == Some(history) && self.serving.contains(other);
+            assert!(
+                !refusal.obstacles.iter().any(is_kept),
+                "machine {at} blames a healthy member (M21): {}",
+                refusal.text
+            );
+            return false;
+        }
         // A removed member's remedy is for its own URL, and not for that of a machine which has got its disk.
-        let is_misplaced = self.machines[at].directory.is_some_and(|it| self.homes[&it.id] != at);
         refusal.remedy != Remedy::Wait
-            && !(refusal.is_removal && is_misplaced)
+            && !(refusal.is_removal && self.is_misplaced(at))
             && !(is_empty && self.plan(at).is_none())
     }
 
@@ -224,7 +285,7 @@ impl World {
                 return self.note(at, "gets its own disk back");
             }
         } else if let Some(refusal) = &refusal {
-            self.check_advice(at, anchor, refusal);
+            self.check_advice(at, &self.machines[anchor].volume.words(), refusal);
         }
         let is_unknown = remedy == Remedy::Join
             && own.zip(refusal).is_some_and(|(own, it)| self.is_hidden_from(&it, anchor, own));
@@ -316,7 +377,7 @@ impl World {
     }
 
     /// The member that `anchor` lists at the machine's URL.
-    fn listed(&self, anchor: usize, at: usize) -> Option<Directory> {
+    pub(super) fn listed(&self, anchor: usize, at: usize) -> Option<Directory> {
         let id = self.members_of(anchor).member_by_peer_url(&url(at))?.id;
         Some(Directory { history: self.label(anchor)?, id })
     }

@@ -1,25 +1,12 @@
 //! An operator's actions on a prepared cluster. Clients write and read after each, and the remedies follow the last.
 
-use oarlock_admission::setup::Rescue;
 use oarlock_core::Config;
-use oarlock_core::bootstrap::Standalone;
-use oarlock_membership::{Levels, UncommittedTail};
 
-use super::history::Origin;
+use super::orders;
+use super::past::Past;
 use super::process::{Node, voters};
 use super::program::{Call, Kind};
-use super::remedies::{REFUSAL_ROUNDS, STEP_ROUNDS};
-use super::world::{OFF, World};
-
-/// What a cluster has been through. That has happened to machine 0, which also leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Past {
-    New,
-    Grown,
-    Repaired,
-    Rescued,
-    Restored,
-}
+use super::world::World;
 
 /// One of the two copies that the operator keeps of each directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +17,8 @@ pub(super) enum Age {
     Recent,
 }
 
-/// A number names a machine. An action on a directory stops its machine, and starts it again.
+/// A `usize` names a machine, and a `u8` the machines whose bits are set. An action on a directory stops its machine,
+/// and starts it again. A supervisor restarts every program that exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Action {
     Stop(usize),
@@ -44,9 +32,35 @@ pub(super) enum Action {
     /// Makes the data directory unwritable, until the faults stop.
     Protect(usize),
     Rescue(usize),
+    /// Rescues the machine without asking its peers.
+    RescueUnchecked(usize),
+    /// Leaves the order to rescue in the settings of these machines, until the faults stop.
+    Force(u8),
+    /// Wipes these machines at once.
+    Lose(u8),
+    /// Wipes the machine, and starts it once with the default settings.
+    Defaults(usize),
+    /// Wipes the machine, and starts it once with a wrong token.
+    Mistype(usize),
+    /// Restores these machines with the list of all members.
+    Restore(u8),
+    /// Restores these machines, and names only their directories.
+    RestoreApart(u8),
+    /// Restores the machine alone, and wipes the others.
+    RestoreOne(usize),
+    /// Runs a copy of the stopped member at another address for a while.
+    RunCopy(usize),
+    /// Rescues such a copy.
+    Drill(usize),
+    /// Wipes one machine after the other, beginning with this one, as long as they become ready.
+    Rollout(usize),
+    /// Switches self-repair on or off, and restarts all machines.
+    ToggleRepair,
+    /// Tells all machines to join from their next start on, like `--initial-cluster-state existing`.
+    SetExisting,
     /// Copies the directories of all running members.
     Copy,
-    /// Puts copies back on the machines whose bits are set.
+    /// Puts copies back on these machines.
     Revert(u8, Age),
     /// Kills the machine's program after it has taken this many steps of a start, and one more.
     Kill(usize, u64),
@@ -63,9 +77,21 @@ impl Action {
             | Self::Damage(own)
             | Self::Hide(own)
             | Self::Protect(own)
-            | Self::Rescue(own) => own == at,
-            Self::Revert(machines, _) => machines & (1 << at) != 0,
-            Self::Elect(_) | Self::Copy | Self::Kill(..) | Self::Hurry(_) => false,
+            | Self::Rescue(own)
+            | Self::RescueUnchecked(own)
+            | Self::Defaults(own)
+            | Self::Mistype(own)
+            | Self::RunCopy(own)
+            | Self::Drill(own) => own == at,
+            Self::Revert(machines, _)
+            | Self::Force(machines)
+            | Self::Lose(machines)
+            | Self::Restore(machines)
+            | Self::RestoreApart(machines) => machines & (1 << at) != 0,
+            Self::RestoreOne(_) | Self::Rollout(_) | Self::ToggleRepair => true,
+            Self::Elect(_) | Self::Copy | Self::SetExisting | Self::Kill(..) | Self::Hurry(_) => {
+                false
+            }
         }
     }
 }
@@ -97,10 +123,11 @@ impl World {
             self.trace(0, format_args!("sees the operator's action {action:?}"));
             self.serving.retain(|at| !action.restarts(*at));
             let majority = self.majorities(&self.serving);
-            self.take(action, &majority);
+            self.yielded.clear();
+            self.take(action, sequence.members, &majority);
             match (action, hurry.take()) {
                 (Action::Hurry(rounds), _) => hurry = Some(rounds),
-                (Action::Kill(..), _) => {}
+                (Action::Kill(..) | Action::SetExisting, _) => {}
                 (_, Some(rounds)) => {
                     self.wait(rounds, |_| false);
                     self.serving.clear();
@@ -113,10 +140,12 @@ impl World {
             }
         }
         self.trace(0, format_args!("sees the faults stop"));
+        self.yielded.clear();
         for at in 0..sequence.members {
             let machine = &mut self.machines[at];
             (machine.is_unwritable, machine.killed_after) = (false, None);
-            if self.node(at).is_none() {
+            if std::mem::take(&mut machine.is_forced) || self.node(at).is_none() {
+                self.serving.retain(|other| *other != at);
                 self.restart(at);
             }
         }
@@ -124,23 +153,23 @@ impl World {
         self.follow_remedies();
     }
 
-    fn take(&mut self, action: Action, majority: &[usize]) {
+    fn take(&mut self, action: Action, members: usize, majority: &[usize]) {
+        let chosen: Vec<_> = (0..members).filter(|at| action.restarts(*at)).collect();
         match action {
             Action::Stop(at) => self.switch_off(at),
             Action::Start(at) => self.restart(at),
             Action::Elect(at) => self.elect(at),
-            Action::Wipe(at) => {
-                self.mount(at, None);
-                self.restart(at);
+            Action::Wipe(_) | Action::Lose(_) => {
+                for at in chosen {
+                    self.mount(at, None);
+                    self.restart(at);
+                }
             }
-            Action::Damage(at) => {
-                self.restart(at);
-                self.machines[at].volume.damage();
-            }
+            Action::Damage(at) => self.damage(at),
             Action::Hide(at) => {
                 self.stop(at);
                 let own = self.machines[at].directory;
-                self.take(Action::Wipe(at), majority);
+                self.take(Action::Wipe(at), members, majority);
                 self.settle_beside(majority);
                 self.mount(at, own);
                 self.restart(at);
@@ -149,7 +178,28 @@ impl World {
                 self.machines[at].is_unwritable = true;
                 self.restart(at);
             }
-            Action::Rescue(at) => _ = self.order_rescue(at),
+            Action::Rescue(at) => self.order_rescue(at, orders::asking()),
+            Action::RescueUnchecked(at) => self.rescue_unchecked(at),
+            Action::Force(_) => {
+                for at in chosen {
+                    self.machines[at].is_forced = true;
+                    self.restart(at);
+                }
+            }
+            Action::Defaults(at) => self.start_with_defaults(at),
+            Action::Mistype(at) => self.mistype_token(at, members),
+            Action::Restore(_) => self.restore(&chosen, members),
+            Action::RestoreApart(_) => self.restore_apart(&chosen),
+            Action::RestoreOne(at) => self.restore_one(at, members),
+            Action::RunCopy(at) => self.with_copy(at, |world| _ = world.settle()),
+            Action::Drill(at) => self.with_copy(at, Self::drill),
+            Action::Rollout(first) => self.roll_out(first, members),
+            Action::ToggleRepair => self.toggle_repair(),
+            Action::SetExisting => {
+                for machine in &mut self.machines[..members] {
+                    machine.call = Call::Join((0..members).collect());
+                }
+            }
             Action::Copy => self.copy(Age::Recent),
             Action::Revert(_, age) => {
                 let copied = self.copies.keys().filter(|copy| copy.1 == age).map(|copy| copy.0);
@@ -157,9 +207,7 @@ impl World {
                 for at in reverted {
                     self.revert(at, age);
                 }
-                for at in 0..self.machines.len() {
-                    self.note_revert(at);
-                }
+                self.note_reverts();
             }
             Action::Kill(at, steps) => self.machines[at].killed_after = Some(steps),
             Action::Hurry(_) => {}
@@ -167,7 +215,7 @@ impl World {
     }
 
     /// Hands the leadership to a machine, or lets it campaign.
-    fn elect(&mut self, at: usize) {
+    pub(super) fn elect(&mut self, at: usize) {
         let Some(id) = self.node(at).map(|node| node.id) else { return };
         match self.leader_of(at) {
             Some(leader) => _ = self.act(leader, |node, _| Ok(node.core.handle_transfer(id))),
@@ -176,20 +224,12 @@ impl World {
         self.wait(10, |world| world.node(at).is_some_and(Node::leads));
     }
 
-    /// Starts a machine once with the order to rescue, unless its member has no history id. Returns whether it does.
-    pub(super) fn order_rescue(&mut self, at: usize) -> bool {
+    pub(super) fn damage(&mut self, at: usize) {
         self.restart(at);
-        let contents = self.machines[at].volume.contents();
-        if contents.is_some_and(|contents| !contents.recovered.history().is_settled) {
-            return false;
-        }
-        let options = Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) };
-        self.machines[at].rescue = Some(Rescue { options, applied: None, asks: true });
-        self.start(at);
-        true
+        self.machines[at].volume.damage();
     }
 
-    fn copy(&mut self, age: Age) {
+    pub(super) fn copy(&mut self, age: Age) {
         for at in self.switched_on() {
             let machine = &self.machines[at];
             if let Some((node, directory)) = self.node(at).zip(machine.directory)
@@ -211,84 +251,5 @@ impl World {
         self.mount(at, Some(directory));
         self.restart(at);
         self.note(at, "is reverted");
-    }
-
-    /// Founds or restores a cluster on the first `count` machines. Returns the number of its plan.
-    pub(super) fn found(&mut self, count: usize, origin: Origin) -> usize {
-        let plan = self.add_plan((0..count).collect(), "token", Levels::new(1, 0), origin);
-        for at in 0..count {
-            self.mount(at, None);
-            self.machines[at].call = Call::Found(plan);
-        }
-        self.restart_all(count);
-        let is_settled = |node: &Node| node.core.history().is_settled;
-        self.wait(STEP_ROUNDS, |world| (0..count).all(|at| world.node(at).is_some_and(is_settled)));
-        self.settle();
-        plan
-    }
-
-    /// Restarts the first `count` machines, until all serve under machine 0.
-    fn restart_all(&mut self, count: usize) {
-        for at in 0..count {
-            self.restart(at);
-        }
-        let is_connected = |node: &Node| node.process.links.len() + 1 >= count;
-        self.wait(REFUSAL_ROUNDS, |it| (0..count).all(|at| it.node(at).is_some_and(is_connected)));
-        self.elect(0);
-        self.serving = self.settle();
-        self.elect(0);
-        assert_eq!(self.serving.len(), count, "a cluster without faults does not serve");
-    }
-
-    fn prepare(&mut self, past: Past, count: usize) {
-        for machine in &mut self.machines {
-            machine.starts_at = OFF;
-        }
-        let mut plan = self.found(if past == Past::Grown { 1 } else { count }, Origin::Founded);
-        self.wait(10, |_| false); // each member publishes the id of its directory
-        self.settle();
-        self.copy(Age::Old);
-        match past {
-            Past::New => self.restart_all(count),
-            Past::Grown => {}
-            Past::Repaired if self.is_repairing => {
-                self.take(Action::Damage(0), &[]);
-                let is_repaired = |world: &mut Self| world.node(0).is_some();
-                assert!(self.wait(STEP_ROUNDS, is_repaired), "no repair is made (M22)");
-                self.machines[0].volume.clear_set_aside();
-            }
-            Past::Repaired => {
-                self.switch_off(0);
-                self.machines[0].volume.damage();
-                self.bring_back(1, 0, None);
-            }
-            Past::Rescued => {
-                for at in 1..count {
-                    self.switch_off(at);
-                }
-                assert!(self.order_rescue(0), "a prepared cluster has its history id");
-                self.settle();
-            }
-            Past::Restored => _ = self.found(count, Origin::Restored),
-        }
-        if matches!(past, Past::Grown | Past::Rescued) {
-            for at in 1..count {
-                self.bring_back(0, at, None);
-            }
-        }
-        self.settle();
-        // With self-repair, all machines have the same list. Without it, founders keep their first call.
-        if past == Past::Grown && self.is_repairing {
-            plan = self.add_plan((0..count).collect(), "token", Levels::new(1, 0), Origin::Founded);
-        }
-        for machine in &mut self.machines[..count] {
-            machine.call = match machine.call {
-                Call::Join(_) if !self.is_repairing => Call::Join((0..count).collect()),
-                _ => Call::Found(plan),
-            };
-        }
-        self.settle();
-        self.copy(Age::Recent);
-        self.restart_all(count);
     }
 }

@@ -18,9 +18,10 @@ use oarlock_membership::Levels;
 use oarlock_sim::harness::{Options, Words};
 use oarlock_wire::Window;
 
+use super::evidence::Evidence;
 use super::history::{Directory, History, Origin};
 use super::limits::Limit;
-use super::process::Process;
+use super::process::{Process, is_replaying};
 use super::program::{CAP, Call, Program, backup};
 use super::queries::poll;
 use super::volume::{Contents, Volume};
@@ -35,7 +36,8 @@ pub(super) struct Attempt {
     future: BoxFuture<'static, Result<Started, SetupError>>,
     /// Set by the future, which then pauses until the world has cleared it.
     has_stepped: Rc<Cell<bool>>,
-    intent: Intent,
+    pub(super) intent: Intent,
+    pub(super) evidence: Evidence,
     /// The volume at the beginning, if the start may rescue its member or set it aside.
     before: Option<Volume>,
     /// The history that has last listed this machine, by the ids of the cluster and the member.
@@ -58,6 +60,7 @@ impl World {
             }
             self.machines[at].attempt = Some(self.begin(at));
         }
+        self.gather_evidence(at);
         while let Some(attempt) = &self.machines[at].attempt {
             if self.would_go_unnoticed(at, attempt.intent.goal) {
                 self.excuse(at, Limit::UnknownDirectory);
@@ -65,6 +68,7 @@ impl World {
             }
             let attempt = self.machines[at].attempt.as_mut().expect("it is under way");
             match poll(&mut attempt.future) {
+                Poll::Ready(Ok(_)) if self.machines[at].runs_command => self.end_command(at),
                 Poll::Ready(Ok(started)) => self.launch(at, started),
                 Poll::Ready(Err(error)) => self.refused(at, &error),
                 Poll::Pending if attempt.has_stepped.take() => self.after_step(at),
@@ -80,13 +84,17 @@ impl World {
     fn begin(&mut self, at: usize) -> Attempt {
         let intent = self.intent(at);
         self.trace(at, format_args!("begins a start: {:?}", intent.goal));
+        let evidence = self.first_evidence(at);
         let machine = &mut self.machines[at];
         let volume = &machine.volume;
         let mut program = Program {
             disk: if machine.is_unwritable { volume.unwritable_disk() } else { volume.disk() },
             backup: (intent.goal == Goal::Restore).then(backup),
+            is_command: machine.runs_command,
         };
-        let may_lose = machine.rescue.take().is_some() || intent.repairs;
+        let rescues = matches!(intent.goal, Goal::Rescue(_));
+        (machine.rescue, machine.last_order) = (None, machine.last_order.filter(|_| rescues));
+        let may_lose = rescues || intent.repairs;
         let has_stepped = Rc::new(Cell::new(false));
         let (sockets, pause) = (Rc::clone(&machine.sockets), Rc::clone(&has_stepped));
         let (given, fault) = (intent.clone(), machine.fault.take());
@@ -108,6 +116,7 @@ impl World {
             future,
             has_stepped,
             intent,
+            evidence,
             before: (may_lose && machine.directory.is_some()).then(|| volume.copy()),
             listed_in: BTreeMap::new(),
             dialled_by: None,
@@ -149,13 +158,16 @@ impl World {
                 None => Some(self.founded(at, &attempt)),
             };
             if let Some(history) = history {
-                let directory = Directory { history, id: new.recovered.id };
-                self.histories[history].add(directory.id);
-                self.directories.push(directory);
-                self.machines[at].directory = Some(directory);
+                self.add_directory(at, Directory { history, id: new.recovered.id });
             }
         }
         Some(attempt.intent)
+    }
+
+    pub(super) fn add_directory(&mut self, at: usize, directory: Directory) {
+        self.histories[directory.history].add(directory.id);
+        self.directories.push(directory);
+        self.machines[at].directory = Some(directory);
     }
 
     /// Whether machine `to` answers machine `from`, and has on its disk that the member `id` has run.
@@ -164,12 +176,22 @@ impl World {
     }
 
     fn founded(&mut self, at: usize, attempt: &Attempt) -> usize {
-        let plan = self.plan(at).expect("only a founder has entries at first");
-        let (id, origin, founders) = (plan.id_at(at), plan.origin, plan.founders.clone());
-        let others = self.contacts(at);
+        let Call::Found(plan) = self.machines[at].call else {
+            panic!("only a founder has entries at first")
+        };
+        let (id, others) = (self.plans[plan].id_at(at), self.contacts(at));
         let is_expected = others.is_empty() && attempt.dialled_by.is_some();
         let is_known = is_expected || others.iter().any(|to| self.remembers(at, *to, id));
         assert!(!is_known, "machine {at} founds beside a survivor that knows it (M13)");
+        let history = self.add_founder(at, plan);
+        self.check_founder(at, attempt, history);
+        history
+    }
+
+    /// Returns the history of a directory that a machine has just made by this plan.
+    pub(super) fn add_founder(&mut self, at: usize, plan: usize) -> usize {
+        let plan = &self.plans[plan];
+        let (id, origin, founders) = (plan.id_at(at), plan.origin, plan.founders.clone());
         let history = self.history_to_found(id, &founders).expect("the operator has allowed it");
         if history == self.histories.len() {
             if self.histories.iter().any(|earlier| earlier.founders.id() == founders.id()) {
@@ -192,6 +214,7 @@ impl World {
         let id = new.recovered.id;
         let history = attempt.listed_in[&(new.recovered.cluster.id(), id)];
         assert!(!self.histories[history].has_directory(id), "machine {at} joins twice (M1)");
+        Self::check_joiner(at, &attempt.evidence);
         let is_rescued = self.histories[history].origin == Origin::Rescued;
         self.note(at, if is_rescued { "joins after a rescue" } else { "joins" });
         history
@@ -210,18 +233,26 @@ impl World {
         if then.rescue_epoch == now.recovered.rescue_epoch {
             return None;
         }
-        self.note(at, "is rescued");
-        if matches!(goal, Goal::Rescue(rescue) if rescue.asks) {
+        let Goal::Rescue(order) = goal else { panic!("machine {at} is rescued without an order") };
+        assert!(then.last_index > 0, "machine {at} is rescued with an empty log (M18)");
+        self.note_rescue(at, order);
+        if order.asks {
             self.check_rescue(at, &before, &now.words);
         }
         let old = &self.histories[source.history];
         let mut new = History::new(Origin::Rescued, old.founders.clone());
         (new.rescued_from, new.is_reverted) = (Some(source.history), old.is_reverted);
+        new.proves_rescue = then.history().is_settled;
         new.outputs.acknowledged = &old.outputs.acknowledged & &now.words;
         if !old.is_reverted {
             let (cluster, commit) = (now.recovered.cluster.id(), then.hard_state.commit);
             new.cluster.witness = old.cluster.witness.clone();
-            new.cluster.witness.rescued(source.id, cluster, &now.entries, Some(commit));
+            // The rescue of a member that was restored alone leaves its log empty.
+            let log = match now.entries.is_empty() {
+                true => &old.cluster.witness.ledger()[..commit as usize],
+                false => &now.entries,
+            };
+            new.cluster.witness.rescued(source.id, cluster, log, Some(commit));
         }
         self.histories.push(new);
         self.shelf.insert(source, before);
@@ -235,7 +266,12 @@ impl World {
         let (goal, has_changed_cluster) = (attempt.intent.goal, attempt.has_changed_cluster);
         let mut refusal = match error {
             SetupError::Unwelcome(reason) => {
-                Some(Refusal::unwelcome(reason, self.objector(at, reason).or(attempt.dialled_by)))
+                // A member with data believes only its own history that it was removed.
+                let own = self.label(at).filter(|_| matches!(reason, Unwelcome::Removed { .. }));
+                Some(Refusal::unwelcome(
+                    reason,
+                    self.objector(at, reason).or(own).or(attempt.dialled_by),
+                ))
             }
             SetupError::Start(StartError::Duplicate { .. }) => {
                 Some(Refusal::new(Remedy::SaveAndReplace, error, self.label(at)))
@@ -259,12 +295,38 @@ impl World {
                 refusal.survivor = Some(machine_at(url));
                 self.check_recommendation(at, machine_at(url));
             }
+            (SetupError::RestoredBesideOther { urls, .. }, Some(refusal)) => {
+                refusal.obstacles = urls.iter().map(|url| machine_at(url)).collect();
+                assert!(
+                    self.acknowledged_on(at, &machine.volume).is_empty()
+                        && refusal
+                            .obstacles
+                            .iter()
+                            .all(|it| attempt.evidence.strangers.contains(it)),
+                    "machine {at} has served, or is held up by its own history (M3): {error}"
+                );
+                self.note(at, "is refused after a restore");
+            }
+            (
+                SetupError::Unwelcome(
+                    Unwelcome::OtherFounder { url, .. }
+                    | Unwelcome::PeerHasData { url: Some(url), .. },
+                ),
+                Some(refusal),
+            ) => {
+                refusal.obstacles.push(machine_at(url));
+            }
+            (SetupError::SurvivorDamaged { .. }, _) => {
+                self.note(at, "is told of a damaged survivor");
+            }
             (SetupError::RescuedElsewhere { url }, Some(refusal)) => {
                 refusal.survivor = Some(machine_at(url));
             }
             _ => {}
         }
-        if refusal.is_some() && !matches!(goal, Goal::Rescue(_)) {
+        if let Goal::Rescue(order) = goal {
+            self.note_refused_rescue(at, order, error);
+        } else if refusal.is_some() && !matches!(error, SetupError::RestoredBesideOther { .. }) {
             self.check_refusal(at, error);
         }
         self.exit(at);
@@ -284,8 +346,17 @@ impl World {
         } else if is_objection && self.plan(at).is_some() {
             let has_run = self.directories.iter().any(|it| self.homes[&it.id] == at);
             let is_removed = |history: &History| history.was_removed(self.plans[0].id_at(at));
+            // A late founder cannot tell a member of its own cluster from a survivor, unless a listed peer knows that.
+            let attempt = self.machines[at].attempt.as_ref().expect("it is under way");
+            let is_current =
+                |to: &usize| self.answering(at, *to).is_some_and(|node| !is_replaying(node));
+            let is_dialled =
+                attempt.dialled_by.is_some() && !self.contacts(at).iter().any(is_current);
             assert!(
-                self.plans.len() > 1 || has_run || self.histories.iter().any(is_removed),
+                self.plans.len() > 1
+                    || is_dialled
+                    || has_run
+                    || self.histories.iter().any(is_removed),
                 "machine {at} is refused at the first founding: {error}"
             );
             self.note(at, "is refused as a founder");
@@ -306,7 +377,9 @@ impl World {
     }
 
     fn launch(&mut self, at: usize, Started { log, recovered, is_replacement, .. }: Started) {
+        let rivals = self.rivals_of_restored(at);
         let intent = self.end_attempt(at).expect("it was under way");
+        self.check_launch_after_order(at);
         let history = self.label(at).expect("a start leaves a member");
         if is_replacement {
             self.note(at, "repairs itself");
@@ -332,18 +405,21 @@ impl World {
 
         let handler = JoinHandler::new(rules, &intent, &recovered, log.reader());
         let cap = if self.machines[at].is_capped { CAP } else { Levels::ALL };
+        let mut process = Process::new(&recovered, handler);
+        (process.admission.identity.urls, process.rivals) = (intent.urls, rivals);
         let options = Options {
             snapshots: log.snapshots(),
             store: log,
             machine: Words::default(),
-            process: Process::new(&recovered, handler),
+            process,
             config: self.config.clone().seed(self.random.next()).max_levels(cap),
             reads: supported_levels(0),
             cache_bytes: CACHE_BYTES,
             data_index: None,
             compacts_in_background: true,
         };
-        let History { cluster, outputs, .. } = &mut self.histories[history];
+        let History { cluster, outputs, launched, .. } = &mut self.histories[history];
+        launched.push(recovered.id);
         cluster
             .start(&recovered, options, outputs)
             .unwrap_or_else(|error| panic!("machine {at}: {error}"));

@@ -13,6 +13,7 @@ use oarlock_sim::harness::{Error, Transmission};
 use oarlock_wal::testing::Unsynced;
 
 use super::history::{Directory, History};
+use super::orders::Outcome;
 use super::process::{self, Context, Node};
 use super::program::{Call, Kind, Plan};
 use super::queries::{Answering, Slot, Sockets, TICK};
@@ -24,6 +25,10 @@ use super::volume::Volume;
 /// The round in which a machine starts that the operator has switched off.
 pub(super) const OFF: u64 = u64::MAX;
 pub(super) const MACHINES: usize = 6;
+/// The machine that no prepared cluster has.
+pub(super) const SPARE: usize = MACHINES - 1;
+/// The server's default address. No other machine reaches a member there, so it counts as a machine that never runs.
+pub(super) const LOCALHOST: usize = MACHINES;
 /// The rounds in which the operator acts.
 const ROUNDS: u64 = 200;
 /// The chances of each disk, apply loop and connection to work in a round.
@@ -36,6 +41,12 @@ pub(super) struct Machine {
     pub(super) call: Call,
     /// An order for the next start only.
     pub(super) rescue: Option<Rescue>,
+    /// Whether `oarlock rescue` runs in place of the server.
+    pub(super) runs_command: bool,
+    /// Whether its settings order a rescue at every start.
+    pub(super) is_forced: bool,
+    /// What has come of the orders to rescue since the last start without one.
+    pub(super) last_order: Option<Outcome>,
     /// What has ended the server's last run, if it is to repair that.
     pub(super) fault: Option<(DataFault, Unwelcome)>,
     pub(super) attempt: Option<Attempt>,
@@ -63,6 +74,9 @@ impl Machine {
             directory: None,
             call: Call::Restart,
             rescue: None,
+            runs_command: false,
+            is_forced: false,
+            last_order: None,
             fault: None,
             attempt: None,
             killed_after: None,
@@ -89,11 +103,20 @@ pub(super) struct Refusal {
     pub(super) source: Option<usize>,
     /// Whether it says that the member was removed.
     pub(super) is_removal: bool,
+    /// The machines whose directories it names as the obstacle.
+    pub(super) obstacles: Vec<usize>,
 }
 
 impl Refusal {
     pub(super) fn new(remedy: Remedy, text: &dyn Display, source: Option<usize>) -> Self {
-        Self { text: text.to_string(), survivor: None, remedy, source, is_removal: false }
+        Self {
+            text: text.to_string(),
+            survivor: None,
+            remedy,
+            source,
+            is_removal: false,
+            obstacles: Vec::new(),
+        }
     }
 
     pub(super) fn unwelcome(reason: &Unwelcome, source: Option<usize>) -> Self {
@@ -105,7 +128,7 @@ impl Refusal {
 pub(super) struct World {
     pub(super) random: Random,
     pub(super) config: Config,
-    pub(super) machines: [Machine; MACHINES],
+    pub(super) machines: [Machine; MACHINES + 1],
     pub(super) histories: Vec<History>,
     /// All directories, oldest first.
     pub(super) directories: Vec<Directory>,
@@ -138,7 +161,7 @@ pub(super) fn url(machine: usize) -> String {
 }
 
 pub(super) fn machine_at(address: &str) -> usize {
-    (0..MACHINES).find(|at| url(*at) == address).expect("the URL of a machine")
+    (0..=LOCALHOST).find(|at| url(*at) == address).expect("the URL of a machine")
 }
 
 impl World {
@@ -313,6 +336,9 @@ impl World {
             if let Some(node) = self.node_mut(other) {
                 node.process.greeted.remove(&at);
             }
+            if let Some(attempt) = &mut self.machines[other].attempt {
+                attempt.evidence.forget(at);
+            }
         }
     }
 
@@ -349,6 +375,7 @@ impl World {
             None => Volume::new(self.kind),
         };
         let machine = &mut self.machines[at];
+        machine.last_order = None;
         let old = replace(&mut machine.volume, volume);
         if let Some(directory) = replace(&mut machine.directory, directory) {
             self.shelf.insert(directory, old);
@@ -361,6 +388,11 @@ impl World {
         directory.is_some_and(|own| !self.barred.contains_key(&own))
             && volume.before_damage.is_none()
             && !self.history(at).is_reverted
+    }
+
+    /// Whether a machine has the directory of a member with another address.
+    pub(super) fn is_misplaced(&self, at: usize) -> bool {
+        self.machines[at].directory.is_some_and(|own| self.homes[&own.id] != at)
     }
 
     pub(super) fn machine_of(&self, directory: Directory) -> Option<usize> {
