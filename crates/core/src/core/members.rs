@@ -78,7 +78,7 @@ impl Core {
                 ChangeMembersError::Refused(ChangeError::PromotionNotAwaited { .. })
             );
             log::log!(
-                target: LOG_TARGET, if is_repeated { log::Level::Debug } else { log::Level::Warn }, index, error:%;
+                target: LOG_TARGET, if is_repeated { log::Level::Debug } else { log::Level::Info }, index, error:%;
                 "the change of the members in entry {index} was refused: {error}"
             );
         }
