@@ -52,6 +52,9 @@ pub(super) struct LogEnd {
     /// Why the member takes no part in its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) out: Option<Exclusion>,
+    /// A random number by which a member that waits for its rescue tells its own answer from that of a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) nonce: Option<u64>,
 }
 
 /// Why a member counts for no majority.
@@ -169,7 +172,7 @@ mod tests {
         let released = r#"{"cluster":1,"member":2,"term":3,"index":4,"rescues":true"#;
         let added = concat!(
             r#","committed":{"index":2,"term":1,"crc":7},"contradicts":true,"lacks":true"#,
-            r#","birth":5,"replays":true,"out":"behind""#
+            r#","birth":5,"replays":true,"out":"behind","nonce":6"#
         );
         let damaged = format!(r#"{released},"out":"damaged"}}"#);
         for text in [damaged, format!("{released}}}"), format!("{released}{added}}}")] {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
+use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
 use oarlock_transport::{Identity, QueryError};
@@ -97,7 +98,7 @@ impl Survivor {
         let (log, commit) = (log.reader(), recovered.hard_state.commit);
         let last_entry = (whole.last_term, whole.last_index);
         let mut end = LogEnd::at(recovered.cluster.id(), whole.id, last_entry, &*log, commit);
-        end.rescues = true;
+        (end.rescues, end.nonce) = (true, Some(random_id()));
         end.out = verdict.is_some().then(|| Exclusion::of(verdict));
         let (running, births) = (RunningMember::booted(&recovered), recovered.known_births());
         Ok(Self {
@@ -431,7 +432,7 @@ impl Survivors {
         let has_left = own.last.all().any(|member| member.id == id);
         let is_later = theirs.is_some_and(|theirs| theirs.epoch() > own.last.cluster.epoch());
         let objects = theirs.is_some_and(|theirs| own.running.objection(id, theirs).is_some());
-        if end.is_some_and(|end| end.rescues && id == own.end.member && end.is_same_as(&own.end)) {
+        if end.is_some_and(|end| end.nonce == own.end.nonce) {
             self.is_at_home |= own.last.all().any(|it| it.id == id && peer.is_at(&it.peer_urls));
         } else if end.is_some_and(|end| end.out == Some(Exclusion::Damaged)) {
             self.damaged = Some(url);
