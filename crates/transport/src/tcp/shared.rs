@@ -357,7 +357,8 @@ impl TransportState {
             let FrameLimits { body: max_bytes, payloads: max_payloads } = limits;
             log::error!(
                 "dropped a message of type {} with {bytes} bytes in {payloads} payloads to {}: a frame to it \
-                 has at most {max_bytes} bytes and {max_payloads} payloads; give both members frames that hold it",
+                 has at most {max_bytes} bytes and {max_payloads} payloads; upgrade that member, or raise the limit \
+                 on both (the server's --max-request-bytes, or `TcpOptions::max_frame`)",
                 envelope.label,
                 self.name(id)
             );

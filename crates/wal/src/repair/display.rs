@@ -85,7 +85,9 @@ impl fmt::Display for Rebuild {
                 Doubt::Entries if lost.is_some() => continue,
                 Doubt::Entries => "later entries",
                 Doubt::HardState => "a newer term or vote",
-                Doubt::Metadata => "newer metadata, such as a verdict, a rescue, or the vote of openraft",
+                Doubt::Metadata => {
+                    "newer metadata, such as a verdict, a rescue, or the vote of openraft"
+                }
                 Doubt::Snapshot => "the mark that shows which snapshot was the newest",
             };
             writeln!(f, "  possibly lost: {what}")?;

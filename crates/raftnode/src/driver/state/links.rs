@@ -141,8 +141,8 @@ impl NodeState {
             let peer = Hex(peer);
             log::warn!(
                 "member {peer} reads messages of at most {max_frame} bytes, and this one may send {largest}: what is \
-                 larger never arrives there; give all members the same max_request_bytes and max_size_per_msg, and \
-                 frames that hold them"
+                 larger never arrives there; upgrade that member, or raise its limit (the server's \
+                 --max-request-bytes, or `TcpOptions::max_frame`)"
             );
         }
     }

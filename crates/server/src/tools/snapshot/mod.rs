@@ -43,10 +43,14 @@ impl BackupFile {
                 io::ErrorKind::NotFound => Kind::Usage,
                 _ => Kind::Io,
             };
+            let help = match error.kind() {
+                io::ErrorKind::PermissionDenied => "let this user read the file",
+                _ => "give a file that `etcdctl snapshot save` or `oarlock snapshot save` wrote",
+            };
             Failure::new(kind, error)
                 .context(format_args!("cannot open the backup {}", path.display()))
                 .at(path, None)
-                .help("give a file that `etcdctl snapshot save` or `oarlock snapshot save` wrote")
+                .help(help)
         };
         let file = File::open(path).map_err(failed)?;
         if file.metadata().map_err(failed)?.is_dir() {
