@@ -51,6 +51,7 @@ jobs:
           name="oarlock-${GITHUB_REF_NAME//\//-}-$(uname -m)-linux"
           mkdir -p "$name/docs"
           cp target/dist/oarlock README.md LICENSE-APACHE LICENSE-MIT crates/server/CHANGELOG.md "$name"
+          docs/deploy/licenses/generate "$name/THIRD-PARTY-LICENSES"
           cp -r docs/deploy docs/operate "$name/docs"
           tar --create --gzip --owner=0 --group=0 --file "$name.tar.gz" "$name"
           sha256sum "$name.tar.gz" > "$name.tar.gz.sha256"

@@ -15,9 +15,10 @@ COPY . .
 RUN cargo build --locked --profile dist --package oarlock-server --bin oarlock \
     && mv target/dist/oarlock /oarlock \
     && rm -r target
+RUN docs/deploy/licenses/generate /THIRD-PARTY-LICENSES
 
 FROM scratch AS prebuilt
-COPY oarlock /oarlock
+COPY oarlock THIRD-PARTY-LICENSES /
 
 # Buildah 1.28 skips the stage `source` unless the default is repeated here.
 FROM ${BINARY:-source} AS binary
@@ -26,6 +27,7 @@ FROM ${BASE_IMAGE}
 COPY --from=binary --chmod=755 /oarlock /usr/local/bin/oarlock
 COPY --chmod=755 docs/deploy/oarlock-restore /usr/local/bin/
 COPY LICENSE-APACHE LICENSE-MIT /usr/share/doc/oarlock/
+COPY --from=binary /THIRD-PARTY-LICENSES /usr/share/doc/oarlock/
 # A new Docker volume takes its owner from this directory.
 RUN install -d -o 65532 -g 65532 -m 700 /var/lib/oarlock
 # A number, so that Kubernetes can check `runAsNonRoot`.
