@@ -87,7 +87,7 @@ impl<M: Machines> Host<M> {
     /// The other errors are:
     ///
     /// - [`Error::Removed`]: this host's member was removed or has moved away, and a founder's member never returns.
-    ///   The error also means that a group with this id was deleted, so that other founders may refuse the id.
+    ///   The error also means that at least half of the founders have had a member of a deleted group with this id.
     /// - [`Error::Down`]: the group exists, but did not start.
     /// - [`Error::Wiped`], [`Error::RolledBack`]: another host knows this one by another directory.
     /// - [`Error::LostHost`]: a founder was declared lost, and no other founder says that it runs the group.

@@ -5,6 +5,7 @@
 //! reused.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use oarlock_grouplog::{GroupStore, LogBatch, LogStore};
@@ -36,11 +37,14 @@ pub(crate) struct Fact {
     #[prost(fixed64, tag = "2")]
     cluster: u64,
     /// `None` for a kind of a later version, which is skipped, and for a fact that has only a proof.
-    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16")]
     kind: Option<Kind>,
     /// The encoded proof that a destroyed member has left behind (H13), or nothing.
     #[prost(bytes = "bytes", tag = "13")]
     proof: Bytes,
+    /// The key of a list of hosts, or 0. Deletions refer to their list, because many groups have the same hosts (H27).
+    #[prost(fixed64, tag = "14")]
+    list: u64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -70,6 +74,9 @@ pub(crate) enum Kind {
     /// Only these hosts have yet to confirm an undelivered deletion.
     #[prost(message, tag = "12")]
     Unconfirmed(Hosts),
+    /// The hosts that have had members of the deleted groups which refer to this list. The fact names no group.
+    #[prost(message, tag = "16")]
+    List(Hosts),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -91,7 +98,11 @@ pub(crate) struct Pause {
 
 impl Fact {
     pub(crate) fn of_proof(group: u64, cluster: u64, proof: &Proof) -> Self {
-        Self { group, cluster, kind: None, proof: proof.encode_to_vec().into() }
+        Self { group, cluster, kind: None, proof: proof.encode_to_vec().into(), list: 0 }
+    }
+
+    fn of_list(list: u64, hosts: &[u32]) -> Self {
+        Self { list, ..Kind::List(Hosts { ids: hosts.to_vec() }).about(0, 0) }
     }
 
     /// Whether this fact marks a member as leaving or paused. A version without a journal would mistake such a member
@@ -103,7 +114,7 @@ impl Fact {
 
 impl Kind {
     pub(crate) const fn about(self, group: u64, cluster: u64) -> Fact {
-        Fact { group, cluster, kind: Some(self), proof: Bytes::new() }
+        Fact { group, cluster, kind: Some(self), proof: Bytes::new(), list: 0 }
     }
 }
 
@@ -126,8 +137,9 @@ pub(crate) struct Journal {
     pub(crate) pauses: BTreeMap<u64, (Pause, u64)>,
     /// The leaving members that are to be destroyed, by group.
     pub(crate) discarded: BTreeMap<u64, u64>,
-    /// Group, cluster id and history id.
-    deleted: BTreeSet<(u64, u64, u64)>,
+    /// The key of each deletion's list of hosts, by group, cluster id and history id.
+    deleted: BTreeMap<(u64, u64, u64), u64>,
+    lists: BTreeMap<u64, Vec<u32>>,
     /// The hosts that have yet to confirm each deletion, by group and cluster id. A list is empty if the hosts are not
     /// recorded.
     pub(crate) undelivered: BTreeMap<(u64, u64), Vec<u32>>,
@@ -155,7 +167,7 @@ impl Journal {
                         lone_proofs += usize::from(fact.kind.is_none());
                     }
                     let Some(Kind::Deleted(history)) = fact.kind else { return true };
-                    deleted.push((fact.group, fact.cluster, history));
+                    deleted.push(((fact.group, fact.cluster, history), fact.list));
                     false
                 });
                 journal.add(facts);
@@ -191,7 +203,8 @@ impl Journal {
         let narrowed = self.undelivered.values().filter(|hosts| !hosts.is_empty()).count();
         let of_members = self.leaving.len() + self.discarded.len() + self.pauses.len();
         let of_groups = self.inherited.len() + self.origins.len() + self.booted.len();
-        of_members + of_groups + self.deleted.len() + self.undelivered.len() + narrowed
+        let of_deletions = self.deleted.len() + self.lists.len() + self.undelivered.len();
+        of_members + of_groups + of_deletions + narrowed
     }
 
     /// Whether the journal has grown by an eighth since its last compaction, so that all compactions take linear time.
@@ -252,14 +265,15 @@ impl Journal {
                 add(Kind::Unconfirmed(Hosts { ids: hosts.clone() }), group, cluster);
             }
         }
+        facts.extend(self.lists.iter().map(|(list, hosts)| Fact::of_list(*list, hosts)));
         // A proof shares the fact of its group's deletion (H27).
         let mut proofs = self.proofs.clone();
-        for &(group, cluster, history) in &self.deleted {
+        for (&(group, cluster, history), &list) in &self.deleted {
             let proof = proofs.remove(&(group, cluster)).unwrap_or_default();
-            facts.push(Fact { proof, ..Kind::Deleted(history).about(group, cluster) });
+            facts.push(Fact { proof, list, ..Kind::Deleted(history).about(group, cluster) });
         }
         for ((group, cluster), proof) in proofs {
-            facts.push(Fact { group, cluster, kind: None, proof });
+            facts.push(Fact { group, cluster, kind: None, proof, list: 0 });
         }
         facts
     }
@@ -280,7 +294,7 @@ impl Journal {
 
     pub(crate) fn add(&mut self, facts: Vec<Fact>) {
         self.stored += facts.len();
-        for Fact { group, cluster, kind, proof } in facts {
+        for Fact { group, cluster, kind, proof, list } in facts {
             if !proof.is_empty() {
                 self.proofs.insert((group, cluster), proof);
             }
@@ -295,7 +309,10 @@ impl Journal {
                 }
                 Some(Kind::Booted(())) => _ = self.booted.insert((cluster, group)),
                 Some(Kind::Leaving(member)) => _ = self.leaving.insert(group, (member, cluster)),
-                Some(Kind::Deleted(history)) => _ = self.deleted.insert((group, cluster, history)),
+                Some(Kind::Deleted(history)) => {
+                    self.deleted.insert((group, cluster, history), list);
+                }
+                Some(Kind::List(Hosts { ids })) => _ = self.lists.insert(list, ids),
                 Some(Kind::Discarded(member)) => _ = self.discarded.insert(group, member),
                 Some(Kind::Undelivered(true)) => {
                     _ = self.undelivered.entry((group, cluster)).or_default();
@@ -379,9 +396,21 @@ impl Journal {
         Proof::decode(&self.proofs.get(&(group, cluster))?[..]).ok()
     }
 
-    /// Whether a group with this id was deleted, whatever its founders were.
-    pub(crate) fn has_deleted_id(&self, group: u64) -> bool {
-        self.deleted.range((group, 0, 0)..=(group, u64::MAX, u64::MAX)).next().is_some()
+    /// The facts that record a `deletion` together with the hosts that have had members of its group.
+    pub(crate) fn with_former_hosts(&self, deletion: Fact, hosts: &[u32]) -> Vec<Fact> {
+        if hosts.is_empty() {
+            return vec![deletion];
+        }
+        // The key is stored, so another build may hash differently.
+        let list = BuildHasherDefault::<DefaultHasher>::new().hash_one(hosts).max(1);
+        let new_list = (!self.lists.contains_key(&list)).then(|| Fact::of_list(list, hosts));
+        new_list.into_iter().chain([Fact { list, ..deletion }]).collect()
+    }
+
+    /// The hosts that are known to have had a member of a deleted group with this id, whatever its cluster id was.
+    pub(crate) fn former_hosts(&self, group: u64) -> BTreeSet<u32> {
+        let deletions = self.deleted.range((group, 0, 0)..=(group, u64::MAX, u64::MAX));
+        deletions.filter_map(|(_, list)| self.lists.get(list)).flatten().copied().collect()
     }
 
     /// The group id, member id and cluster id of each leaving member.
@@ -393,7 +422,7 @@ impl Journal {
     pub(crate) fn deletions(&self, group: u64, cluster: u64) -> impl Iterator<Item = u64> {
         self.deleted
             .range((group, cluster, 0)..=(group, cluster, u64::MAX))
-            .map(|(.., history)| *history)
+            .map(|((.., history), _)| *history)
     }
 
     pub(crate) fn is_deleted(&self, group: u64, cluster: u64, history: Option<History>) -> bool {
@@ -477,6 +506,25 @@ mod tests {
             journal.add(vec![fact.clone()]);
             assert_eq!(journal.facts(), facts);
         }
+    }
+
+    /// A list of hosts, and a deletion that refers to it.
+    const LISTED: &[u8] = b"\x0a\x10\x82\x01\x04\x0a\x02\x01\x03\x71list....\
+        \x0a\x1d\x08\x01\x11parent..\x41history.\x71list....";
+
+    #[test]
+    fn deletions_share_a_list_of_hosts_and_a_compaction_keeps_it() {
+        let mut journal = Journal::default();
+        journal.add(Facts::decode(LISTED).expect("facts").facts);
+        assert_eq!(Facts { facts: journal.facts() }.encode_to_vec(), LISTED);
+        for (group, count) in [(1, 2), (2, 1)] {
+            let facts = journal.with_former_hosts(Kind::Deleted(7).about(group, 9), &[4, 5]);
+            assert_eq!(facts.len(), count, "(H27)");
+            journal.add(facts);
+        }
+        assert_eq!(journal.former_hosts(1), [1, 3, 4, 5].into());
+        assert_eq!(journal.former_hosts(2), [4, 5].into());
+        assert_eq!(journal.facts().len(), journal.len());
     }
 
     /// The proof of a deleted group, and that of a member that has moved away.

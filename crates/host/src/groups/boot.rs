@@ -138,12 +138,6 @@ impl<M: Machines> Groups<M> {
         founding: Founding,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let cluster = self.first_cluster(id, hosts)?;
-        // Another founder may have a tombstone from the deleted group, and would then never start (H15).
-        let is_deleted = self.engine.guard.record.journal().has_deleted_id(id);
-        let is_new = founding == Founding::Called && !self.table.read().contains_key(&id);
-        if is_deleted && is_new && hosts.len() > 1 && !self.runs_elsewhere(id, hosts, &cluster) {
-            return Err(Error::Removed { group: id });
-        }
         let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
         self.found(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
@@ -180,6 +174,9 @@ impl<M: Machines> Groups<M> {
         // Before all other checks: programs that repeat their calls at every start expect this error (H19).
         if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None)
             || self.engine.log.tombstone(id).is_some_and(|last| last >= own.into())
+            || founding == Founding::Called
+                && self.tombstones_prevent_majority(id, hosts)
+                && !self.runs_elsewhere(id, hosts, &cluster)
         {
             return Err(Error::Removed { group: id });
         }
@@ -194,6 +191,14 @@ impl<M: Machines> Groups<M> {
         let group = GroupMember { id, member: own.into() };
         let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Whether too many of the other `founders` have had a member of a deleted group with this id. Their tombstones
+    /// keep them from starting, so the new group would never serve (H15).
+    fn tombstones_prevent_majority(&self, group: u64, founders: &BTreeSet<u32>) -> bool {
+        let mut former = self.engine.guard.record.journal().former_hosts(group);
+        former.remove(&self.engine.guard.host);
+        2 * founders.difference(&former).count() <= founders.len()
     }
 
     /// Whether one of the `hosts` says that it runs the group as this `cluster`.

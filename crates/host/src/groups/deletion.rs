@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_host_core::members::host_of;
-use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::{Cluster, Member};
 
 use super::table::{Groups, State};
 use crate::journal::{Hosts, Kind, is_of_history};
-use crate::peers::{Note, Subject};
+use crate::peers::{Attachments, Note, Subject};
 use crate::{Error, Machines};
 
 /// The most deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
@@ -28,8 +27,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Deletions {
-    /// The deletions that wait to be recorded. One job records them together.
-    unrecorded: Vec<Note>,
+    /// The deletions that wait to be recorded, each with its group's hosts. One job records them together.
+    unrecorded: Vec<(Note, Vec<u32>)>,
     has_job: bool,
     /// The deletions that were called here, by group and cluster id.
     orders: BTreeMap<(u64, u64), Order>,
@@ -128,16 +127,25 @@ impl<M: Machines> Groups<M> {
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
         let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
         let (own, subject) = (self.engine.guard.host, Subject::Delete);
+        let hosts = self.former_hosts(group, history);
         for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
-            self.deliver_note(Note {
-                subject,
-                group,
-                cluster,
-                history,
-                from: own.into(),
-                to: host.into(),
-            });
+            let note = Note { subject, group, cluster, history, from: own.into(), to: host.into() };
+            self.deliver_attached(note, Attachments { proof: None, hosts: hosts.clone() });
         }
+    }
+
+    /// The hosts on which a deleted group leaves tombstones. The founders of a group without a history may never have
+    /// started, so they are left out.
+    fn former_hosts(&self, group: u64, history: u64) -> Vec<u32> {
+        let mut hosts = self.engine.guard.record.journal().former_hosts(group);
+        if history != 0
+            && let Ok(node) = self.started_node(group)
+        {
+            let cluster = node.cluster();
+            let members = cluster.members().map(|member| member.id);
+            hosts.extend(members.chain(cluster.removed().iter().copied()).map(host_of));
+        }
+        hosts.into_iter().collect()
     }
 
     /// The hosts that have to confirm a deletion. One that was declared lost never will.
@@ -208,22 +216,27 @@ impl<M: Machines> Groups<M> {
 
     /// Sends a note, or handles it directly if it is addressed to this host.
     pub(super) fn deliver_note(self: &Arc<Self>, note: Note) {
+        self.deliver_attached(note, Attachments::default());
+    }
+
+    fn deliver_attached(self: &Arc<Self>, note: Note, attachments: Attachments) {
         if host_of(note.to) == self.engine.guard.host {
-            self.take_note(note, None);
+            self.take_note(note, attachments);
         } else {
-            self.engine.links.send_note(note);
+            self.engine.links.send_attached(note, attachments);
         }
     }
 
     pub(super) fn take_notes(self: &Arc<Self>) {
         let notes = std::mem::take(&mut *self.engine.router.notes.lock());
         let _delay = (!notes.is_empty()).then(|| self.engine.links.delay_flush());
-        for (note, proof) in notes {
-            self.take_note(note, proof.as_deref());
+        for (note, attachments) in notes {
+            self.take_note(note, attachments);
         }
     }
 
-    fn take_note(self: &Arc<Self>, note: Note, proof: Option<&Proof>) {
+    fn take_note(self: &Arc<Self>, note: Note, Attachments { proof, hosts }: Attachments) {
+        let proof = proof.as_deref();
         let Note { subject, group, cluster, .. } = note;
         if let Some(proof) = proof {
             self.hear_proof(group, cluster, proof);
@@ -238,7 +251,7 @@ impl<M: Machines> Groups<M> {
                 }
                 self.tell_of_destroyed_rival(note);
             }
-            Subject::Delete | Subject::Deleted => self.queue_deletion(note),
+            Subject::Delete | Subject::Deleted => self.queue_deletion(note, hosts),
             Subject::Confirmed => {
                 if let Some(order) = self.deletions.lock().orders.get_mut(&(group, cluster)) {
                     order.confirmed.insert(host_of(note.from));
@@ -246,7 +259,7 @@ impl<M: Machines> Groups<M> {
             }
             Subject::Leaving => self.answer_leaver(note, proof),
             Subject::LeavingDeleted => {
-                self.queue_deletion(note);
+                self.queue_deletion(note, hosts);
                 self.answer_leaver(note, proof);
             }
             Subject::Deferred => {
@@ -260,13 +273,13 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    fn queue_deletion(self: &Arc<Self>, note: Note) {
+    fn queue_deletion(self: &Arc<Self>, note: Note, hosts: Vec<u32>) {
         if note.subject != Subject::Delete && !self.table.read().contains_key(&note.group) {
             return;
         }
         let mut deletions = self.deletions.lock();
         if deletions.unrecorded.len() < MAX_UNRECORDED {
-            deletions.unrecorded.push(note);
+            deletions.unrecorded.push((note, hosts));
         }
         if std::mem::replace(&mut deletions.has_job, true) {
             return;
@@ -283,16 +296,16 @@ impl<M: Machines> Groups<M> {
         }));
     }
 
-    fn next_deletions(&self) -> Option<Vec<Note>> {
+    fn next_deletions(&self) -> Option<Vec<(Note, Vec<u32>)>> {
         let Deletions { unrecorded, has_job, .. } = &mut *self.deletions.lock();
         *has_job = !unrecorded.is_empty();
         has_job.then(|| std::mem::take(unrecorded))
     }
 
     /// Records these deletions with one sync, begins the removal of their members, and sends the confirmations.
-    fn record_deletions(self: &Arc<Self>, notes: &[Note]) -> Result<(), Error> {
+    fn record_deletions(self: &Arc<Self>, notes: &[(Note, Vec<u32>)]) -> Result<(), Error> {
         let record = &self.engine.guard.record;
-        let ids: BTreeSet<u64> = notes.iter().map(|note| note.group).collect();
+        let ids: BTreeSet<u64> = notes.iter().map(|(note, _)| note.group).collect();
         let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
         // Resume any interrupted fork first, or it would create its member after the deletion.
         let claims: BTreeMap<_, _> = claims
@@ -300,7 +313,8 @@ impl<M: Machines> Groups<M> {
             .map(|claim| (claim.id, claim))
             .collect();
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
-        for note @ &Note { subject, group, cluster, history, .. } in notes {
+        for (note, hosts) in notes {
+            let Note { subject, group, cluster, history, .. } = *note;
             let Some(claim) = claims.get(&group) else { continue };
             let member = self
                 .table
@@ -322,7 +336,8 @@ impl<M: Machines> Groups<M> {
                 _ => {}
             }
             if is_new {
-                facts.push(Kind::Deleted(history).about(group, cluster));
+                let deletion = Kind::Deleted(history).about(group, cluster);
+                facts.extend(record.journal().with_former_hosts(deletion, hosts));
             }
             if subject == Subject::Delete
                 && host_of(note.from) == self.engine.guard.host

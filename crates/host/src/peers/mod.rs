@@ -17,7 +17,7 @@ mod links;
 pub(crate) use links::Links;
 
 mod notes;
-pub(crate) use notes::{Note, Subject};
+pub(crate) use notes::{Attachments, Note, Subject};
 
 mod router;
 pub(crate) use router::{HostGuard, Invitation, Router};

@@ -9,6 +9,9 @@ use prost::{Enumeration, Message};
 use super::links::Links;
 use super::row::{Body, Row};
 
+/// The most hosts that a note names.
+const MAX_HOSTS: usize = 256;
+
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct NoteBody {
     #[prost(enumeration = "Subject", tag = "1")]
@@ -19,6 +22,8 @@ pub(super) struct NoteBody {
     pub(super) history: u64,
     #[prost(message, optional, boxed, tag = "4")]
     pub(super) proof: Option<Box<Proof>>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub(super) hosts: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -68,15 +73,35 @@ impl Note {
     }
 }
 
+/// The parts that only some notes have.
+#[derive(Default)]
+pub(crate) struct Attachments {
+    pub(crate) proof: Option<Box<Proof>>,
+    /// With `Delete`: the hosts that have had a member of the group, as far as the sender knows.
+    pub(crate) hosts: Vec<u32>,
+}
+
+impl Attachments {
+    /// Whether the parts are no larger than a host sends them.
+    pub(super) fn is_bounded(&self) -> bool {
+        self.hosts.len() <= MAX_HOSTS && self.proof.as_deref().is_none_or(Proof::is_bounded)
+    }
+}
+
 impl Links {
     pub(crate) fn send_note(&self, note: Note) {
         self.send_note_with(note, None);
     }
 
     pub(crate) fn send_note_with(&self, note: Note, proof: Option<Proof>) {
+        self.send_attached(note, Attachments { proof: proof.map(Box::new), hosts: Vec::new() });
+    }
+
+    pub(crate) fn send_attached(&self, note: Note, Attachments { proof, mut hosts }: Attachments) {
+        hosts.truncate(MAX_HOSTS);
         let Note { subject, group, cluster, history, from, to } = note;
-        let (subject, proof) = (subject.into(), proof.map(Box::new));
-        let body = Some(Body::Note(NoteBody { subject, cluster, history, proof }));
+        let subject = subject.into();
+        let body = Some(Body::Note(NoteBody { subject, cluster, history, proof, hosts }));
         let row =
             Row { group, from: generation_of(from), to: generation_of(to), body, ..Row::default() };
         self.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());

@@ -18,7 +18,7 @@ use prost::Message;
 use super::catalog;
 use super::endpoint::Endpoint;
 use super::links::Links;
-use super::notes::{Note, NoteBody};
+use super::notes::{Attachments, Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
 use super::warm_up::WarmUp;
 
@@ -73,7 +73,7 @@ pub(crate) struct Router {
     /// By group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
-    pub(crate) notes: Mutex<Vec<(Note, Option<Box<Proof>>)>>,
+    pub(crate) notes: Mutex<Vec<(Note, Attachments)>>,
     /// The requested leadership transfers, by group: the local leader's term, and the member that is to lead.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// The received messages of rescues, each with its sending host.
@@ -206,11 +206,12 @@ impl Router {
 
     fn keep_note(&self, from: u32, row: &Row, body: NoteBody) {
         let (subject, group) = (body.subject(), row.group);
-        let NoteBody { cluster, history, proof, .. } = body;
+        let NoteBody { cluster, history, proof, hosts, .. } = body;
+        let attachments = Attachments { proof, hosts };
         let (from, to) = (member_id(from, row.from), member_id(self.host, row.to));
         let mut notes = self.notes.lock();
-        if notes.len() < MAX_NOTES && group != 0 && proof.as_deref().is_none_or(Proof::is_bounded) {
-            notes.push((Note { subject, group, cluster, history, from, to }, proof));
+        if notes.len() < MAX_NOTES && group != 0 && attachments.is_bounded() {
+            notes.push((Note { subject, group, cluster, history, from, to }, attachments));
         }
     }
 

@@ -341,6 +341,15 @@ mod tests {
     }
 
     #[test]
+    fn the_hosts_of_a_deletion_are_read_and_written_unchanged() {
+        let bytes = b"\x08\x7a\x06\x08\x01\x2a\x02\x01\x03";
+        let note = NoteBody { subject: 1, hosts: vec![1, 3], ..NoteBody::default() };
+        let row = Row { body: Some(Body::Note(note)), ..Row::default() };
+        assert_eq!(row.encode_length_delimited_to_vec(), bytes);
+        assert_eq!(rows(bytes, &[]).expect("a bundle"), [(row, Vec::new())]);
+    }
+
+    #[test]
     fn a_damaged_bundle_is_a_fault_and_never_a_panic() {
         assert!(matches!(rows(BUNDLE, &["a", "b"]), Err(FrameFault::Impossible { .. })));
         assert!(matches!(rows(&BUNDLE[..9], &[]), Err(FrameFault::Undecodable { .. })));

@@ -378,3 +378,32 @@ fn a_deleted_id_is_refused_with_other_founders() {
     assert!(matches!(created, Err(Error::Removed { group: PARENT })), "{created:?} (H15)");
     site.host(4).create(PARENT, [4]).expect("it needs no other founder");
 }
+
+#[test]
+fn a_deleted_id_serves_again_if_most_founders_never_had_it() {
+    for founders in [&[4, 5][..], &[3, 4, 5]] {
+        let mut site = with_key(5, 3);
+        delete(&mut site, 1);
+        site.steps(LONG);
+        site.host(4).create_everywhere(PARENT, founders.to_vec()).expect("most can start (H15)");
+        site.until("it has a leader", |it| it.leader(PARENT).is_some());
+        site.wait(site.node(4, PARENT).expect("it runs").read_index()).expect("it serves");
+    }
+}
+
+#[test]
+fn a_host_that_was_away_learns_all_hosts_that_a_deleted_group_has_had() {
+    let mut site = with_key(5, 3);
+    site.stop(5);
+    site.wait(site.host(1).move_member(PARENT, 3, 4, TIMEOUT)).expect("both hosts run");
+    delete(&mut site, 1);
+    for host in [1, 5, 5] {
+        site.steps(LONG);
+        site.start(host);
+    }
+    site.steps(LONG);
+    for former in 1..=4 {
+        let created = site.host(5).create(PARENT, [former, 5]).map(drop);
+        assert!(matches!(created, Err(Error::Removed { .. })), "{former}: {created:?} (H15)");
+    }
+}
