@@ -17,6 +17,7 @@ use oarlock_raftnode::raft::eraftpb::Entry;
 use prost::{Message, Oneof};
 
 use crate::Error;
+use crate::ascending_map::AscendingMap;
 
 /// Keeps an entry far below the size of a segment.
 const FACTS_PER_ENTRY: usize = 256;
@@ -130,7 +131,7 @@ pub(crate) struct Journal {
     /// The index and the term of each group's last split that an origin names, by group and cluster id.
     last_splits: BTreeMap<(u64, u64), (u64, SplitTerm)>,
     /// By group and cluster id. The proofs stay encoded, because few of them are ever asked for.
-    proofs: BTreeMap<(u64, u64), Bytes>,
+    proofs: AscendingMap<(u64, u64), Bytes>,
     /// The members that are leaving, and their cluster ids, by group.
     leaving: BTreeMap<u64, (u64, u64)>,
     /// The pauses that are not over, and their cluster ids, by group.
@@ -138,7 +139,7 @@ pub(crate) struct Journal {
     /// The leaving members that are to be destroyed, by group.
     pub(crate) discarded: BTreeMap<u64, u64>,
     /// The key of each deletion's list of hosts, by group, cluster id and history id.
-    deleted: BTreeMap<(u64, u64, u64), u64>,
+    deleted: AscendingMap<(u64, u64, u64), u64>,
     lists: BTreeMap<u64, Vec<u32>>,
     /// The hosts that have yet to confirm each deletion, by group and cluster id. A list is empty if the hosts are not
     /// recorded.
@@ -150,32 +151,19 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn read(store: &GroupStore) -> Result<Self, Error> {
-        let (reader, mut journal, mut deleted) = (store.reader(), Self::default(), Vec::new());
+        let (reader, mut journal, mut lone_proofs) = (store.reader(), Self::default(), 0);
         let (mut next, end) = (reader.first_index(), reader.last_index() + 1);
-        let (mut proofs, mut lone_proofs) = (Vec::new(), 0);
         while next < end {
             let entries = reader.entries(next, end, READ_BYTES).map_err(Error::Journal)?;
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
                 let data = Bytes::copy_from_slice(&entry.data); // its proofs share this buffer
-                let mut facts = Facts::decode(data).map_err(|_| Error::Foreign)?.facts;
-                // Most facts are deletions with their proofs, in ascending order. Building their collections in one
-                // step is much faster than inserting each.
-                facts.retain_mut(|fact| {
-                    if !fact.proof.is_empty() {
-                        proofs.push(((fact.group, fact.cluster), std::mem::take(&mut fact.proof)));
-                        lone_proofs += usize::from(fact.kind.is_none());
-                    }
-                    let Some(Kind::Deleted(history)) = fact.kind else { return true };
-                    deleted.push(((fact.group, fact.cluster, history), fact.list));
-                    false
-                });
+                let facts = Facts::decode(data).map_err(|_| Error::Foreign)?.facts;
+                let is_lone_proof = |fact: &&Fact| fact.kind.is_none() && !fact.proof.is_empty();
+                lone_proofs += facts.iter().filter(is_lone_proof).count();
                 journal.add(facts);
             }
         }
-        journal.stored += deleted.len();
-        journal.deleted = deleted.into_iter().collect();
-        journal.proofs = proofs.into_iter().collect();
         journal.compacted = journal.len() + lone_proofs.min(journal.proofs.len());
         Ok(journal)
     }
@@ -267,8 +255,9 @@ impl Journal {
         }
         facts.extend(self.lists.iter().map(|(list, hosts)| Fact::of_list(*list, hosts)));
         // A proof shares the fact of its group's deletion (H27).
-        let mut proofs = self.proofs.clone();
-        for (&(group, cluster, history), &list) in &self.deleted {
+        let mut proofs =
+            BTreeMap::from_iter(self.proofs.iter().map(|(key, proof)| (key, proof.clone())));
+        for ((group, cluster, history), &list) in self.deleted.iter() {
             let proof = proofs.remove(&(group, cluster)).unwrap_or_default();
             facts.push(Fact { proof, list, ..Kind::Deleted(history).about(group, cluster) });
         }
@@ -393,7 +382,7 @@ impl Journal {
 
     /// The proof that the group's last member on this host has left behind.
     pub(crate) fn proof(&self, group: u64, cluster: u64) -> Option<Proof> {
-        Proof::decode(&self.proofs.get(&(group, cluster))?[..]).ok()
+        Proof::decode(&self.proofs.get((group, cluster))?[..]).ok()
     }
 
     /// The facts that record a `deletion` together with the hosts that have had members of its group.
@@ -422,7 +411,7 @@ impl Journal {
     pub(crate) fn deletions(&self, group: u64, cluster: u64) -> impl Iterator<Item = u64> {
         self.deleted
             .range((group, cluster, 0)..=(group, cluster, u64::MAX))
-            .map(|((.., history), _)| *history)
+            .map(|((.., history), _)| history)
     }
 
     pub(crate) fn is_deleted(&self, group: u64, cluster: u64, history: Option<History>) -> bool {

@@ -37,6 +37,7 @@ mod handshakes;
 mod host;
 pub use host::Host;
 
+mod ascending_map;
 mod journal;
 
 mod machines;
