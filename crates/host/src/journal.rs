@@ -225,7 +225,7 @@ impl Journal {
         self.compacted = self.stored; // a compaction that fails is not repeated at once
     }
 
-    /// The facts from which [`add`](Self::add) rebuilds this journal. Adding them to this journal changes nothing.
+    /// The facts from which [`add`](Self::add) rebuilds this journal. Adding them to it loses nothing that is needed.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
@@ -259,6 +259,9 @@ impl Journal {
             BTreeMap::from_iter(self.proofs.iter().map(|(key, proof)| (key, proof.clone())));
         for ((group, cluster, history), &list) in self.deleted.iter() {
             let proof = proofs.remove(&(group, cluster)).unwrap_or_default();
+            // A host with a proof refuses the id by its own tombstone, so it needs the list only to tell others.
+            let needs_list = proof.is_empty() || self.undelivered.contains_key(&(group, cluster));
+            let list = if needs_list { list } else { 0 };
             facts.push(Fact { proof, list, ..Kind::Deleted(history).about(group, cluster) });
         }
         for ((group, cluster), proof) in proofs {
@@ -526,7 +529,7 @@ mod tests {
             [*b"parent..", *b"child...", *b"history."].map(u64::from_le_bytes);
         let (mut journal, proof) = (Journal::default(), Proof::new(0, [(9, 2)]));
         journal.add(vec![
-            Kind::Deleted(history).about(1, parent),
+            Fact { list: 7, ..Kind::Deleted(history).about(1, parent) },
             Fact::of_proof(1, parent, &proof),
             Fact::of_proof(2, child, &proof),
         ]);
