@@ -281,7 +281,8 @@ impl Config {
 
     /// Lets a learner apply an entry only after a leader has applied it, up to a tick later. So a command's side
     /// effects happen on a voter first. A member also applies those of its entries that a leader's snapshot contains,
-    /// before it installs the snapshot. Set it on all members or on none. Defaults to `false`.
+    /// before it installs the snapshot, and a leader applies a change of members before it appends further commands.
+    /// Set it on all members or on none. Defaults to `false`.
     pub const fn learners_trail_leader(mut self, on: bool) -> Self {
         self.0.learners_trail_leader = on;
         self

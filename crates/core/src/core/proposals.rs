@@ -12,7 +12,7 @@ use oarlock_logstore::convert;
 use oarlock_membership::ProposalId;
 use oarlock_wire::{Forward, ForwardKind, ForwardRefusal, ForwardReply};
 use raft::StateRole;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
 
 use super::forwards_in::{SeenForwards, reason_of};
 use super::forwards_out::Forwarded;
@@ -302,6 +302,9 @@ impl Core {
             if self.refuse_if_unable() || self.is_history_tentative() {
                 return; // a tentative history: M11
             }
+            if self.must_apply_change_first() {
+                return;
+            }
             let (mut bytes, mut count) = (0, 0);
             for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
                 bytes += queued.forward.data.len() as u64;
@@ -316,6 +319,19 @@ impl Core {
             batch.clear();
             self.proposals.batch = batch;
         }
+    }
+
+    /// With `learners_trail_leader`, whether the log has a conf change that is not in effect yet. The old voters could
+    /// commit a command behind it, although a voter that the change removes has no part in its side effects (H13).
+    fn must_apply_change_first(&self) -> bool {
+        let raft = &self.raw.raft;
+        if !self.learners_trail_leader || !raft.has_pending_conf() {
+            return false;
+        }
+        // A new leader assumes a pending change, so the log has to confirm it.
+        let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
+        self.raw.store().last_change(self.applied + 1..raft.pending_conf_index + 1).is_some()
+            || raft.raft_log.unstable.entries.iter().any(is_change)
     }
 
     /// Appends conf changes one at a time, each when the one before is applied.

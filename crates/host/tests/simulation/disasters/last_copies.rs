@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use oarlock_host::raftnode::membership::{Change, ChangeRequest, Member};
 use oarlock_host::raftnode::wal::testing::Unsynced;
 use oarlock_host::{Awaited, Error, Obstacle};
 
 use super::cases::{keys, lead, site};
-use super::shards::Shard;
+use super::shards::{Shard, encode};
 use super::site::{Site, TIMEOUT};
 
 const PARENT: u64 = 1;
@@ -109,6 +110,29 @@ fn a_member_applies_its_split_before_it_installs_a_snapshot() {
     assert_child_serves(&mut site, 3);
     site.until("the parent has caught up", |it| keys(it, 2).contains(&8));
     assert_eq!(site.node(2, PARENT).expect("it runs").stats().snapshots_installed, 1);
+}
+
+/// Host 2 would make no child, because it is no member at the split's entry.
+#[test]
+fn a_voter_that_is_being_replaced_does_not_commit_a_split_in_place_of_its_successor() {
+    let mut site = with_key(4, 3);
+    site.stop(3);
+    site.stalled.insert(1);
+    let leader = site.node(1, PARENT).expect("it runs");
+    let successor = Member::new(1 << 32 | 4, ["http://4.host.invalid:1"]);
+    let request = ChangeRequest::joint(vec![Change::AddVoter(successor), Change::Remove(2)]);
+    let change = leader.request_change(request);
+    site.steps(3);
+    let split = leader.propose(encode(vec![MIDDLE, CHILD]));
+    site.steps(3);
+    site.stalled.clear();
+    site.wait(split).expect("a majority runs");
+    silence(&mut site, 1, CHILD);
+    site.wait(change).expect("a majority runs");
+    site.steps(LONG);
+    site.lose(&[1]);
+    site.start(3);
+    assert_child_serves(&mut site, 4);
 }
 
 /// The parent has moved from host 2 to host 4, and host 1 is lost.
