@@ -20,6 +20,9 @@ use std::time::Duration;
 const FLAGS: [&str; 3] =
     ["--election-timeout=700", "--strict-reconfig-check=false", "--unsafe-no-fsync"];
 
+/// The exit code with which the server reports a bug.
+const EXIT_BUG: i32 = 70;
+
 /// The deadline of one call.
 const CALL_BOUND: Duration = Duration::from_millis(1500);
 
@@ -106,9 +109,14 @@ impl Machine {
         self.member.process().is_ok_and(|process| process.ended().is_none())
     }
 
-    /// Whether the process has ended although the operator has not stopped it.
-    pub(super) fn has_exited(&mut self) -> bool {
-        self.member.process().is_ok_and(|process| process.ended().is_some())
+    /// Whether the process has ended although the operator has not stopped it. Fails if Oarlock has crashed.
+    pub(super) fn has_exited(&mut self) -> Outcome<bool> {
+        let Ok(process) = self.member.process() else { return Ok(false) };
+        let Some(status) = process.ended() else { return Ok(false) };
+        if self.system == System::Oarlock && status.code().is_none_or(|code| code == EXIT_BUG) {
+            return Err(process.failure("has crashed"));
+        }
+        Ok(true)
     }
 
     pub(super) fn passes_probe(&self) -> bool {

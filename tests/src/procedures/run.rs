@@ -157,7 +157,7 @@ impl<'a> Run<'a> {
             }
             Action::Restart(at) => self.start(at)?,
             Action::RunWithDefaults(at) => {
-                self.machines[at].run_with_defaults(&self.site.defaults)?
+                self.machines[at].run_with_defaults(&self.site.defaults)?;
             }
             Action::Set(setting, ref list) => {
                 for &at in list {
@@ -236,7 +236,7 @@ impl<'a> Run<'a> {
         self.note_witnesses();
         let mut has_restarted = false;
         for at in 0..MACHINES {
-            let has_exited = self.machines[at].has_exited();
+            let has_exited = self.machines[at].has_exited()?;
             if has_exited && self.restarted.as_mut().is_some_and(|restarted| restarted.insert(at)) {
                 self.note(format_args!("the supervisor restarts {}", name(at)))?;
                 self.start(at)?;

@@ -244,6 +244,9 @@ impl Run<'_> {
 
     /// The state after the last write.
     pub(super) fn end(&mut self) -> Outcome<End> {
+        for machine in &mut self.machines {
+            machine.has_exited()?;
+        }
         let running = self.running();
         let mut serving = self.serving.clone();
         serving.retain(|at| running.contains(at));
