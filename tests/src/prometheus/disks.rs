@@ -20,15 +20,9 @@ impl AlertTest<'_> {
     pub(super) fn stalled_disk(&mut self) -> Outcome {
         const ALERTS: &[&str] = &["OarlockDiskStalled"];
         let at = self.follower()?;
-        let member = &mut self.cluster.members[at];
-        member.binary = failpoint_binary()?;
-        member.flags.failpoints = "raftBeforeSave=20*off->pause".to_owned();
-        member.spawn()?;
+        self.restart_with_failpoints(at, "raftBeforeSave=20*off->pause")?;
         self.expect_firing(ALERTS)?;
-        let member = &mut self.cluster.members[at];
-        member.binary = server_binary()?;
-        member.flags.failpoints.clear();
-        member.start()?;
+        self.restart_healthy(at)?;
         self.expect_end("a disk that hangs", &[ALERTS, OUT_OF_SERVICE].concat())
     }
 
@@ -64,6 +58,9 @@ impl AlertTest<'_> {
     pub(super) fn full_disk(&mut self) -> Outcome {
         const ALERTS: &[&str] = &["OarlockDiskFull"];
         let at = self.follower()?;
+        // A full disk has no space for the snapshot either, by which the member would free its log.
+        self.restart_with_failpoints(at, "raftBeforeCommitSnap=pause")?;
+        self.cluster.members[at].wait_healthy(STEP_TIMEOUT)?;
         let mut largest = 0;
         for file in fs::read_dir(self.cluster.members[at].flags.data_dir.join("member/wal"))? {
             largest = largest.max(file?.metadata()?.len());
@@ -78,8 +75,22 @@ impl AlertTest<'_> {
             ensure(is_full, || "the member has space".to_owned())
         })?;
         self.expect_firing(ALERTS)?;
-        self.run("prlimit", [process.as_str(), "--fsize=unlimited:"])?;
+        self.restart_healthy(at)?;
         self.expect_end("a full disk", &[ALERTS, OUT_OF_SERVICE].concat())
+    }
+
+    fn restart_with_failpoints(&mut self, at: usize, failpoints: &str) -> Outcome {
+        let member = &mut self.cluster.members[at];
+        member.binary = failpoint_binary()?;
+        member.flags.failpoints = failpoints.to_owned();
+        member.spawn().map(drop)
+    }
+
+    fn restart_healthy(&mut self, at: usize) -> Outcome {
+        let member = &mut self.cluster.members[at];
+        member.binary = server_binary()?;
+        member.flags.failpoints.clear();
+        member.start()
     }
 
     fn run(&self, program: &'static str, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Outcome {
