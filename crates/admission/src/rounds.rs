@@ -117,7 +117,7 @@ impl<'a> Rounds<'a> {
                 match peer.with_answer() {
                     Some(answered) => _ = last_answers.insert(peer.url.clone(), answered),
                     None => {
-                        departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer))
+                        departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer));
                     }
                 }
             }
