@@ -123,7 +123,9 @@ impl Survivor {
     fn is_no_source_of(&self, end: &LogEnd, theirs: Option<&Cluster>) -> bool {
         let Some(theirs) = theirs else { return end.out.is_some() };
         let checked = self.running.check(&[(end.member, theirs.clone())].into());
-        self.last.cluster.history().is_some()
+        // After its replay, a rescued member reports a later epoch. An earlier release tells neither of these.
+        let has_replayed = end.birth.is_some() && !end.replays;
+        (self.last.cluster.history().is_some() || has_replayed)
             && theirs.epoch() <= self.last.cluster.epoch()
             && !matches!(checked, Err(Unwelcome::Verdict { .. }))
     }

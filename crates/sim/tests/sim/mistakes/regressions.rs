@@ -407,3 +407,23 @@ fn a_repair_is_not_granted_by_a_cluster_that_has_just_taken_over_a_peers_address
         Sequence { past: Past::New, kind: Kind::Server, is_repairing: true, members: 5, actions };
     Tally::of(0, "the server", |world| sequence.run(world)).conclude(&[]);
 }
+
+#[test]
+fn a_cluster_with_the_same_member_ids_does_not_pass_for_a_rescued_one() {
+    with_seeded_ids(|| {
+        fastrand::seed(0);
+        let mut world = World::new(0, false);
+        world.install_program(Kind::Server, false);
+        world.partition(&[0]);
+        for (at, listed) in [(0, vec![0, 1, 2]), (1, vec![0, 1])] {
+            let plan = world.add_plan(listed, "token", Levels::new(1, 0), Origin::Founded);
+            world.set_up(at, plan);
+        }
+        world.wait(40, |_| false);
+        world.order_rescue(0, orders::asking());
+        world.partition(&[]);
+        world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
+        let refusal = world.machines[0].refusal.take().expect("it is refused");
+        assert_eq!(refusal.remedy, Remedy::StopOthers, "(M21) {}", refusal.text);
+    });
+}
