@@ -132,7 +132,8 @@ fn verdict(id: u64, verdict: Verdict) -> Failure {
     match verdict.remedy() {
         // If the others were reverted too, it may have writes that they lack.
         Remedy::Replace => {
-            failure.help("keep this data directory").remedy(Remedy::Replace).repairable(true)
+            let help = "keep this data directory; only if no other member has more data, run `oarlock rescue` on it";
+            failure.help(help).remedy(Remedy::Replace).repairable(true)
         }
         remedy => failure.remedy(remedy),
     }

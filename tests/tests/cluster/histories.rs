@@ -122,7 +122,13 @@ fn of_members_that_were_each_restored_alone_one_serves_and_takes_empty_ones() {
         c.wait_healthy(SOON)?;
         waits(b, "does not serve beside the other cluster")?;
         is_refused(with_flags(b, &[FORCE]), EX_CONFIG, &a.flags.peer_url())?;
-        has_applied(&c.client()?, "own/19", "x")
+        has_applied(&c.client()?, "own/19", "x")?;
+
+        // Without a list, it hears of the cluster only by its dials.
+        let client = a.client()?;
+        accepted("a learner", || client.member_add(&b.flags.peer_url(), true))?;
+        (b.flags.initial_cluster, b.flags.has_founding_delay) = (b.flags.as_initial(), true);
+        waits(with_flags(b, &["--founding-delay=1m"]), "does not serve beside the other cluster")
     });
 }
 

@@ -124,7 +124,11 @@ fn an_old_copy_serves_nothing_and_does_not_start_again() {
         for member in &mut cluster.members {
             member.kill();
         }
-        is_refused(&mut cluster.members[at], EX_CONFIG, "has lost entries")
+        let member = &mut cluster.members[at];
+        is_refused(member, EX_CONFIG, "has lost entries")?;
+        is_refused(with_flags(member, &[FORCE]), EX_CONFIG, "run `oarlock rescue` on it")?;
+        tool(&["rescue"], member)?;
+        member.start()
     });
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, inspect, stored_verdict};
+use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, Verdict, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
@@ -63,6 +63,7 @@ pub(super) struct Survivor {
     summary: LogSummary,
     log: Arc<dyn LogReader>,
     commit: u64,
+    has_lost_entries: bool,
 }
 
 /// The outcome of a check that has not refused the rescue.
@@ -110,6 +111,7 @@ impl Survivor {
             summary: recovered.log_summary(),
             log,
             commit,
+            has_lost_entries: matches!(verdict, Some(Verdict::LostEntries { .. })),
         })
     }
 
@@ -253,6 +255,11 @@ impl StartingMember<'_> {
             Err(SetupError::SurvivorDamaged { url })
         } else if let Some((url, reason)) = survivors.unasked.pop_first() {
             Err(SetupError::SurvivorNotAsked { url, reason })
+        } else if guard == RescueGuard::Ignore
+            && own.has_lost_entries
+            && survivors.fellows.is_empty()
+        {
+            Ok(RescueNeed::Restart) // a silent member may have those entries, so only the command rescues this one
         } else {
             let former: BTreeSet<_> =
                 own.last.urls().filter(|url| !self.intent.is_own(url)).collect();

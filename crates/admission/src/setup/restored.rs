@@ -26,7 +26,11 @@ impl StartingMember<'_> {
         self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
         rounds.log = LogEnd::of(ours.id(), own.id, &*log.reader(), commit)
             .map(|end| (Bytes::new(), end.responder(log.reader(), commit)));
-        let decide = async |evidence: Evidence, _: &mut _| {
+        let is_alone = ours.members().len() == 1;
+        let decide = async |evidence: Evidence, urls: &mut Vec<String>| {
+            if is_alone && !delay.is_zero() {
+                self.intent.learn(urls, evidence.diallers.misdirected_urls.iter());
+            }
             // The old cluster is expected to stop. Any other rival that falls silent may only be restarting.
             let is_replaced = |old: &Cluster| old.members().any(|member| self.intent.is_at(member));
             let departed =
@@ -42,7 +46,8 @@ impl StartingMember<'_> {
             let is_undecided = ends
                 .any(|end| end.rescues || end.replays && end.cluster != ours.id())
                 && evidence.listened < delay.saturating_add(self.asker.patience());
-            let must_listen = is_list_longer && evidence.listened < delay;
+            let must_listen = (is_alone || is_list_longer) && evidence.listened < delay
+                || urls.len() > evidence.peers.len();
             match rivals.is_empty() {
                 false if is_rescue => Err(error),
                 false => Ok(Next::Wait(error.to_string(), error)),
