@@ -109,7 +109,7 @@ impl Observed {
     /// The newest state that any member of the group has had.
     pub(crate) fn newest_state(&self, group: u64) -> Option<&State> {
         let open = self.states.iter().filter(|(place, _)| place.1 == group).map(|(_, state)| state);
-        open.chain(self.closed.get(&group)).max_by_key(|state| state.applied)
+        open.chain(self.closed.get(&group)).max_by_key(|state| progress(state))
     }
 
     fn count(&mut self, what: &'static str) {
@@ -415,12 +415,17 @@ impl StateMachine for List {
     }
 }
 
+/// Orders the states of a group. Before the first command, a joiner differs from a founder only in having no keys.
+fn progress(state: &State) -> (u64, bool) {
+    (state.applied, !state.keys.is_empty())
+}
+
 impl Drop for List {
     fn drop(&mut self) {
         let observed = &mut *self.lists.0.lock();
         let newest = observed.closed.entry(self.group.id).or_default();
         if let Some(state) =
-            observed.states.remove(&self.place).filter(|it| it.applied >= newest.applied)
+            observed.states.remove(&self.place).filter(|it| progress(it) >= progress(newest))
         {
             *newest = state;
         }
