@@ -11,6 +11,7 @@ use super::limits::Limit;
 use super::orders;
 use super::process::{Node, voters};
 use super::program::Call;
+use super::program::Kind;
 use super::world::{MACHINES, Refusal, World, url};
 
 /// The rounds in which a start is refused, if it is: ten election timeouts.
@@ -189,6 +190,13 @@ impl World {
                     if self.machines[at].volume.is_duplicate() =>
                 {
                     return None;
+                }
+                // The server's flag leaves such a member to the command.
+                Some(Refusal { text, .. }) if text.contains("has lost entries") => {
+                    self.serving = self.settle();
+                    if self.kind == Kind::Server && self.serving.is_empty() {
+                        self.rescue_unchecked(at);
+                    }
                 }
                 _ => {}
             }
