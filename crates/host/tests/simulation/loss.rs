@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oarlock_host::raftnode::membership::Change;
-use oarlock_host::{Awaited, Error, Host, Stayed, host_of};
+use oarlock_host::{Awaited, Error, Host, RemovedMember, Stayed, host_of};
 
 use crate::machine::Lists;
 use crate::operator::successor;
+use crate::recovery::RECOVERY;
 use crate::state::family_of;
 use crate::world::{ELECTION_TIMEOUT, World};
 
@@ -39,7 +40,16 @@ impl World {
             self.rescue(lost, &mut rescued);
         }
         let new = self.add_host();
+        let overdue = self.now + RECOVERY * 2 / 3;
         self.settle(|world| {
+            // A removed member that waits for the lost host keeps its descendants off its host, which stalls a drain.
+            if world.now >= overdue {
+                for id in world.hosts() {
+                    for member in world.host(id).map(Host::removed_members).unwrap_or_default() {
+                        world.discard_if_in_vain(id, &member, lost);
+                    }
+                }
+            }
             if !world.within(PATIENCE, Self::has_leaders) {
                 let refusal = world.rescue(lost, &mut rescued);
                 return Some(format!("a group has no leader without host {lost}: {refusal:?}"));
@@ -166,6 +176,18 @@ impl World {
         Some(format!("the rescued group {group} does not grow"))
     }
 
+    /// Follows the guide for a removed member of host `id` that waits for something that can never happen.
+    fn discard_if_in_vain(&mut self, id: u32, member: &RemovedMember, lost: u32) {
+        let is_in_vain = match &member.waits_for {
+            Awaited::Majority { hosts } => hosts.contains(&lost),
+            other => *other == Awaited::Discard,
+        };
+        if is_in_vain && let Some(host) = self.host(id) {
+            let discarded = host.discard_unapplied(member.group);
+            self.count("removed members that were discarded", discarded.is_ok().into());
+        }
+    }
+
     /// The guide's last step. A removed member that still waits for the lost host gives up its last entries first.
     fn remove_host(&mut self, lost: u32) {
         let overdue = self.now + PATIENCE;
@@ -174,13 +196,8 @@ impl World {
                 let members = world.host(id)?.removed_members();
                 Some((id, members.into_iter().find(|member| member.unapplied != Some(0))?))
             })?;
-            let is_in_vain = match &member.waits_for {
-                Awaited::Majority { hosts } => hosts.contains(&lost),
-                other => *other == Awaited::Discard,
-            };
-            if is_in_vain && world.now >= overdue {
-                let discarded = world.host(id)?.discard_unapplied(member.group);
-                world.count("removed members that were discarded", discarded.is_ok().into());
+            if world.now >= overdue {
+                world.discard_if_in_vain(id, &member, lost);
             }
             Some(format!("host {id} keeps {member:?}"))
         });
