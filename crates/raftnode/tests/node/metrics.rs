@@ -204,11 +204,16 @@ fn round_trips_to_the_peers_are_measured() {
 
 #[test]
 fn the_shipped_alerts_read_only_a_nodes_metrics_and_the_servers_own() {
-    const SERVERS_OWN: [&str; 6] = [
+    const SERVERS_OWN: [&str; 11] = [
+        "etcd_debugging_server_alarms",
         "etcd_mvcc_db_total_size_in_bytes",
         "etcd_server_quota_backend_bytes",
         "grpc_server_handled_total",
         "grpc_server_handling_seconds",
+        "oarlock_disk_full",
+        "oarlock_disk_stalled",
+        "oarlock_quarantined",
+        "oarlock_set_aside_exists",
         "process_max_fds",
         "process_open_fds",
     ];
