@@ -316,9 +316,9 @@ pub(crate) fn removed() -> Failure {
     let help = "to be a member again, move this data directory aside, add the member (etcdctl member add) unless that \
                 is done or all members have --self-repair and list it, and start it with --initial-cluster-state \
                 existing. If another member has run at its URL since, first remove that one (etcdctl member remove). \
-                In any case, keep this data directory until the cluster is known to have its data. If the cluster has \
-                no majority without the successors of removed members, start those from their own directories, or \
-                run `oarlock rescue` on a survivor";
+                In any case, keep this data directory, and delete it only once the cluster is known to have its data. \
+                If the cluster has no majority without the successors of removed members, start those from their own \
+                directories, or run `oarlock rescue` on a survivor";
     failure.help(help)
 }
 
