@@ -1,5 +1,5 @@
 //! `cargo xtask bench wal | groups | raftnode | transport | server`: measures our crate, its competitors and the
-//! physical limit in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target
+//! baseline in one run. The harness is a workspace of its own in `tests/bench`, with its own lock file and target
 //! directory. Only the benches of the logs and of the node build competing crates.
 
 use std::process::Command;
@@ -33,8 +33,8 @@ fn server(args: &[String]) -> Result<Vec<String>, String> {
         return Ok(Vec::new());
     }
     let root = sh::root();
-    let build = ["build", "--profile", "dist", "--locked", "--package", "oarlock-server"];
+    let build = ["build", "--release", "--locked", "--package", "oarlock-server"];
     sh::run(sh::cargo(&root).args(build).args(["--bin", "oarlock"]))?;
-    let program = sh::target_dir(&root).join("dist/oarlock");
+    let program = sh::target_dir(&root).join("release/oarlock");
     Ok(vec!["--program".to_owned(), format!("oarlock={}", program.display())])
 }

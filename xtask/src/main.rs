@@ -69,8 +69,7 @@ usage: cargo xtask <task>
   fuzz [target ...] [--seconds N]
                      libFuzzer on the log, its frames and snapshot files, and on the store's entries, images and backups
   bench wal|groups|raftnode|transport|server [options]
-                     the log beside its peers, the node beside raft-rs and a plain loop, or the transport beside plain
-                     TCP, and the physical limit; or the server beside etcd. Builds them first
+                     builds and measures a crate beside its competitors, and writes its page in docs/bench
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
   release --dry-run  runs `prove matrix`, builds each crate from its tarball, and runs the examples against those
   release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume

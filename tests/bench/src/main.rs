@@ -1,4 +1,4 @@
-//! `cargo xtask bench wal`: oarlock-wal, its peers and the physical limit, in one run.
+//! `cargo xtask bench wal`: oarlock-wal, its peers and the baseline, in one run.
 //!
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
 //! mean anything.
@@ -13,16 +13,17 @@ use oarlock_bench_harness::{Bench, Error, Result, args, limit, machine, report, 
 
 const WAL: Bench = Bench {
     name: "wal",
-    title: "oarlock-wal beside its peers and the physical limit",
+    title: "oarlock-wal beside other logs",
     about: "A case such as *128 B x16* is a batch of 16 entries of 128 B.",
-    works: work::ALL,
+    published: work::PUBLISHED,
+    others: work::OTHERS,
     chart: Some(Chart {
         work: "append-small",
         title: "A synced append to the log, by entry size and entries in the batch",
         axis: "microseconds for a batch, median (shorter is better)",
         ours: &[("oarlock-wal", "oarlock-wal")],
         others: &[
-            ("floor", "write + fdatasync"),
+            ("baseline", "write + fdatasync"),
             ("raft-engine", "raft-engine"),
             ("raft-engine tuned", "raft-engine tuned"),
             ("okaywal", "okaywal"),

@@ -30,45 +30,19 @@ pub(crate) const IDLE_GROUPS: usize = 10_000;
 
 pub(crate) const IDLE: Work = Work {
     name: "host-idle",
-    title: "100,000 idle groups, for each host",
-    notes: "Each host is a process. The figures are those of the host with the highest, once all groups have a leader \
-            and sleep: after their creation, and after all hosts were killed and started again. Memory is all \
-            anonymous memory of the process. Times count from the start of the processes. Once `start` has \
-            returned on all, each host asks 300 groups from all over the range of ids for a linearizable read, within \
-            six seconds.",
-    run: |setting, report| {
-        let mut earlier: Option<[f64; 3]> = None;
-        for groups in [IDLE_GROUPS, 10 * IDLE_GROUPS].map(|it| setting.args.scaled(it)) {
-            let scratch = Scratch::new(setting.dir, "hosts")?;
-            let setting = Setting { dir: scratch.path(), ..*setting };
-            let (begun, mut hosts) = (Instant::now(), create(&setting, groups)?);
-            let mut created = Row::new(IDLE.name, format!("{groups}, created"), Unit::Milliseconds);
-            created.note(format!("created and asleep in {:.1?}", begun.elapsed()));
-            at_rest(&hosts, groups, setting.args, &mut created)?;
+    title: "10,000 idle groups, for each host",
+    notes: "Each host is a process. The figures are the highest of the three once all groups sleep: after their \
+            creation, and after all hosts were killed and started again. Memory is anonymous memory. The answers are \
+            those to 300 linearizable reads in the first six seconds. Each figure is measured once.",
+    run: |setting, report| rest_and_restart(setting, report, IDLE.name, &[IDLE_GROUPS]),
+};
 
-            hosts.running.clear();
-            let begun = Instant::now();
-            HOSTS.into_iter().try_for_each(|host| hosts.spawn(host))?;
-            let (started, asked) = (hosts.answers()?.0, hosts.step("ask")?.1);
-            let (asleep, said) = hosts.step("sleep")?;
-            let [started, asleep] = [started, asleep].map(since(begun));
-            let mut row = Row::new(IDLE.name, format!("{groups}, restarted"), Unit::Milliseconds);
-            said.into_iter().for_each(|line| row.note(line));
-            row.cell("`start` returns", summary(&[started]));
-            let waits = asked.iter().filter_map(|line| line.split(' ').next()?.parse().ok());
-            let longest = waits.reduce(f64::max).ok_or("no host has asked")?;
-            let timeouts = longest / group_config().election_timeout().as_nanos() as f64;
-            row.figure("slowest answer, in election timeouts", timeouts);
-            row.cell("all sleep", summary(&[asleep]));
-            let memory = at_rest(&hosts, groups, setting.args, &mut row)?;
-            if let Some(tenth) = earlier.replace([memory, asleep, started]) {
-                row.figure("memory vs a tenth", memory / tenth[0]);
-                row.figure("time vs a tenth", asleep / tenth[1]);
-                row.figure("`start` vs a tenth", started / tenth[2]);
-            }
-            report.rows.extend([created, row]);
-        }
-        Ok(())
+pub(crate) const GROWTH: Work = Work {
+    name: "host-growth",
+    title: "100,000 idle groups, beside a tenth of them",
+    notes: "The figures are those of `host-idle`. The run ends before its three hosts take 16 GB of memory.",
+    run: |setting, report| {
+        rest_and_restart(setting, report, GROWTH.name, &[IDLE_GROUPS, 10 * IDLE_GROUPS])
     },
 };
 
@@ -86,6 +60,47 @@ pub(crate) const RETURN: Work = Work {
     notes: "Times count from the start of its process, which asks all groups for a linearizable read at once.",
     run: |setting, report| fail_in_turn(setting, report, RETURN.name),
 };
+
+/// Reports two rows for each number of groups in `sizes`, of which each is ten times the one before.
+fn rest_and_restart(
+    setting: &Setting<'_>,
+    report: &mut Report,
+    work: &str,
+    sizes: &[usize],
+) -> Result<()> {
+    let mut earlier: Option<[f64; 3]> = None;
+    for groups in sizes.iter().map(|size| setting.args.scaled(*size)) {
+        let scratch = Scratch::new(setting.dir, "hosts")?;
+        let setting = Setting { dir: scratch.path(), ..*setting };
+        let (begun, mut hosts) = (Instant::now(), create(&setting, groups)?);
+        let mut created = Row::new(work, format!("{groups}, created"), Unit::Milliseconds);
+        created.note(format!("created and asleep in {:.1?}", begun.elapsed()));
+        at_rest(&hosts, groups, setting.args, &mut created)?;
+
+        hosts.running.clear();
+        let begun = Instant::now();
+        HOSTS.into_iter().try_for_each(|host| hosts.spawn(host))?;
+        let (started, asked) = (hosts.answers()?.0, hosts.step("ask")?.1);
+        let (asleep, said) = hosts.step("sleep")?;
+        let [started, asleep] = [started, asleep].map(since(begun));
+        let mut row = Row::new(work, format!("{groups}, restarted"), Unit::Milliseconds);
+        said.into_iter().for_each(|line| row.note(line));
+        row.cell("`start` returns", summary(&[started]));
+        let waits = asked.iter().filter_map(|line| line.split(' ').next()?.parse().ok());
+        let longest = waits.reduce(f64::max).ok_or("no host has asked")?;
+        let timeouts = longest / group_config().election_timeout().as_nanos() as f64;
+        row.figure("slowest answer, in election timeouts", timeouts);
+        row.cell("all sleep", summary(&[asleep]));
+        let memory = at_rest(&hosts, groups, setting.args, &mut row)?;
+        if let Some(tenth) = earlier.replace([memory, asleep, started]) {
+            row.figure("memory vs a tenth", memory / tenth[0]);
+            row.figure("time vs a tenth", asleep / tenth[1]);
+            row.figure("`start` vs a tenth", started / tenth[2]);
+        }
+        report.rows.extend([created, row]);
+    }
+    Ok(())
+}
 
 /// Nanoseconds from `begun`.
 fn since(begun: Instant) -> impl Fn(Instant) -> f64 {

@@ -27,20 +27,16 @@ use raft_engine::MessageExt;
 const GROUPS: Bench = Bench {
     name: "groups",
     title: "Many groups in one process",
-    about: "Entries have 128 B unless stated. `open` and `sweeps` measure the log alone, where each entry is a batch \
-            of its own. The others run three hosts with TCP on the loopback, and sync to one disk.",
-    works: &[
-        open::OPEN,
+    about: "Entries have 128 B unless stated. Three hosts use TCP on the loopback, and sync to one disk.",
+    published: &[writes::LOOPED, counts::COUNTS, idle::IDLE, open::OPEN],
+    others: &[
         sweeps::SWEEPS,
         footprint::FOOTPRINT,
         writes::ALONE,
-        writes::LOOPED,
         writes::COSTS,
-        counts::COUNTS,
-        writes::SATURATED,
         writes::OVERLOAD,
         isolation::ISOLATION,
-        idle::IDLE,
+        idle::GROWTH,
         writes::AMONG_IDLE,
         idle::DEATH,
         idle::RETURN,

@@ -1,4 +1,4 @@
-//! Writes to many groups: beside one node, beside the loop, and saturated.
+//! Writes to many groups: beside a single group, beside raft-rs with raft-engine, and under overload.
 
 use std::{path::Path, time::Duration};
 
@@ -7,7 +7,6 @@ use oarlock_bench_harness::{
     args::Args,
     costs,
     data::Scratch,
-    machine,
     report::{Row, Unit},
     turns::{summary, take_turns},
     work::{Setting, Work},
@@ -23,20 +22,20 @@ use crate::{
 };
 
 const OURS: &str = "oarlock-host";
-const LOOP: &str = "the loop";
-const NODE: &str = "one node";
+const LOOP: &str = "raft-rs with raft-engine";
+const NODE: &str = "a single group";
 /// From so many groups on, an idle contender's heartbeats would take a noticeable part of the other's cores.
 const MANY: u64 = 500;
 
 pub(crate) const ALONE: Work = Work {
     name: "host-node",
-    title: "64 groups beside one node",
-    notes: "Each group has one caller. *One node* is one group of three `NodeSetup` members.",
+    title: "64 groups beside a single group",
+    notes: "Each group has one caller. The single group has three `NodeSetup` members.",
     run: |setting, report| {
         let case =
             Case { work: ALONE.name, groups: 64, idle: 0, load: Load { callers: 1, len: LEN } };
         let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-        report.rows.push(case.row(&turns, "speed vs one node"));
+        report.rows.push(case.row(&turns, "speed vs a single group"));
         Ok(())
     },
 };
@@ -51,7 +50,7 @@ pub(crate) const AMONG_IDLE: Work = Work {
                 (setting.args.scaled(IDLE_GROUPS) as u64, Load { callers, len: LEN });
             let case = Case { work: AMONG_IDLE.name, groups: 1, idle, load };
             let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-            report.rows.push(case.row(&turns, "speed vs one node"));
+            report.rows.push(case.row(&turns, "speed vs a single group"));
         }
         Ok(())
     },
@@ -60,11 +59,12 @@ pub(crate) const AMONG_IDLE: Work = Work {
 pub(crate) const LOOPED: Work = Work {
     name: "host-loop",
     title: "many groups beside raft-rs with raft-engine",
-    notes: "With 1,000 groups, each turn starts new hosts, so that no contender pays for the other's heartbeats.",
+    notes: "Each caller has one write in flight at its group's leader. The 48 groups get writes of 16 B. With 1,000 \
+            groups, each turn starts new hosts, so that no contender pays for the other's heartbeats.",
     run: |setting, report| {
         for case in beside_loop(LOOPED.name, setting.args) {
             let turns = case.beside_loop(setting)?;
-            report.rows.push(case.row(&turns, "speed vs loop"));
+            report.rows.push(case.row(&turns, "speed vs raft-rs"));
         }
         Ok(())
     },
@@ -72,7 +72,7 @@ pub(crate) const LOOPED: Work = Work {
 
 pub(crate) const COSTS: Work = Work {
     name: "host-costs",
-    title: "what one of these writes costs",
+    title: "what a write of `host-loop` costs",
     notes: "The counts are for the whole process: three hosts and the callers. Allocations are counted in a run of \
             their own.",
     run: |setting, report| {
@@ -93,13 +93,9 @@ pub(crate) const COSTS: Work = Work {
     },
 };
 
-fn beside_loop(work: &'static str, args: &Args) -> [Case; 2] {
-    [(64, 16), (args.scaled(1000) as u64, 1)].map(|(groups, callers)| Case {
-        work,
-        groups,
-        idle: 0,
-        load: Load { callers, len: LEN },
-    })
+fn beside_loop(work: &'static str, args: &Args) -> [Case; 3] {
+    let cases = [(48, 256, 16), (64, 16, LEN), (args.scaled(1000) as u64, 1, LEN)];
+    cases.map(|(groups, callers, len)| Case { work, groups, idle: 0, load: Load { callers, len } })
 }
 
 pub(crate) const OVERLOAD: Work = Work {
@@ -122,25 +118,6 @@ pub(crate) const OVERLOAD: Work = Work {
             row.figure("elections", turns[1].sum(|turn| turn.elections) as f64);
             report.rows.push(row);
         }
-        Ok(())
-    },
-};
-
-pub(crate) const SATURATED: Work = Work {
-    name: "host-saturated",
-    title: "48 groups, writes of 16 B",
-    notes: "The cores are all of this machine's, which run the three hosts and the callers.",
-    run: |setting, report| {
-        let case = Case {
-            work: SATURATED.name,
-            groups: 48,
-            idle: 0,
-            load: Load { callers: 256, len: 16 },
-        };
-        let mut row = case.row(&case.beside_loop(setting)?, "speed vs loop");
-        let per_core = 1e9 / row.p50(OURS) / machine::cores() as f64;
-        row.figure("ours for each core", per_core);
-        report.rows.push(row);
         Ok(())
     },
 };
@@ -195,7 +172,7 @@ impl Case {
                 Box::new(|_| theirs.turn(their_case, setting, &runtime)),
                 Box::new(|_| ours.turn(self, setting, &runtime)),
             ],
-            setting.args.longer(if setting.args.quick { 5 } else { 9 }),
+            setting.args.times(6.0, if setting.args.quick { 5 } else { 10 }),
         )?;
         Ok([theirs.finish(), ours.finish()])
     }

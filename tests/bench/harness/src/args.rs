@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::Result;
 use crate::turns::Budget;
-use crate::work::Work;
+use crate::{Bench, Result};
 
 /// The parsed command line.
 #[derive(Debug, Default)]
@@ -31,13 +30,14 @@ fn usage(bench: &str) -> String {
         "\
 usage: cargo xtask bench {bench} [options]
 
-  --only A,B     workloads whose names begin with one of these (--list names them)
-  --quick        a tenth of the time and of the data: a look, not a result
+Without --only, it runs the workloads of docs/bench/{bench}.md, and writes that page. Use an idle machine.
+
+  --only A,B     prints the workloads whose names begin with one of these, and writes no page
+  --quick        about an eighth of the time and of the data, to try the command; needs --out to write a page
   --seconds N    time for every set of turns (6)
-  --mebibytes N  the state of the workloads `size` (2048) and `growth` (8192) in `bench server`
+  --mebibytes N  the state of the workloads `size`, `etcd-size` (1024) and `growth` (8192) in `bench server`
   --dir DIR      where the data goes, on a real disk (target/bench)
-  --out DIR      where the page and its chart go; by default docs/bench, and only after a full run.
-                 A page that is there keeps the tables that this run does not measure
+  --out DIR      where the page and its chart go (docs/bench)
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH
                  a program that takes part in `bench server`: oarlock or etcd
@@ -49,12 +49,8 @@ environment: OARLOCK_BENCH_NO_CHRT=1 stays at ordinary priority"
 
 impl Args {
     /// The words after `cargo xtask bench <bench>`.
-    pub fn parse(
-        bench: &str,
-        works: &[Work],
-        mut words: impl Iterator<Item = String>,
-    ) -> Result<Self> {
-        let usage = usage(bench);
+    pub fn parse(bench: &Bench, mut words: impl Iterator<Item = String>) -> Result<Self> {
+        let usage = usage(bench.name);
         let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/bench");
         let mut args = Self { dir: dir.into(), ..Self::default() };
         while let Some(word) = words.next() {
@@ -79,15 +75,14 @@ impl Args {
                 _ => return Err(usage.into()),
             }
         }
-        let known = |only: &&String| works.iter().any(|work| work.name.starts_with(&***only));
+        if args.out.is_some() && !args.only.is_empty() {
+            return Err("a page is written from one whole run: leave out --only or --out".into());
+        }
+        let known = |only: &&String| bench.works().any(|work| work.name.starts_with(&***only));
         match args.only.iter().find(|only| !known(only)) {
             Some(only) => Err(format!("no workload begins with {only}; --list names them").into()),
             None => Ok(args),
         }
-    }
-
-    pub fn wants(&self, work: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|only| work.starts_with(only.as_str()))
     }
 
     /// The path of the program that the bench calls `name`, if the command line gives one.
@@ -104,8 +99,12 @@ impl Args {
 
     /// The time budget for turns that take long.
     pub fn longer(&self, rounds: usize) -> Budget {
-        let budget = self.budget(rounds);
-        Budget { time: budget.time * 4, ..budget }
+        self.times(4.0, rounds)
+    }
+
+    /// A multiple of the usual time budget.
+    pub fn times(&self, factor: f64, rounds: usize) -> Budget {
+        Budget { time: self.budget(rounds).time.mul_f64(factor), rounds }
     }
 
     /// How often to repeat a long measurement: three times, and less often in a short run.
@@ -130,7 +129,7 @@ impl Args {
 
     /// Where the report goes: only a full run changes the one in the repository.
     pub fn out(&self) -> Option<PathBuf> {
-        let full = self.only.is_empty() && !self.quick && self.mebibytes.is_none();
+        let full = self.only.is_empty() && !self.quick;
         let docs = || concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/bench").into();
         self.out.clone().or_else(|| full.then(docs))
     }

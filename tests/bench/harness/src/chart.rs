@@ -1,6 +1,6 @@
 //! A grouped bar chart of one table, as SVG.
 //!
-//! It is drawn from the table's text, so that it shows what the page says, whichever run measured that.
+//! It is drawn from the table's text, so that it shows what the page says.
 
 use std::fmt::Write as _;
 

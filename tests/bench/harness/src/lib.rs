@@ -19,13 +19,13 @@ pub mod report;
 mod results;
 pub mod work;
 
-use std::{fs, io};
+use std::fs;
+use std::time::Instant;
 
 use args::Args;
 use chart::Chart;
 use data::Scratch;
 use machine::Priority;
-use page::Page;
 use report::Report;
 use work::{Setting, Work};
 
@@ -40,9 +40,12 @@ pub struct Bench {
     pub name: &'static str,
     /// The title of its page.
     pub title: &'static str,
-    /// The page's introduction to the figures, after machine and date.
+    /// The page's introduction to the figures.
     pub about: &'static str,
-    pub works: &'static [Work],
+    /// The workloads of its page, which run by default.
+    pub published: &'static [Work],
+    /// The workloads that run only if `--only` names them.
+    pub others: &'static [Work],
     /// The chart at the top of its page.
     pub chart: Option<Chart>,
     /// Whether it runs at real-time priority, if that is allowed: see [`Priority`].
@@ -59,12 +62,20 @@ impl Bench {
     /// # Errors
     /// The error of a workload.
     pub fn run(&self) -> Result<()> {
-        let args = Args::parse(self.name, self.works, std::env::args().skip(1))?;
+        let args = Args::parse(self, std::env::args().skip(1))?;
         if args.child.is_some() {
             return (self.child)(&args);
         }
         if args.list {
-            self.works.iter().for_each(|work| println!("{:16}{}", work.name, work.title));
+            for (heading, works) in [("On the page", self.published), ("With --only", self.others)]
+            {
+                if !works.is_empty() {
+                    println!("{heading}:");
+                }
+                for work in works {
+                    println!("  {:16}{}", work.name, work.title);
+                }
+            }
             return Ok(());
         }
         let report = match &args.render {
@@ -74,14 +85,8 @@ impl Bench {
         if let Some(out) = args.out() {
             fs::create_dir_all(&out)?;
             let path = out.join(format!("{}.md", self.name));
-            let earlier = match fs::read_to_string(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-                read => read?,
-            };
-            let mut page = Page::parse(&earlier)?;
-            page.update(self, &report)?;
-            fs::write(&path, page.render(self)?)?;
-            if let Some(chart) = page.chart(self)? {
+            fs::write(&path, page::render(self, &report)?)?;
+            if let Some(chart) = page::chart(self, &report)? {
                 fs::write(path.with_extension("svg"), chart)?;
             }
             println!("written to {}", out.canonicalize()?.display());
@@ -89,12 +94,25 @@ impl Bench {
         Ok(())
     }
 
+    fn works(&self) -> impl Iterator<Item = &Work> {
+        self.published.iter().chain(self.others)
+    }
+
+    fn chosen(&self, args: &Args) -> Vec<&Work> {
+        if args.only.is_empty() {
+            return self.published.iter().collect();
+        }
+        self.works()
+            .filter(|work| args.only.iter().any(|only| work.name.starts_with(only)))
+            .collect()
+    }
+
     fn measure(&self, args: &Args) -> Result<Report> {
         fs::create_dir_all(&args.dir)?;
         machine::refuse_memory(&args.dir)?;
         let priority = match self.real_time {
             true => Priority::raise(),
-            false => Priority::Ordinary("shared with the servers"),
+            false => Priority::Ordinary,
         };
         let peer = (self.peer_version)(args).map(|peer| format!(", beside {peer}"));
         let label =
@@ -102,12 +120,13 @@ impl Bench {
         println!("{label}");
 
         let mut report = Report { label, rows: Vec::new() };
-        for work in self.works.iter().filter(|work| args.wants(work.name)) {
-            println!("\n== {}: {}", work.name, work.title);
-            let begun = report.rows.len();
+        for work in self.chosen(args) {
+            println!("\n== {}: {}\n{}", work.name, work.title, work.notes);
+            let (begun, first) = (Instant::now(), report.rows.len());
             let scratch = Scratch::new(&args.dir, work.name)?;
             (work.run)(&Setting { args, dir: scratch.path() }, &mut report)?;
-            report.rows[begun..].iter().for_each(report::Row::print);
+            report.rows[first..].iter().for_each(report::Row::print);
+            println!("\n{} took {:.0?}", work.name, begun.elapsed());
             // After each workload, so that the failure of a later one loses nothing.
             fs::write(args.dir.join(format!("{}.tsv", self.name)), report.save()?)?;
         }

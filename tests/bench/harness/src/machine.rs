@@ -15,7 +15,7 @@ const STAY: &str = "OARLOCK_BENCH_NO_CHRT";
 pub enum Priority {
     RealTime,
     /// Ordinary priority: on a busy machine every contender waits for the scheduler's tick after a sync.
-    Ordinary(&'static str),
+    Ordinary,
 }
 
 /// A command whose process does not inherit a [raised](Priority::raise) priority.
@@ -35,7 +35,7 @@ impl Priority {
             return Self::RealTime;
         }
         if std::env::var_os(STAY).is_some() {
-            return Self::Ordinary("as asked");
+            return Self::Ordinary;
         }
         let chrt = || {
             let mut command = Command::new("chrt");
@@ -43,23 +43,19 @@ impl Priority {
             command
         };
         let allowed = chrt().arg("true").stderr(Stdio::null()).status();
-        match allowed.map(|status| status.success()) {
-            Err(_) => Self::Ordinary("there is no chrt"),
-            Ok(false) => Self::Ordinary("chrt -r 1 is not allowed"),
-            Ok(true) => {
-                let program = std::env::current_exe().unwrap_or_default();
-                let args = std::env::args_os().skip(1);
-                // `exec` returns only if it failed.
-                let _ = chrt().arg(program).args(args).env(RAISED, "1").exec();
-                Self::Ordinary("chrt could not be started")
-            }
+        if allowed.is_ok_and(|status| status.success()) {
+            let program = std::env::current_exe().unwrap_or_default();
+            let args = std::env::args_os().skip(1);
+            // `exec` returns only if it failed.
+            let _ = chrt().arg(program).args(args).env(RAISED, "1").exec();
         }
+        Self::Ordinary
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self) -> &'static str {
         match self {
-            Self::RealTime => "real-time priority".into(),
-            Self::Ordinary(why) => format!("ordinary priority ({why})"),
+            Self::RealTime => "real-time priority",
+            Self::Ordinary => "ordinary priority",
         }
     }
 }
@@ -88,21 +84,16 @@ pub fn refuse_memory(dir: &Path) -> Result<()> {
     }
 }
 
-/// The date, the processor, the load and the `options` of a run; after a semicolon, the system, with the data in `dir`.
+/// The date, the processor and the `options` of a run; after a semicolon, the system, with the data in `dir`.
 pub fn describe(dir: &Path, priority: &Priority, options: &str) -> String {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name"));
     let cpu = cpu.map_or("unknown processor", |model| model.trim_start_matches([' ', '\t', ':']));
     let cores = cores();
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load = load.split(' ').next().unwrap_or_default();
-    let (kernel, disk, priority) = (kernel.trim(), file_system(dir), priority.describe());
+    let (disk, priority) = (file_system(dir), priority.describe());
     let (date, rustc) = (said("date", &["-u", "+%F"]), said("rustc", &["--version"]));
     let rustc = rustc.split(" (").next().unwrap_or_default();
-    format!(
-        "{date}, {cores} x {cpu}, load {load}{options}; Linux {kernel}, {disk}, {rustc}, {priority}"
-    )
+    format!("{date}, {cores} x {cpu}{options}; Linux, {disk}, {rustc}, {priority}")
 }
 
 fn said(program: &str, args: &[&str]) -> String {

@@ -1,132 +1,42 @@
 //! The page of a bench: a table for each workload, with a row for each case.
-//!
-//! The tables may be of different runs. The page's head then lists the runs in full, and a line below each table names
-//! its run in short. A page is read back from these lines, so that a partial run can keep the other tables.
 
 use std::fmt::Write as _;
 
-use crate::chart::Chart;
-use crate::report::{Report, Row, digits};
+use crate::report::{Report, Row};
 use crate::{Bench, Result};
 
-/// What precedes a run's label, in the head and below a table.
-const RUN: &str = "Run: ";
-
-pub(crate) struct Page {
-    sections: Vec<Section>,
+/// The page as Markdown.
+pub(crate) fn render(bench: &Bench, report: &Report) -> Result<String> {
+    let Bench { name, title, about, .. } = bench;
+    let mut page = format!("# {title}\n\n");
+    if let Some(chart) = bench.chart {
+        writeln!(page, "![Bar chart: {}]({name}.svg)\n", chart.title)?;
+    }
+    writeln!(page, "{about} [The method](README.md) explains the tables and the losses.\n")?;
+    writeln!(page, "`cargo xtask bench {name}` wrote this page ({}).", report.label)?;
+    for work in bench.published {
+        let table = table(report, work.name)?;
+        write!(page, "\n## `{}`: {}\n\n{}\n\n{table}", work.name, work.title, work.notes)?;
+    }
+    Ok(page)
 }
 
-/// What the page says about one workload.
-struct Section {
-    work: String,
-    /// The heading, the notes and the table.
-    text: String,
-    /// The label of the run that measured it.
-    run: String,
-}
-
-impl Section {
-    /// The date, the processor, the load and the options.
-    fn short_run(&self) -> &str {
-        short(&self.run)
-    }
-}
-
-fn short(run: &str) -> &str {
-    run.split_once(';').map_or(run, |(short, _)| short)
-}
-
-fn run_in(line: &str) -> Option<&str> {
-    line.trim_start_matches("- ").strip_prefix(RUN)?.strip_suffix('.')
-}
-
-impl Page {
-    /// Reads what [`Self::render`] wrote. An empty text is a page without tables.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
-        let mut parts = text.split("\n## `");
-        let runs: Vec<_> = parts.next().unwrap_or_default().lines().filter_map(run_in).collect();
-        let section = |part: &str| {
-            let (work, _) = part.split_once('`').ok_or("a heading without a workload")?;
-            let run = match (part.lines().find_map(run_in), &runs[..]) {
-                (Some(named), _) => runs.iter().find(|run| short(run) == named),
-                (None, [only]) => Some(only),
-                (None, _) => None,
-            };
-            let run =
-                run.ok_or_else(|| format!("the page's head does not list the run of `{work}`"))?;
-            let lines: Vec<_> = part.lines().filter(|line| run_in(line).is_none()).collect();
-            let text = format!("## `{}\n", lines.join("\n").trim_end());
-            Ok(Section { work: work.into(), text, run: (*run).into() })
-        };
-        Ok(Self { sections: parts.map(section).collect::<Result<_>>()? })
-    }
-
-    /// Replaces the sections that `report` has measured, and drops those of workloads that `bench` no longer has.
-    pub(crate) fn update(&mut self, bench: &Bench, report: &Report) -> Result<()> {
-        let mut earlier = std::mem::take(&mut self.sections);
-        for work in bench.works {
-            let rows: Vec<_> = report.rows.iter().filter(|row| row.work == work.name).collect();
-            if rows.is_empty() {
-                self.sections.extend(earlier.extract_if(.., |section| section.work == work.name));
-            } else {
-                let mut text = format!("## `{}`: {}\n\n{}\n\n", work.name, work.title, work.notes);
-                table(&mut text, &rows)?;
-                self.sections.push(Section {
-                    work: work.name.into(),
-                    text,
-                    run: report.label.clone(),
-                });
-            }
-        }
-        Ok(())
-    }
-
-    pub(crate) fn render(&self, bench: &Bench) -> Result<String> {
-        let Bench { name, title, about, .. } = bench;
-        let mut page = format!("# {title}\n\n");
-        if let Some((chart, _)) = self.charted(bench) {
-            writeln!(
-                page,
-                "![Bar chart of the table `{}`: {}]({name}.svg)\n",
-                chart.work, chart.title
-            )?;
-        }
-        writeln!(page, "{about} `cargo xtask bench {name}` writes this page.")?;
-        writeln!(
-            page,
-            "The [README](README.md) explains the tables, the method and where Oarlock is slower.\n"
-        )?;
-        let runs = distinct(self.sections.iter().map(|section| &section.run));
-        let bullet = if runs.len() > 1 { "- " } else { "" };
-        runs.iter().try_for_each(|run| writeln!(page, "{bullet}{RUN}{run}."))?;
-        for section in &self.sections {
-            write!(page, "\n{}", section.text)?;
-            if runs.len() > 1 {
-                writeln!(page, "\n{RUN}{}.", section.short_run())?;
-            }
-        }
-        Ok(page)
-    }
-
-    /// The bench's chart as SVG, if the page has the table for it.
-    pub(crate) fn chart(&self, bench: &Bench) -> Result<Option<String>> {
-        self.charted(bench)
-            .map(|(chart, section)| chart.draw(&section.text, section.short_run()))
-            .transpose()
-    }
-
-    fn charted(&self, bench: &Bench) -> Option<(Chart, &Section)> {
-        let chart = bench.chart?;
-        Some((chart, self.sections.iter().find(|section| section.work == chart.work)?))
-    }
+/// The bench's chart as SVG, if it has one.
+pub(crate) fn chart(bench: &Bench, report: &Report) -> Result<Option<String>> {
+    let run = report.label.split(';').next().unwrap_or_default();
+    bench.chart.map(|chart| chart.draw(&table(report, chart.work)?, run)).transpose()
 }
 
 /// A column for each contender, then one for each figure. A unit that all rows share stands in the header.
-fn table(page: &mut String, rows: &[&Row]) -> Result<()> {
+fn table(report: &Report, work: &str) -> Result<String> {
+    let rows = &report.rows.iter().filter(|row| row.work == work).collect::<Vec<_>>();
+    if rows.is_empty() {
+        return Err(format!("no page is written, because `{work}` was not measured").into());
+    }
     let mut columns = Vec::new();
     columns.push(match distinct(rows.iter().map(|row| row.unit))[..] {
         [unit] => column(unit.name().into(), rows, |row| Some(row.case.clone())),
-        _ => column(String::new(), rows, |row| Some(format!("{}, {}", row.case, row.unit.name()))),
+        _ => column(String::new(), rows, |row| Some(format!("{} ({})", row.case, row.unit.name()))),
     });
     for name in distinct(rows.iter().flat_map(|row| &row.cells).map(|cell| &cell.name)) {
         columns.push(column(name.clone(), rows, |row| {
@@ -134,27 +44,20 @@ fn table(page: &mut String, rows: &[&Row]) -> Result<()> {
             Some(row.unit.show(cell.summary.p50))
         }));
     }
-    let figures = || rows.iter().flat_map(|row| &row.figures);
-    for what in distinct(figures().map(|figure| &figure.what)) {
-        let figure = |row: &Row| {
-            let figure = row.figures.iter().find(|figure| figure.what == *what)?;
-            Some((figure.measured, figure.spread))
-        };
-        columns.push(column(what.clone(), rows, |row| Some(digits(figure(row)?.0))));
-        if figures().any(|figure| figure.what == *what && figure.spread.is_some()) {
-            for (end, name) in ["from", "to"].into_iter().enumerate() {
-                columns.push(column(name.into(), rows, |row| Some(digits(figure(row)?.1?[end]))));
-            }
-        }
+    for what in distinct(rows.iter().flat_map(|row| &row.figures).map(|figure| &figure.what)) {
+        columns.push(column(what.clone(), rows, |row| {
+            row.figures.iter().find(|figure| figure.what == *what).map(ToString::to_string)
+        }));
     }
+    let mut table = String::new();
     for line in 0..=rows.len() {
         let cells: Vec<_> = columns.iter().map(|column| column[line].as_str()).collect();
-        writeln!(page, "| {} |", cells.join(" | "))?;
+        writeln!(table, "| {} |", cells.join(" | "))?;
         if line == 0 {
-            writeln!(page, "|---|{}", "---:|".repeat(columns.len() - 1))?;
+            writeln!(table, "|---|{}", "---:|".repeat(columns.len() - 1))?;
         }
     }
-    Ok(())
+    Ok(table)
 }
 
 fn column(header: String, rows: &[&Row], cell: impl Fn(&Row) -> Option<String>) -> Vec<String> {
@@ -175,6 +78,8 @@ fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::Args;
+    use crate::chart::Chart;
     use crate::report::Unit;
     use crate::turns::summary;
     use crate::work::Work;
@@ -187,7 +92,8 @@ mod tests {
         name: "boats",
         title: "Boats",
         about: "About.",
-        works: &[work("row", "Rowing"), work("sail", "Sailing"), work("tow", "Towing")],
+        published: &[work("row", "Rowing"), work("sail", "Sailing")],
+        others: &[work("tow", "Towing")],
         chart: Some(Chart {
             work: "sail",
             title: "Sails",
@@ -200,11 +106,8 @@ mod tests {
         child: |_| Ok(()),
     };
 
-    /// The page that `report` makes of an `earlier` one.
-    fn page(earlier: &str, report: &Report) -> String {
-        let mut page = Page::parse(earlier).expect("a page");
-        page.update(&BENCH, report).expect("tables");
-        page.render(&BENCH).expect("text")
+    fn page(report: &Report) -> String {
+        render(&BENCH, report).expect("a page")
     }
 
     fn report() -> Report {
@@ -219,7 +122,7 @@ mod tests {
                 "row",
                 "calm",
                 Unit::Microseconds,
-                &[1.0, 9.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 90.0],
+                &[1.0, 9.0, 2.5, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 90.0],
             ),
             row("row", "storm", Unit::Microseconds, &[4.0]),
             row("sail", "calm", Unit::Bytes, &[1.0]),
@@ -232,16 +135,16 @@ mod tests {
 
     #[test]
     fn each_measured_workload_has_one_table_with_the_spread_of_its_rounds() {
-        let page = page("", &report());
+        let page = page(&report());
         let expected = "
 ## `row`: Rowing
 
 Notes.
 
-| us | ours | theirs | time | from | to | oars |
-|---|---:|---:|---:|---:|---:|---:|
-| calm | 2.00 |  | 2.75 | 1.00 | 4.50 |  |
-| storm | 2.00 | 3.00 | 2.00 |  |  | 8.00 |
+| us | ours | theirs | time | oars |
+|---|---:|---:|---:|---:|
+| calm | 2.00 |  | 2.75 (1.25–4.50) |  |
+| storm | 2.00 | 3.00 | 2.00 | 8.00 |
 
 ## `sail`: Sailing
 
@@ -249,8 +152,8 @@ Notes.
 
 |  | ours | time |
 |---|---:|---:|
-| calm, B | 2000 | 0.50 |
-| storm, calls/s | 500000 | 2.00 |
+| calm (B) | 2000 | 0.50 |
+| storm (calls/s) | 500000 | 2.00 |
 ";
         assert!(page.contains("Monday") && page.ends_with(expected), "{page}");
     }
@@ -258,83 +161,48 @@ Notes.
     #[test]
     fn saved_results_give_the_same_page() {
         let loaded = Report::load(&report().save().expect("text")).expect("a report");
-        assert_eq!(page("", &loaded), page("", &report()));
+        assert_eq!(page(&loaded), page(&report()));
     }
 
-    /// A run on Tuesday, with one row for each of `works`.
-    fn partial(works: &[&str]) -> Report {
-        let row = |work: &&str| {
-            let mut row = Row::new(work, "fog", Unit::Bytes);
-            row.cell("ours", summary(&[7.0]));
-            row
-        };
-        Report {
-            label: "Tuesday, `--quick`; rough sea".into(),
-            rows: works.iter().map(row).collect(),
+    #[test]
+    fn only_a_range_that_spans_a_factor_of_two_and_includes_one_is_level() {
+        for (rounds, expected) in [
+            ([0.7, 1.3, 1.4], "level (0.70–1.40)"),
+            ([0.8, 1.3, 1.4], "1.30 (0.80–1.40)"),
+            ([1.1, 1.3, 4.0], "1.30 (1.10–4.00)"),
+            ([0.2, 0.3, 0.9], "0.30 (0.20–0.90)"),
+        ] {
+            let mut row = Row::new("row", "calm", Unit::Bytes);
+            row.ratio("time", &rounds, &[1.0; 3]);
+            assert_eq!(row.figures[0].to_string(), expected);
         }
     }
 
     #[test]
-    fn partial_run_replaces_only_its_tables_and_each_table_names_its_run() {
-        let mixed = page(&page("", &report()), &partial(&["tow", "row"]));
-        let expected = "
-- Run: Tuesday, `--quick`; rough sea.
-- Run: Monday; calm sea.
-
-## `row`: Rowing
-
-Notes.
-
-| B | ours |
-|---|---:|
-| fog | 7.00 |
-
-Run: Tuesday, `--quick`.
-
-## `sail`: Sailing
-
-Notes.
-
-|  | ours | time |
-|---|---:|---:|
-| calm, B | 2000 | 0.50 |
-| storm, calls/s | 500000 | 2.00 |
-
-Run: Monday.
-
-## `tow`: Towing
-
-Notes.
-
-| B | ours |
-|---|---:|
-| fog | 7.00 |
-
-Run: Tuesday, `--quick`.
-";
-        assert!(mixed.ends_with(expected), "{mixed}");
-        assert_eq!(page(&mixed, &partial(&[])), mixed);
+    fn chart_shows_its_table_and_its_run() {
+        let svg = chart(&BENCH, &report()).expect("a table").expect("a chart");
+        assert!(svg.contains(">500000<") && svg.contains(">Monday<"), "{svg}");
     }
 
     #[test]
-    fn head_names_the_run_once_when_all_tables_share_it() {
-        let mixed = page(&page("", &report()), &partial(&["row"]));
-        let whole = page(&mixed, &report());
-        assert_eq!(whole, page("", &report()));
-        assert_eq!(whole.matches(RUN).count(), 1, "{whole}");
+    fn results_that_lack_a_table_give_no_page() {
+        let mut report = report();
+        report.rows.retain(|row| row.work == "sail");
+        assert!(render(&BENCH, &report).is_err());
     }
 
     #[test]
-    fn chart_shows_the_table_of_the_page_also_if_an_earlier_run_measured_it() {
-        let mixed = page(&page("", &report()), &partial(&["row"]));
-        let chart = Page::parse(&mixed).and_then(|page| page.chart(&BENCH)).expect("a page");
-        assert!(chart.is_some_and(|svg| svg.contains(">500000<") && svg.contains(">Monday<")));
-        assert!(mixed.contains("(boats.svg)") && !page("", &partial(&["row"])).contains(".svg"));
-    }
-
-    #[test]
-    fn page_with_a_table_of_an_unknown_run_is_refused() {
-        let mixed = page(&page("", &report()), &partial(&["row"]));
-        assert!(Page::parse(&mixed.replace("Run: Monday.", "Run: Sunday.")).is_err());
+    fn plain_run_measures_the_page_and_a_choice_of_workloads_writes_none() {
+        let parse = |line: &str| Args::parse(&BENCH, line.split_whitespace().map(str::to_owned));
+        for (line, works, writes) in [
+            ("", ["row", "sail"], true),
+            ("--quick", ["row", "sail"], false),
+            ("--only tow,sa", ["sail", "tow"], false),
+        ] {
+            let args = parse(line).expect("options");
+            let chosen: Vec<_> = BENCH.chosen(&args).iter().map(|work| work.name).collect();
+            assert_eq!((chosen, args.out().is_some()), (works.into(), writes), "{line}");
+        }
+        assert!(parse("--only row --out pages").is_err());
     }
 }

@@ -1,5 +1,7 @@
 //! Measurements, and the ratios between them.
 
+use std::fmt;
+
 use crate::turns::Summary;
 
 /// Everything measured so far.
@@ -43,8 +45,18 @@ pub enum Unit {
 pub struct Figure {
     pub what: String,
     pub measured: f64,
-    /// The range of the rounds, if `measured` is their median.
+    /// The range of the rounds' ratios, if `measured` is their median.
     pub spread: Option<[f64; 2]>,
+}
+
+impl fmt::Display for Figure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some([from, to]) = self.spread else { return f.write_str(&digits(self.measured)) };
+        // The median of such rounds would claim a winner that they do not show.
+        let is_level = to >= 2.0 * from && (from..=to).contains(&1.0);
+        let median = if is_level { "level".to_owned() } else { digits(self.measured) };
+        write!(f, "{median} ({}–{})", digits(from), digits(to))
+    }
 }
 
 impl Unit {
@@ -157,9 +169,8 @@ impl Row {
             );
         }
         self.notes.iter().for_each(|note| println!("  ({note})"));
-        for Figure { what, measured, spread } in &self.figures {
-            let spread = spread.map(|[from, to]| format!(" ({} to {})", digits(from), digits(to)));
-            println!("  {what}: {}{}", digits(*measured), spread.unwrap_or_default());
+        for figure in &self.figures {
+            println!("  {}: {figure}", figure.what);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::report::Report;
 pub struct Work {
     pub name: &'static str,
     pub title: &'static str,
-    /// For the page: what is timed, and what to know about it.
+    /// What is timed, and what to know about it.
     pub notes: &'static str,
     pub run: fn(&Setting<'_>, &mut Report) -> Result<()>,
 }

@@ -22,7 +22,7 @@ pub type Counted = StatsAlloc<System>;
 /// # Errors
 /// If the arguments are wrong, or the measurement fails.
 pub fn run(counted: &'static Counted) -> Result<()> {
-    let args = Args::parse("raftnode", crate::BENCH.works, std::env::args().skip(1))?;
+    let args = Args::parse(&crate::BENCH, std::env::args().skip(1))?;
     match args.child.as_deref() {
         Some("allocations") => allocations(counted),
         Some("behind") => behind(counted, &args.dir, args.scaled(1_000_000)),

@@ -88,7 +88,7 @@ pub(crate) enum Call {
 /// One connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    kv: KvClient<Channel>,
+    pub(crate) kv: KvClient<Channel>,
     channel: Channel,
 }
 
@@ -193,11 +193,16 @@ pub(crate) fn get(key: Bytes) -> RangeRequest {
 
 /// The request of [`Call::CompareAndPut`].
 pub(crate) fn compare_and_put(put: PutRequest) -> TxnRequest {
+    put_if(put, compare::CompareResult::Greater, 0)
+}
+
+/// Puts a key if its revision has the relation `result` to `revision`, and reads it otherwise.
+pub(crate) fn put_if(put: PutRequest, result: compare::CompareResult, revision: i64) -> TxnRequest {
     let compare = vec![Compare {
         key: put.key.clone(),
         target: compare::CompareTarget::Mod.into(),
-        result: compare::CompareResult::Greater.into(),
-        target_union: Some(compare::TargetUnion::ModRevision(0)),
+        result: result.into(),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
         ..Default::default()
     }];
     let only = |request| vec![RequestOp { request: Some(request) }];
@@ -205,13 +210,22 @@ pub(crate) fn compare_and_put(put: PutRequest) -> TxnRequest {
     TxnRequest { compare, success: only(request_op::Request::RequestPut(put)), failure }
 }
 
-fn all() -> RangeRequest {
+pub(crate) fn all() -> RangeRequest {
     let [key, range_end] = [ALL.start, ALL.end].map(Bytes::from_static);
     RangeRequest { key, range_end, ..Default::default() }
 }
 
 /// Puts `count` times, one key of `data` after the other, many to a transaction.
 pub(crate) async fn fill(url: &str, data: Data, count: u64) -> Result<()> {
+    fill_with(url, count, move |number| data.put(number, number)).await
+}
+
+/// As [`fill`], with any put for each number.
+pub(crate) async fn fill_with(
+    url: &str,
+    count: u64,
+    put: impl Fn(u64) -> PutRequest + Copy + Send + 'static,
+) -> Result<()> {
     let next = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let mut fillers = JoinSet::new();
     for _ in 0..FILLERS {
@@ -223,7 +237,7 @@ pub(crate) async fn fill(url: &str, data: Data, count: u64) -> Result<()> {
                     return Ok(());
                 }
                 let numbers = first..count.min(first + KEYS_A_TXN);
-                client.put_all(numbers.map(|number| data.put(number, number)).collect()).await?;
+                client.put_all(numbers.map(put).collect()).await?;
             }
         });
     }

@@ -161,6 +161,16 @@ impl Member {
     /// a linearizable read.
     pub(crate) fn restart(&mut self) -> Result<Duration> {
         self.stop()?;
+        self.timed_start()
+    }
+
+    /// As [`Self::restart`], after `kill -9`.
+    pub(crate) fn kill_and_restart(&mut self) -> Result<Duration> {
+        self.process.kill();
+        self.timed_start()
+    }
+
+    fn timed_start(&mut self) -> Result<Duration> {
         let begun = Instant::now();
         self.start()?;
         self.wait()?;
@@ -218,12 +228,15 @@ impl Member {
 
     /// Waits until the member has used less than a tenth of a core for two seconds.
     pub(crate) fn wait_until_idle(&self) -> Result<()> {
-        const PERIOD: Duration = Duration::from_secs(2);
+        self.wait_until_idle_for(Duration::from_secs(2))
+    }
+
+    pub(crate) fn wait_until_idle_for(&self, period: Duration) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         while Instant::now() < end {
             let before = self.processor_time()?;
-            std::thread::sleep(PERIOD);
-            if self.processor_time()? - before < PERIOD.as_nanos() as f64 / 10.0 {
+            std::thread::sleep(period);
+            if self.processor_time()? - before < period.as_nanos() as f64 / 10.0 {
                 return Ok(());
             }
         }

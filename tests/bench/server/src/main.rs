@@ -1,5 +1,6 @@
 //! `cargo xtask bench server`: `oarlock` beside etcd, called by the same client in one run.
 
+mod caller;
 mod client;
 mod contender;
 mod footprint;

@@ -33,6 +33,17 @@ impl Watcher {
         Self::new(client, vec![WatchCreateRequest { key, range_end, ..Default::default() }]).await
     }
 
+    /// Watches each of `prefixes`, which end in a digit or a slash. Events carry the previous value too, as Kubernetes
+    /// asks.
+    pub(crate) async fn of_prefixes(client: &Client, prefixes: Vec<Bytes>) -> Result<Self> {
+        let create = |key: Bytes| {
+            let mut end = key.to_vec();
+            end[key.len() - 1] += 1;
+            WatchCreateRequest { key, range_end: end.into(), prev_kv: true, ..Default::default() }
+        };
+        Self::new(client, prefixes.into_iter().map(create).collect()).await
+    }
+
     async fn new(client: &Client, watches: Vec<WatchCreateRequest>) -> Result<Self> {
         let (requests, queue) = mpsc::channel(watches.len());
         let mut missing = watches.len();

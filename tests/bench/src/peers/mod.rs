@@ -1,7 +1,7 @@
 //! The contenders: every log behind the same few calls.
 
+mod baseline;
 mod fjall;
-mod floor;
 mod oarlock;
 mod okaywal;
 pub(crate) mod openraft;
@@ -68,7 +68,7 @@ pub(crate) trait Shared: Sync {
 /// A contender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Who {
-    Floor,
+    Baseline,
     Oarlock,
     RaftEngine,
     RaftEngineTuned,
@@ -82,7 +82,7 @@ pub(crate) enum Who {
 impl Who {
     /// All contenders.
     pub(crate) const ALL: &[Self] = &[
-        Self::Floor,
+        Self::Baseline,
         Self::Oarlock,
         Self::RaftEngine,
         Self::RaftEngineTuned,
@@ -95,7 +95,7 @@ impl Who {
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Floor => "floor",
+            Self::Baseline => "baseline",
             Self::Oarlock => "oarlock-wal",
             Self::RaftEngine => "raft-engine",
             Self::RaftEngineTuned => "raft-engine tuned",
@@ -121,7 +121,7 @@ impl Who {
     pub(crate) fn create(self, dir: &Path, bytes: u64) -> Result<Box<dyn Log>> {
         fs::create_dir_all(dir)?;
         let mut log: Box<dyn Log> = match self {
-            Self::Floor => Box::new(floor::Floor::create(dir)?),
+            Self::Baseline => Box::new(baseline::Baseline::create(dir)?),
             Self::Oarlock => Box::new(Oarlock::create(dir, 64 << 20)?.grown()?.maintained()?),
             Self::RaftEngine => Box::new(raft_engine::Engine::open(dir)?),
             Self::RaftEngineTuned => Box::new(raft_engine::Engine::open_tuned(dir, bytes)?),
@@ -145,7 +145,7 @@ impl Who {
     /// The log in `dir`.
     pub(crate) fn open(self, dir: &Path) -> Result<Box<dyn Log>> {
         Ok(match self {
-            Self::Floor => return Err("the floor is no log".into()),
+            Self::Baseline => return Err("the baseline is no log".into()),
             Self::Oarlock => Box::new(Oarlock::open(dir)?),
             Self::RaftEngine => Box::new(raft_engine::Engine::open(dir)?),
             Self::RaftEngineTuned => Box::new(raft_engine::Engine::open_uncompressed(dir)?),
@@ -161,7 +161,7 @@ impl Who {
     pub(crate) fn create_shared(self, dir: &Path, bytes: u64) -> Result<Option<Box<dyn Shared>>> {
         fs::create_dir_all(dir)?;
         let log: Box<dyn Shared> = match self {
-            Self::Floor => Box::new(floor::SharedFloor::create(dir)?),
+            Self::Baseline => Box::new(baseline::SharedBaseline::create(dir)?),
             Self::Oarlock => Box::new(oarlock::SharedOarlock::create(dir)?),
             Self::RaftEngine => Box::new(raft_engine::Engine::open(dir)?),
             Self::RaftEngineTuned => Box::new(raft_engine::Engine::open_tuned(dir, bytes)?),

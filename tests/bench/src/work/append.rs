@@ -12,27 +12,11 @@ const VOLUME: usize = 640 << 20;
 pub(super) const SMALL: Work = Work {
     name: "append-small",
     title: "synced batches up to 16 KiB",
-    notes: "Encode, write, fdatasync and index.",
+    notes: "The time is that of one batch, with its encoding and its `fdatasync`.",
     run: |setting, report| {
         for (len, n) in [(128, 1), (128, 16), (1 << 10, 1), (1 << 10, 16), (8 << 10, 1)] {
             let mut row = synced(setting, SMALL.name, len, n)?;
-            against_floor(&mut row);
-            against(&mut row, [Who::OkayWal, Who::RaftEngineTuned]);
-            report.rows.push(row);
-        }
-        Ok(())
-    },
-};
-
-pub(super) const MEDIUM: Work = Work {
-    name: "append-medium",
-    title: "synced batches up to 256 KiB",
-    notes: "Timed likewise.",
-    run: |setting, report| {
-        for (len, n) in [(128, 256), (1 << 10, 64), (8 << 10, 16), (1 << 10, 256)] {
-            let mut row = synced(setting, MEDIUM.name, len, n)?;
-            against_floor(&mut row);
-            against(&mut row, [Who::RaftEngine, Who::RaftEngineTuned]);
+            against_baseline(&mut row);
             report.rows.push(row);
         }
         Ok(())
@@ -41,12 +25,14 @@ pub(super) const MEDIUM: Work = Work {
 
 pub(super) const LARGE: Work = Work {
     name: "append-large",
-    title: "synced batches of 2 MiB",
+    title: "synced batches up to 2 MiB",
     notes: "The next segments are prepared meanwhile.",
     run: |setting, report| {
-        let mut row = synced(setting, LARGE.name, 8 << 10, 256)?;
-        against_floor(&mut row);
-        report.rows.push(row);
+        for len in [128, 1 << 10, 8 << 10] {
+            let mut row = synced(setting, LARGE.name, len, 256)?;
+            against_baseline(&mut row);
+            report.rows.push(row);
+        }
         Ok(())
     },
 };
@@ -67,8 +53,8 @@ pub(super) const CPU: Work = Work {
     },
 };
 
-fn against_floor(row: &mut Row) {
-    row.ratio_of_cells("time vs floor", Who::Oarlock.name(), Who::Floor.name());
+fn against_baseline(row: &mut Row) {
+    row.ratio_of_cells("time vs baseline", Who::Oarlock.name(), Who::Baseline.name());
 }
 
 fn against(row: &mut Row, others: [Who; 2]) {

@@ -25,7 +25,7 @@ pub(super) const SPACE: Work = Work {
         let noise = Noise::new();
         let n = setting.args.scaled(ENTRIES);
         let mut row = Row::new(SPACE.name, "1 KiB x16", Unit::Bytes);
-        for who in Who::ALL.iter().copied().filter(|who| *who != Who::Floor) {
+        for who in Who::ALL.iter().copied().filter(|who| *who != Who::Baseline) {
             let dir = setting.dir.join(who.name());
             let mut log = who.create_to_read(&dir)?;
             fill(&mut *log, &noise, LEN, n, BATCH)?;

@@ -21,7 +21,7 @@ pub(super) const HEAP: Work = Work {
     notes: "Growth of anonymous memory over two million entries, and the size that oarlock-wal's index reports.",
     run: |setting, report| {
         let mut row = Row::new(HEAP.name, "16 B x256", Unit::Bytes);
-        let logs = Who::ALL.iter().filter(|who| who.appends_unsynced() && **who != Who::Floor);
+        let logs = Who::ALL.iter().filter(|who| who.appends_unsynced() && **who != Who::Baseline);
         let mut ours = None;
         for who in logs {
             let output = Command::new(std::env::current_exe()?)

@@ -16,22 +16,11 @@ pub(crate) use oarlock_bench_harness::work::{Setting, Work};
 use crate::Result;
 use crate::peers::{Batch, Log, Who};
 
-/// All workloads, in the order in which they run.
-pub(crate) const ALL: &[Work] = &[
-    append::SMALL,
-    append::MEDIUM,
-    append::LARGE,
-    roll::ROLL,
-    threads::THREADS,
-    append::CPU,
-    open::OPEN,
-    read::GET,
-    read::RANGE,
-    heap::HEAP,
-    disk::SPACE,
-    openraft::WRITES,
-    import::IMPORT,
-];
+pub(crate) const PUBLISHED: &[Work] =
+    &[append::SMALL, append::LARGE, threads::THREADS, open::OPEN, read::RANGE, disk::SPACE];
+
+pub(crate) const OTHERS: &[Work] =
+    &[roll::ROLL, append::CPU, read::GET, heap::HEAP, openraft::WRITES, import::IMPORT];
 
 /// The part of a workload that runs in a process of its own.
 pub(crate) fn child(args: &crate::args::Args) -> Result<()> {

@@ -8,14 +8,14 @@ use crate::report::{Row, Unit};
 use crate::turns::{Turn, summary, take_turns, timed};
 
 const LEN: usize = 1 << 10;
-const BYTES: usize = 1 << 30;
+const BYTES: usize = 256 << 20;
 const BATCH: usize = 16;
-const VERIFIED: &str = "oarlock-wal verified";
 
 pub(super) const OPEN: Work = Work {
     name: "open",
     title: "a log of 1 KiB entries, warm",
-    notes: "oarlock-wal checks payloads when they are read; *verified*, while it opens, as the floor and okaywal do.",
+    notes: "oarlock-wal checks a payload when it is read. With `verify`, it checks all while it opens, as the \
+            baseline and okaywal do.",
     run: |setting, report| {
         let noise = Noise::new();
         let n = setting.args.scaled(BYTES / LEN);
@@ -28,7 +28,7 @@ pub(super) const OPEN: Work = Work {
             })?);
             Ok(())
         })];
-        let logs = || Who::ALL.iter().copied().filter(|who| !matches!(who, Who::Floor));
+        let logs = || Who::ALL.iter().copied().filter(|who| !matches!(who, Who::Baseline));
         for who in logs() {
             let dir = setting.dir.join(who.name());
             fill(&mut *who.create_to_read(&dir)?, &noise, LEN, n, BATCH)?;
@@ -42,17 +42,19 @@ pub(super) const OPEN: Work = Work {
             samples.push(timed(|| Oarlock::verify(&ours))?);
             Ok(())
         }));
-        let samples = take_turns(&mut contenders, setting.args.longer(30))?;
+        let samples = take_turns(&mut contenders, setting.args.budget(30))?;
 
         let case = format!("{} MiB", (n * LEN) >> 20);
         let mut row = Row::new(OPEN.name, case, Unit::Milliseconds);
-        let names = std::iter::once(Who::Floor).chain(logs()).map(Who::name);
-        for (name, samples) in names.chain([VERIFIED]).zip(&samples) {
+        let names = std::iter::once(Who::Baseline).chain(logs()).map(Who::name);
+        for (name, samples) in names.zip(&samples) {
             row.cell(name, summary(samples));
         }
-        row.ratio_of_cells("verified: time vs raft-engine", VERIFIED, Who::RaftEngine.name());
-        row.ratio_of_cells("verified: time vs floor", VERIFIED, Who::Floor.name());
-        report.rows.push(row);
+        let mut verified = Row::new(OPEN.name, "with `verify`", Unit::Milliseconds);
+        verified.cell(Who::Baseline.name(), summary(&samples[0]));
+        verified.cell(Who::Oarlock.name(), summary(&samples[samples.len() - 1]));
+        verified.ratio_of_cells("time vs baseline", Who::Oarlock.name(), Who::Baseline.name());
+        report.rows.extend([row, verified]);
         Ok(())
     },
 };

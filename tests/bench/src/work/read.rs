@@ -22,8 +22,8 @@ pub(super) const GET: Work = Work {
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, GET.name, len, 1, 500)?;
-            let beyond = row.p50(Who::Oarlock.name()) - row.p50(Who::Floor.name());
-            row.figure("ns beyond floor", beyond);
+            let beyond = row.p50(Who::Oarlock.name()) - row.p50(Who::Baseline.name());
+            row.figure("ns beyond baseline", beyond);
             add_speed(&mut row, Who::RaftEngine);
             report.rows.push(row);
         }
@@ -38,7 +38,7 @@ pub(super) const RANGE: Work = Work {
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = measure(setting, RANGE.name, len, SPAN, 16)?;
-            add_speed(&mut row, Who::Floor);
+            add_speed(&mut row, Who::Baseline);
             report.rows.push(row);
         }
         Ok(())
@@ -71,7 +71,7 @@ fn measure(
         Ok(())
     })];
     // raft-engine tuned reads as it does at its defaults, less the decompression.
-    let logs = || Who::ALL.iter().copied().filter(|who| !matches!(who, Who::Floor));
+    let logs = || Who::ALL.iter().copied().filter(|who| !matches!(who, Who::Baseline));
     for who in logs() {
         let mut log = who.create_to_read(&scratch.path().join(who.name()))?;
         fill(&mut *log, &noise, len, n, BATCH)?;
@@ -95,7 +95,7 @@ fn measure(
     }
     let samples = take_turns(&mut contenders, setting.args.budget(3000))?;
     let mut row = Row::new(work, size(len), Unit::Nanoseconds);
-    for (who, samples) in std::iter::once(Who::Floor).chain(logs()).zip(&samples) {
+    for (who, samples) in std::iter::once(Who::Baseline).chain(logs()).zip(&samples) {
         row.cell(who.name(), summary(samples));
     }
     Ok(row)

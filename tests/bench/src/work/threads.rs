@@ -21,10 +21,11 @@ pub(super) const THREADS: Work = Work {
         let noise = Noise::new();
         let mut names = Vec::new();
         let mut logs = Vec::new();
-        let peers = [Who::Floor, Who::Oarlock, Who::RaftEngine, Who::RaftEngineTuned, Who::OkayWal];
+        let peers =
+            [Who::Baseline, Who::Oarlock, Who::RaftEngine, Who::RaftEngineTuned, Who::OkayWal];
         for who in peers {
             for callers in [1, THREADS_AT_ONCE] {
-                if who == Who::Floor && callers > 1 {
+                if who == Who::Baseline && callers > 1 {
                     continue; // it shares nothing
                 }
                 let dir = setting.dir.join(format!("{}-{callers}", who.name()));
@@ -41,7 +42,7 @@ pub(super) const THREADS: Work = Work {
                 Ok(())
             }));
         }
-        let samples = take_turns(&mut contenders, setting.args.longer(200))?;
+        let samples = take_turns(&mut contenders, setting.args.times(2.0, 200))?;
         let [one, mut many] =
             [(1, "1 caller"), (THREADS_AT_ONCE, "16 callers")].map(|(n, case)| {
                 let mut row = Row::new(THREADS.name, case, Unit::Microseconds);

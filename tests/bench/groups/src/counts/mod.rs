@@ -30,7 +30,7 @@ pub(crate) use self::mailbag::Mailbag;
 use crate::{LEN, looped::SteppedLoop};
 
 pub(crate) const CHILD: &str = "counts";
-const LOOP: &str = "the loop";
+const LOOP: &str = "raft-rs with raft-engine";
 
 /// Each with our contender, the groups, and the callers of each group.
 const CASES: [(&str, &str, u64, u64); 3] = [

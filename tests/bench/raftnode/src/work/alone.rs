@@ -12,7 +12,7 @@ use super::LEN;
 use crate::nodes::{alone_on_disk, without_snapshots};
 use crate::service::Caller;
 
-const FLOOR: &str = "floor";
+const BASELINE: &str = "baseline";
 const LOG: &str = "oarlock-wal";
 const LOG_AT_ONCE: &str = "oarlock-wal, one batch";
 const OURS: &str = "oarlock-raftnode";
@@ -20,10 +20,10 @@ const OURS: &str = "oarlock-raftnode";
 pub(super) const ONE: Work = Work {
     name: "latency",
     title: "one member, synced inline, one proposal in flight",
-    notes: "From the call to the answer.",
+    notes: "The time lasts from the call to the answer.",
     run: |setting, report| {
         let mut row = measure(setting, ONE.name, 1)?;
-        row.ratio_of_cells("time vs floor", OURS, FLOOR);
+        row.ratio_of_cells("time vs baseline", OURS, BASELINE);
         report.rows.push(row);
         Ok(())
     },
@@ -45,7 +45,7 @@ fn measure(setting: &Setting<'_>, name: &'static str, in_flight: usize) -> Resul
     /// Groups of a turn.
     const GROUPS: usize = 8;
     let noise = Noise::new();
-    let mut file = Written::create(&setting.dir.join(FLOOR), 64 << 20)?;
+    let mut file = Written::create(&setting.dir.join(BASELINE), 64 << 20)?;
     let log = Options::new().create(setting.dir.join(LOG), b"bench")?;
     let _maintainer = Maintainer::spawn(&log)?;
     log.prepare()?;
@@ -99,7 +99,7 @@ fn measure(setting: &Setting<'_>, name: &'static str, in_flight: usize) -> Resul
     ];
     let samples = take_turns(&mut contenders, setting.args.budget(2000))?;
     let mut row = Row::new(name, "128 B", Unit::Microseconds);
-    for (name, samples) in [FLOOR, LOG, LOG_AT_ONCE, OURS].iter().zip(&samples) {
+    for (name, samples) in [BASELINE, LOG, LOG_AT_ONCE, OURS].iter().zip(&samples) {
         if in_flight > 1 || *name != LOG_AT_ONCE {
             row.cell(*name, summary(samples));
         }

@@ -21,9 +21,10 @@ use oarlock_bench_harness::{Bench, Result};
 /// The bench.
 pub const BENCH: Bench = Bench {
     name: "raftnode",
-    title: "oarlock-raftnode beside openraft, bare raft-rs, a synchronous loop and the physical limit",
-    about: "Times are per proposal, of 128 B unless stated. All members and callers share one process and one disk.",
-    works: ALL,
+    title: "oarlock-raftnode beside openraft and bare raft-rs",
+    about: "A write has 128 B unless stated. All members and callers share one process and one disk.",
+    published: &[openraft::OVER_TCP, openraft::IN_MEMORY, lone::LONE, alone::ONE],
+    others: OTHERS,
     chart: Some(Chart {
         work: "openraft-tcp",
         title: "Synced writes of 128 B to three members over TCP, by concurrent callers",
@@ -43,16 +44,11 @@ pub const BENCH: Bench = Bench {
     child: counts::child,
 };
 
-/// All workloads, in the order in which they run.
-const ALL: &[Work] = &[
-    openraft::OVER_TCP,
+const OTHERS: &[Work] = &[
     openraft::SYNCED,
-    openraft::IN_MEMORY,
     openraft::COSTS,
     counts::COUNTS,
     memory::MEMORY,
-    lone::LONE,
-    alone::ONE,
     alone::MANY,
     three::THREE,
     typed::TYPED,

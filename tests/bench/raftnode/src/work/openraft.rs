@@ -32,7 +32,7 @@ pub(super) const OVER_TCP: Work = Work {
 
 pub(super) const SYNCED: Work = Work {
     name: "openraft-synced",
-    title: "the same without sockets",
+    title: "as `openraft-tcp`, without sockets",
     notes: "Both networks are function calls, but only ours encodes and checks messages.",
     run: |setting, report| compare(setting, report, SYNCED.name, Medium::Synced),
 };
@@ -47,7 +47,7 @@ pub(super) const IN_MEMORY: Work = Work {
 
 pub(super) const COSTS: Work = Work {
     name: "openraft-costs",
-    title: "what one of these writes costs",
+    title: "what a write costs",
     notes: "The counts are for the whole process: three members and the callers. openraft runs on one thread. \
             Allocations are counted in a run of their own.",
     run: |setting, report| {
@@ -104,17 +104,17 @@ fn compare(setting: &Setting<'_>, report: &mut Report, name: &str, medium: Mediu
         let tasks = Tasks { runtime: &runtime, callers, writes, data: medium.data() };
         let mut contenders: Vec<_> = theirs.iter().map(|nodes| tasks.turn(&nodes.leader)).collect();
         contenders.extend([tasks.turn(ours.leader()?), tasks.turn(tuned.leader()?)]);
-        let samples = take_turns(&mut contenders, setting.args.longer(60))?;
+        let samples = take_turns(&mut contenders, setting.args.times(2.0, 360))?;
         let mut row = Row::new(name, format!("{callers} at once"), Unit::PerSecond);
         let names = WORKERS.map(|workers| format!("{THEIRS}, {workers}"));
         for (name, samples) in names.into_iter().chain([OURS.into(), TUNED.into()]).zip(&samples) {
             row.cell(name, summary(samples));
         }
-        let (theirs, ours) = samples.split_at(WORKERS.len());
-        let fastest =
-            theirs.iter().min_by(|one, other| summary(one).p50.total_cmp(&summary(other).p50));
-        let ours = &ours[usize::from(medium == Medium::Memory)];
-        row.ratio("speed vs openraft", fastest.ok_or("no peer")?, ours);
+        let theirs = row.cells[..WORKERS.len()].iter();
+        let fastest = theirs.min_by(|one, other| one.summary.p50.total_cmp(&other.summary.p50));
+        let fastest = fastest.ok_or("no peer")?.name.clone();
+        let ours = if medium == Medium::Memory { TUNED } else { OURS };
+        row.ratio_of_cells("speed vs openraft", &fastest, ours);
         report.rows.push(row);
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::load::{Generator, Load};
 use crate::measure::{Rounds, cells, p99, ratio};
 
 /// How long a cluster is called before the next one's turn.
-const TURN: Duration = Duration::from_millis(500);
+const TURN: Duration = Duration::from_millis(400);
 /// The numbers of clients that the light load generator plays.
 const CLIENTS: [usize; 3] = [1, 64, 1000];
 
@@ -178,7 +178,7 @@ fn measure(
     let cpu_before: Vec<_> = clusters.iter().map(Loaded::members_cpu).collect::<Result<_>>()?;
     // Every value stays in the history, so large ones get less time.
     let is_large = case.data.value_len > TINY.value_len;
-    let budget = if is_large { setting.args.budget(200) } else { setting.args.longer(200) };
+    let budget = setting.args.times(if is_large { 1.0 } else { 1.6 }, 200);
     let times = by_turns(&mut clusters, budget, |cluster, times| {
         times.push(cluster.turn()?);
         Ok(())
@@ -195,7 +195,7 @@ fn measure(
     ratio(&mut row, "speed vs etcd", &times, (ETCD, OURS));
     let cpu: Rounds<'_> = names().zip(cpu.iter().map(|cpu| &cpu[..])).collect();
     for (name, cpu) in &cpu {
-        row.figure(format!("{name} CPU, us"), cpu[0] / 1e3);
+        row.note(format!("{name}: {} us of processor time for a call", digits(cpu[0] / 1e3)));
     }
     ratio(&mut row, "CPU vs etcd", &cpu, (OURS, ETCD));
     let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();

@@ -31,7 +31,7 @@ type Figures = Vec<(&'static str, f64)>;
 pub(super) const GROWTH: Work = Work {
     name: "growth",
     title: "one member with a large state, beside a tenth of it",
-    notes: "The state is that of [`size`](README.md#a-large-state), with 500 keys for each MiB. The compaction follows \
+    notes: "The state is that of `size`, with 500 keys for each MiB. The compaction follows \
             overwrites of a tenth of the state. A snapshot begins by itself after further overwrites, which then stop. \
             A *pause* is the longest put of one client, which puts every 2 ms meanwhile. For the *plain file* no \
             server runs: the pause is that of a small write and its sync, while as many bytes as the state has go to \

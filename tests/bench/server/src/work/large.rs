@@ -13,7 +13,7 @@ use crate::measure::{cells, ratio};
 use crate::writers::Writers;
 
 /// Puts that follow the transactions: enough for a snapshot after which no log in memory has the transactions.
-const SINGLE_PUTS: usize = 16_000;
+pub(super) const SINGLE_PUTS: usize = 16_000;
 
 /// How long a server has to put its memory in order.
 const SETTLE: Duration = Duration::from_secs(5);

@@ -5,6 +5,7 @@ mod growth;
 mod large;
 mod leases;
 mod lists;
+mod requests;
 mod secure;
 mod size;
 mod users;
@@ -25,8 +26,8 @@ pub(crate) const BENCH: Bench = Bench {
     title: "oarlock beside etcd",
     about: "All servers run with `--snapshot-count=10000 --quota-backend-bytes=8589934592`, and share the cores and \
             the disk with their clients.",
-    works: &[
-        calls::TONIC,
+    published: &[calls::TONIC, requests::REQUESTS, size::SIZE],
+    others: &[
         calls::ONE,
         calls::THREE,
         calls::READS,
@@ -36,7 +37,7 @@ pub(crate) const BENCH: Bench = Bench {
         watches::WATCHERS,
         lists::LISTS,
         large::LARGE,
-        size::SIZE,
+        size::BESIDE_ETCD,
         growth::GROWTH,
         leases::LEASES,
         secure::SECURE,

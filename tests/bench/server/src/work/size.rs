@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::report::{Row, Unit};
-use oarlock_bench_harness::work::Work;
+use oarlock_bench_harness::turns::summary;
+use oarlock_bench_harness::work::{Setting, Work};
 use tokio::task::JoinSet;
 
 use crate::client::{Client, Data, block_on};
@@ -15,7 +16,7 @@ use crate::contender::{Contender, ETCD, Member, OURS};
 use crate::measure::{Rounds, cells, ratio};
 
 /// The size of the state with its history, unless `--mebibytes` gives another.
-const STATE_MEBIBYTES: usize = 2048;
+const STATE_MEBIBYTES: usize = 1024;
 /// A compaction follows each time that one in this many of the keys' bytes was overwritten.
 const COMPACTIONS: u64 = 10;
 const CLIENTS: usize = 16;
@@ -26,16 +27,41 @@ const PUTS: [(u64, usize, usize); 2] = [(16, 32, 1 << 10), (2, 33, 8 << 10)];
 
 pub(super) const SIZE: Work = Work {
     name: "size",
-    title: "a large state on three members, under overwrites",
-    notes: "Half of the bytes are values of 1 KiB, and half of 8 KiB. 16 clients overwrite random keys, 32 KiB in a \
-            transaction, and compact after each tenth of the state. *State* is the keys and values with that history. \
-            *Heap* is the peak of resident memory without mapped files, which leaves out etcd's database; that of a \
-            restarted or new member includes the overwrites of half of the state that follow. A *returning* member \
-            has missed the overwrites of three quarters. *Disk* is the peak of any member. Times end with the \
-            member's first linearizable read, and that of a join begins with `member add`.",
+    title: "a large state on three members",
+    notes: "Half of the bytes are values of 1 KiB, and half of 8 KiB. 16 clients overwrite random keys, and compact \
+            after each tenth of the state, which includes that history. *Heap* is resident memory without mapped \
+            files. The returning member has missed so much that it needs the leader's snapshot. *Planned* follows \
+            [the advice on sizes](../operate/deploy.md#plan-memory-and-disk), whose fixed part weighs less in a larger \
+            state. `--mebibytes` sets the size.",
     run: |setting, report| {
-        let mebibytes = setting.args.mebibytes.unwrap_or(setting.args.scaled(STATE_MEBIBYTES));
-        let load = Load::of((mebibytes as u64) << 20);
+        let peaks = measure(&Contender::ours(setting.args)?, setting.dir, load(setting))?;
+        let planned =
+            |factor: f64, mebibytes: u32| factor * peaks.state + f64::from(mebibytes << 20);
+        for (case, peak, planned) in [
+            ("heap of the leader", peaks.leader_heap, planned(1.5, 500)),
+            ("heap of a restarted member", peaks.restarted_heap, planned(1.5, 500)),
+            ("heap of a new member", peaks.new_heap, planned(1.5, 500)),
+            ("heap of a returning member", peaks.returning_heap, planned(2.1, 500)),
+            ("disk of any member", peaks.disk, planned(3.0, 1024)),
+        ] {
+            let mut row = Row::new(SIZE.name, case, Unit::Mebibytes);
+            for (name, bytes) in [("state", peaks.state), ("planned", planned), ("peak", peak)] {
+                row.cell(name, summary(&[bytes]));
+            }
+            row.figure("peak vs state", peak / peaks.state);
+            report.rows.push(row);
+        }
+        Ok(())
+    },
+};
+
+pub(super) const BESIDE_ETCD: Work = Work {
+    name: "etcd-size",
+    title: "as `size`, beside etcd and with times",
+    notes: "The heap leaves out etcd's database, which is mapped. Times are measured once. They end with the member's \
+            first linearizable read, and that of a join begins with `member add`.",
+    run: |setting, report| {
+        let load = load(setting);
         let mut all = Vec::new();
         for contender in Contender::both(setting.args)? {
             all.push((contender.name, measure(&contender, setting.dir, load)?));
@@ -43,7 +69,7 @@ pub(super) const SIZE: Work = Work {
         let row = |case, unit, figure: fn(&Measured) -> &f64| {
             let rounds: Rounds<'_> =
                 all.iter().map(|(name, it)| (*name, std::slice::from_ref(figure(it)))).collect();
-            let mut row = Row::new(SIZE.name, case, unit);
+            let mut row = Row::new(BESIDE_ETCD.name, case, unit);
             cells(&mut row, &rounds);
             (row, rounds)
         };
@@ -72,6 +98,11 @@ pub(super) const SIZE: Work = Work {
         Ok(())
     },
 };
+
+fn load(setting: &Setting<'_>) -> Load {
+    let mebibytes = setting.args.mebibytes.unwrap_or(setting.args.scaled(STATE_MEBIBYTES));
+    Load::of((mebibytes as u64) << 20)
+}
 
 /// The figures of one contender, in bytes and nanoseconds.
 struct Measured {

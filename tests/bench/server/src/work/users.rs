@@ -101,12 +101,12 @@ impl Server {
     }
 }
 
-fn user(number: usize) -> String {
+pub(super) fn user(number: usize) -> String {
     format!("user-{number}")
 }
 
 /// Adds users who may read and write all keys, and enables them. Returns the tokens of at most [`CLIENTS`] of them.
-fn enable(url: &str, users: usize) -> Result<Vec<String>> {
+pub(super) fn enable(url: &str, users: usize) -> Result<Vec<String>> {
     let connect = || oarlock_tests::Client::new(url, PATIENCE).map_err(failed);
     let ranges = &ranges(if users == 1 { 1 } else { RANGES });
     thread::scope(|scope| {

@@ -12,29 +12,29 @@ use oarlock_bench_harness::{Error, Result};
 use crate::pair::Pair;
 use crate::plain::RoundTrip;
 
-const FLOOR: &str = "floor";
+const BASELINE: &str = "baseline";
 const OURS: &str = "oarlock-transport";
 
 pub(super) const HEARTBEAT: Work = Work {
     name: "heartbeat",
     title: "a round trip of 64 B",
-    notes: "The floor echoes under the same load.",
+    notes: "The baseline echoes under the same load.",
     run: |setting, report| {
         let noise = Noise::new();
         let (head, bulk): (Bytes, Bytes) = (noise.payload(1, 64), noise.payload(2, 1 << 20));
         let pair = Pair::new(true)?;
-        let mut floor = RoundTrip::new()?;
+        let mut baseline = RoundTrip::new()?;
         let mut measure = |case: &str| {
             let mut row = Row::new(HEARTBEAT.name, case, Unit::Microseconds);
             let mut contenders: [Turn<'_, Error>; 2] = [
-                Box::new(|samples| take(samples, || floor.run(&head))),
+                Box::new(|samples| take(samples, || baseline.run(&head))),
                 Box::new(|samples| take(samples, || pair.round_trip(&head))),
             ];
             let samples = take_turns(&mut contenders, setting.args.budget(400))?;
-            for (name, samples) in [FLOOR, OURS].iter().zip(&samples) {
+            for (name, samples) in [BASELINE, OURS].iter().zip(&samples) {
                 row.cell(*name, summary(samples));
             }
-            row.ratio_of_cells("time vs floor", OURS, FLOOR);
+            row.ratio_of_cells("time vs baseline", OURS, BASELINE);
             Ok::<_, Error>(row)
         };
 

@@ -8,9 +8,10 @@ use oarlock_bench_harness::Bench;
 pub(crate) const BENCH: Bench = Bench {
     name: "transport",
     title: "oarlock-transport beside plain TCP",
-    about: "Both ends share one process and the loopback, so the figures show processor time, not a network. The floor \
-            is plain TCP with a thread at each end.",
-    works: &[one_way::MESSAGES, one_way::APPENDS, heartbeat::HEARTBEAT],
+    about: "Both ends share one process and the loopback, so the figures show processor time, not a network. The \
+            baseline is plain TCP with a thread at each end.",
+    published: &[one_way::MESSAGES, one_way::APPENDS, heartbeat::HEARTBEAT],
+    others: &[],
     chart: None,
     real_time: true,
     peer_version: |_| None,

@@ -10,10 +10,10 @@ use oarlock_bench_harness::{Error, Result};
 use crate::pair::{Pair, certificates};
 use crate::plain::{OneWay, SecureOneWay};
 
-const EACH: &str = "floor, a write each";
-const TOGETHER: &str = "floor, 64 a write";
-const FLOOR: &str = "floor";
-const SECURE_FLOOR: &str = "floor, TLS";
+const EACH: &str = "baseline, a write each";
+const TOGETHER: &str = "baseline, 64 a write";
+const BASELINE: &str = "baseline";
+const SECURE_BASELINE: &str = "baseline, TLS";
 const OURS: &str = "oarlock-transport";
 const SECURE: &str = "oarlock-transport, TLS";
 
@@ -51,31 +51,30 @@ pub(super) const MESSAGES: Work = Work {
 pub(super) const APPENDS: Work = Work {
     name: "appends",
     title: "one way, up to 16 in flight",
-    notes: "Time per append. The floor with TLS is a bare rustls stream.",
+    notes: "Time per append. The baseline with TLS is a bare rustls stream.",
     run: |setting, report| {
         const LEN: usize = 1 << 20;
         let turn = setting.args.scaled(256);
         let noise = Noise::new();
         let payload: Bytes = noise.payload(1, LEN);
-        let (mut floor, mut secure_floor) =
+        let (mut baseline, mut secure_baseline) =
             (OneWay::new()?, SecureOneWay::secure(&certificates()?)?);
         let (pair, secure) = (Pair::new(false)?, Pair::secure()?);
         let mut row = Row::new(APPENDS.name, "1 MiB", Unit::Microseconds);
         let mut contenders: [Turn<'_, Error>; 4] = [
-            Box::new(|samples| take(samples, turn, || floor.run(&payload, turn))),
-            Box::new(|samples| take(samples, turn, || secure_floor.run(&payload, turn))),
+            Box::new(|samples| take(samples, turn, || baseline.run(&payload, turn))),
+            Box::new(|samples| take(samples, turn, || secure_baseline.run(&payload, turn))),
             Box::new(|samples| take(samples, turn, || pair.appends(&payload, turn, 16))),
             Box::new(|samples| take(samples, turn, || secure.appends(&payload, turn, 16))),
         ];
         let samples = take_turns(&mut contenders, setting.args.budget(1000))?;
-        for (name, samples) in [FLOOR, SECURE_FLOOR, OURS, SECURE].iter().zip(&samples) {
+        for (name, samples) in [BASELINE, SECURE_BASELINE, OURS, SECURE].iter().zip(&samples) {
             row.cell(*name, summary(samples));
             let rate = LEN as f64 / row.p50(name);
             row.note(format!("{name}: {} GB/s", digits(rate)));
         }
-        row.ratio_of_cells("time vs floor", OURS, FLOOR);
-        row.ratio_of_cells("TLS: time vs plain", SECURE, OURS);
-        row.ratio_of_cells("TLS: time vs floor", SECURE, SECURE_FLOOR);
+        row.ratio_of_cells("time vs baseline", OURS, BASELINE);
+        row.ratio_of_cells("TLS: time vs baseline", SECURE, SECURE_BASELINE);
         report.rows.push(row);
         Ok(())
     },

@@ -1,4 +1,4 @@
-//! The floor as a contender: the payloads' bytes and nothing else, into written blocks.
+//! The baseline as a contender: the payloads' bytes and nothing else, into written blocks.
 
 use std::ops::Range;
 use std::path::Path;
@@ -10,18 +10,18 @@ use super::{Batch, Log, Shared};
 use crate::Result;
 use crate::limit::Written;
 
-pub(crate) struct Floor {
+pub(crate) struct Baseline {
     file: Written,
     staged: Vec<u8>,
 }
 
-impl Floor {
+impl Baseline {
     pub(super) fn create(dir: &Path) -> Result<Self> {
-        Ok(Self { file: Written::create(&dir.join("floor"), 64 << 20)?, staged: Vec::new() })
+        Ok(Self { file: Written::create(&dir.join("baseline"), 64 << 20)?, staged: Vec::new() })
     }
 }
 
-impl Log for Floor {
+impl Log for Baseline {
     fn stage(&mut self, batch: &Batch<'_>) {
         self.staged.clear();
         batch.payloads.iter().for_each(|payload| self.staged.extend_from_slice(payload));
@@ -36,24 +36,24 @@ impl Log for Floor {
     }
 
     fn get(&mut self, _: u64) -> Result<usize> {
-        Err("the floor of reads is a map".into())
+        Err("the baseline of reads is a map".into())
     }
 
     fn range(&mut self, _: Range<u64>) -> Result<usize> {
-        Err("the floor of reads is a map".into())
+        Err("the baseline of reads is a map".into())
     }
 }
 
 /// One write and one sync for every entry, one caller after the other.
-pub(crate) struct SharedFloor(Mutex<Written>);
+pub(crate) struct SharedBaseline(Mutex<Written>);
 
-impl SharedFloor {
+impl SharedBaseline {
     pub(super) fn create(dir: &Path) -> Result<Self> {
-        Ok(Self(Mutex::new(Written::create(&dir.join("floor"), 64 << 20)?)))
+        Ok(Self(Mutex::new(Written::create(&dir.join("baseline"), 64 << 20)?)))
     }
 }
 
-impl Shared for SharedFloor {
+impl Shared for SharedBaseline {
     fn append(&self, _: usize, payload: &Bytes) -> Result<()> {
         let mut file = self.0.lock().map_err(|_| "another caller panicked")?;
         Ok(file.append(payload, true)?)
