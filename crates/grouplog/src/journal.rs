@@ -15,7 +15,7 @@ use bytes::Bytes;
 use oarlock_wal::{Batch, Entry, Error, SnapshotMark, Wal};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::format::{Kind, TERM};
+use crate::format::{Kind, RecordBuffer, TERM, unshared};
 
 /// The bytes of an entry's header in the log below, as [`Wal::batch_limit`] counts them.
 pub(crate) const RECORD_OVERHEAD: u64 = 32;
@@ -33,6 +33,7 @@ pub(crate) struct Journal {
     pub(crate) unit_limit: u64,
     round_bytes: u64,
     pub(crate) record_bytes: usize,
+    pub(crate) buffer: RecordBuffer,
     staged: Mutex<Staged>,
     /// Held while rounds are written, so that they keep their order. Taken before `staged`, and never with a group.
     writing: Mutex<Vec<Entry>>,
@@ -105,6 +106,7 @@ impl Journal {
             round_bytes: ROUND_BYTES.min(unit_limit / 4),
             record_bytes: RECORD_BYTES.min(unit_limit / 8) as usize,
             durable: staged.next.into(), // opening has synced what it found
+            buffer: RecordBuffer::default(),
             staged: Mutex::new(staged),
             writing: Mutex::default(),
             poison: OnceLock::new(),
@@ -287,7 +289,10 @@ impl Journal {
         let staged = self.staged.lock();
         let position = number.checked_sub(staged.next - staged.records.len() as u64);
         if let Some((entry, _)) = position.and_then(|at| staged.records.get(at as usize)) {
-            return Ok(entry.clone());
+            let mut entry = entry.clone();
+            drop(staged);
+            entry.data = unshared(entry.data); // a state machine may keep its entries for ever
+            return Ok(entry);
         }
         drop(staged);
         self.wal.entry(number)

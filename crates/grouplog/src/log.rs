@@ -91,7 +91,7 @@ impl GroupLog {
     /// full disk, or a poisoned log.
     pub fn create_group(&self, group: u64, member: u64) -> Result<GroupStore, Error> {
         let (shared, owner) = (self.shared(), Owner { group, member });
-        let record = owner.begin(0);
+        let record = owner.begin();
         let _space = shared.admit(cost(&record), Purpose::Growth)?;
         let mut groups = shared.groups.write();
         let slot = groups.slots.get(&group);
@@ -133,7 +133,7 @@ impl GroupLog {
             Err(Error::Removed { .. }) => return self.sync(),
             slot => (self.shared(), slot?),
         };
-        let record = slot.owner.begin(0);
+        let record = slot.owner.begin();
         let _space = shared.admit(cost(&record), Purpose::Release)?;
         let mut state = slot.state.write();
         if let Some(removed) = state.take() {

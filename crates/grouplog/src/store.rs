@@ -82,7 +82,7 @@ impl GroupStore {
                 change.hard_state.clone_from(&batch.hard_state);
                 change.compact = batch.compact.clone().map(Box::new);
             }
-            let next = record(self.slot.owner, std::mem::take(&mut change), entries);
+            let next = journal.buffer.record(self.slot.owner, std::mem::take(&mut change), entries);
             if later.is_empty() {
                 return self.write(records, next, uses_reserve);
             }

@@ -50,10 +50,15 @@ impl Change {
         if let Some(mark) = install {
             put_mark(out, mark);
         }
-        let entries = entries.iter().flat_map(|it| [it.first, it.end - it.first, it.term]);
-        let hard_state = hard_state.iter().flat_map(|it| [it.term, it.vote, it.commit]);
-        for number in entries.chain(hard_state) {
-            put(out, number);
+        if let Some(Span { first, end, term }) = *entries {
+            put(out, first);
+            put(out, end - first);
+            put(out, term);
+        }
+        if let Some(hard_state) = hard_state {
+            put(out, hard_state.term);
+            put(out, hard_state.vote);
+            put(out, hard_state.commit);
         }
         if let Some(mark) = compact {
             put_mark(out, mark);
@@ -122,18 +127,24 @@ fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
 
 /// The record of `change`, which gets the span of `entries`. These are consecutive, and of one term.
 pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Change, Bytes) {
+    let mut out = Vec::with_capacity(52 + entries.iter().map(body_len).sum::<usize>());
+    put_record(&mut out, owner, &mut change, entries);
+    (change, out.into())
+}
+
+/// Writes the bytes of [`record`].
+pub(super) fn put_record(out: &mut Vec<u8>, owner: Owner, change: &mut Change, entries: &[Entry]) {
     let span = |first: &Entry| Span {
         first: first.index,
         end: first.index + entries.len() as u64,
         term: first.term,
     };
     change.entries = entries.first().map(span);
-    let mut out = owner.begin(32 + entries.iter().map(body_len).sum::<usize>());
-    change.encode(&mut out);
+    owner.encode(out);
+    change.encode(out);
     for entry in entries {
-        put_body(&mut out, entry);
+        put_body(out, entry);
     }
-    (change, out.into())
 }
 
 /// At most the bytes of an entry in a record.

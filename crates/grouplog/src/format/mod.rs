@@ -1,5 +1,8 @@
 //! The bytes of records. `docs/internals/formats/grouplog.md` in the repository describes them.
 
+mod buffer;
+pub(crate) use buffer::{RecordBuffer, unshared};
+
 mod change;
 pub(crate) use change::{Bodies, Change, Span, body_len, record};
 
@@ -48,12 +51,16 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// The start of a record, with space for `len` more bytes.
-    pub(crate) fn begin(self, len: usize) -> Vec<u8> {
-        let mut out = Vec::with_capacity(20 + len);
-        put(&mut out, self.group);
-        put(&mut out, self.member);
+    /// The start of a record.
+    pub(crate) fn begin(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.encode(&mut out);
         out
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        put(out, self.group);
+        put(out, self.member);
     }
 
     #[inline(always)]

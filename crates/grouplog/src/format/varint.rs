@@ -1,6 +1,6 @@
 //! Numbers as LEB128, as in protobuf, and bytes behind their length.
 
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::decode_varint;
 
 /// What is wrong with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,8 +8,14 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 const CUT_OFF: Malformed = Malformed("it ends too early");
 
-pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
-    encode_varint(number, out);
+/// prost's function takes more instructions, since it copies each byte as a slice.
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
 }
 
 pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -205,7 +205,7 @@ impl Sweep {
         if self.plan.is_rotation {
             return Ok(0);
         }
-        let piece = |bytes: &[u8]| Bytes::from([&owner.begin(0)[..], bytes].concat());
+        let piece = |bytes: &[u8]| Bytes::from([&owner.begin()[..], bytes].concat());
         let mut records = vec![(Kind::Remove, piece(&[]))];
         if let Some(state) = state {
             let table = encode_table(state);
