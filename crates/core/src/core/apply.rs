@@ -113,15 +113,21 @@ impl Core {
     /// one. `None` if there are none, or if they are [held back](Self::hold_apply) or have to be
     /// [read](Self::poll_fetch) first. They are durable here, and follow those returned before, by this method or in
     /// [`Effects::apply`](crate::Effects::apply).
+    #[inline]
     pub fn poll_apply(&mut self) -> Option<ApplyStage> {
         let entries = self.next_to_apply();
         (!entries.is_empty()).then_some(ApplyStage { entries })
     }
 
+    #[inline] // most calls find nothing
     pub(super) fn next_to_apply(&mut self) -> Vec<Entry> {
         if self.removed || self.pipeline.apply_cursor.due().is_none() {
             return Vec::new();
         }
+        self.take_due_entries()
+    }
+
+    fn take_due_entries(&mut self) -> Vec<Entry> {
         let (replicated, max_bytes) = (self.replicated(), self.max_apply_bytes);
         let view = self.raw.mut_store();
         let entries = self.pipeline.apply_cursor.take(|due| view.take(due, max_bytes, replicated));
@@ -177,12 +183,14 @@ impl Core {
         self.answer_changes();
     }
 
-    /// Frees the cached entries that are applied here and, on a leader, replicated to every member. It leaves the last
-    /// one, because raft-rs needs its term to send the next, and must not wait for a disk (O12). Members that
-    /// join later, or lag behind a new leader, get the freed entries from the log.
+    /// Frees the cached entries that are applied here and, on a leader, replicated to every member. Members that join
+    /// later, or lag behind a new leader, get the freed entries from the log.
     fn free_delivered(&mut self) {
+        if self.cached_bytes() == 0 {
+            return;
+        }
         let delivered = self.replicated().min(self.applied);
-        self.raw.mut_store().free_through(delivered.saturating_sub(1));
+        self.raw.mut_store().free_through(delivered);
     }
 
     /// The index up to which this member need not send entries any more.

@@ -8,7 +8,9 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{NO_LIMIT, Raft, RawNode, Ready, Storage};
 
 use crate::effects::entry_bytes;
-use crate::log_view::MIN_MOVED;
+
+/// The length from which a batch is moved, not cloned. A move leaves a clone of the last entry in a new list.
+const MIN_MOVED: usize = 3;
 
 /// Proposes `entries` on a leader.
 ///

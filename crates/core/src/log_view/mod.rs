@@ -339,10 +339,7 @@ impl LogView {
             return Ok(self.last.1);
         }
         self.check_inside(index, index)?;
-        match self.tail.get(index) {
-            Some(entry) => Ok(entry.term),
-            None => self.reader.term(index),
-        }
+        self.tail.term(index).map_or_else(|| self.reader.term(index), Ok)
     }
 
     /// Entries `[low, high)`, cut off after `max_bytes` or 32,768 of them; at least one.
@@ -479,7 +476,6 @@ pub use identity::HistoryState;
 pub(crate) use identity::LoggedIds;
 
 mod tail;
-pub(crate) use tail::MIN_MOVED;
 use tail::Tail;
 
 #[cfg(test)]

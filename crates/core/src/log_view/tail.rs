@@ -6,9 +6,6 @@ use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 
-/// The length from which a batch is moved, not cloned. A move leaves a clone of the last entry in a new list.
-pub(crate) const MIN_MOVED: usize = 3;
-
 /// A contiguous run of entries at the end of the log, possibly empty. When it holds more than its budget, entries are
 /// dropped from the front, but none above an index that the caller gives.
 ///
@@ -18,6 +15,30 @@ pub(super) struct Tail {
     batches: VecDeque<Batch>,
     bytes: u64,
     budget: u64,
+    freed: TermRun,
+}
+
+/// The last entries that have left the cache, as far as they have one term. raft-rs needs the term of an entry to send
+/// or accept the next one, and must not wait for a disk (O12).
+#[derive(Debug)]
+struct TermRun {
+    indexes: Range<u64>,
+    term: u64,
+}
+
+impl TermRun {
+    const EMPTY: Self = Self { indexes: 0..0, term: 0 };
+
+    /// Adds consecutive entries. A new run begins after a gap, and with a new term.
+    fn extend(&mut self, entries: &[Entry]) {
+        let Some(last) = entries.last() else { return };
+        let first =
+            entries.iter().rev().take_while(|entry| entry.term == last.term).last().unwrap_or(last);
+        if (self.indexes.end, self.term) != (first.index, last.term) {
+            (self.indexes.start, self.term) = (first.index, last.term);
+        }
+        self.indexes.end = last.index + 1;
+    }
 }
 
 /// Entries that were appended together. At least one of them is still in the cache.
@@ -45,23 +66,19 @@ impl Batch {
         if low < high { self.entries.get(place(low)..place(high)).unwrap_or_default() } else { &[] }
     }
 
-    /// Moves the entries out, if there are exactly `count` and the writer has dropped them. A clone of the last one
-    /// stays, because raft-rs needs its term to send the next entry. The batch's bytes still count, since that entry
-    /// may keep the buffer of a whole message alive.
+    /// Moves the entries out, if there are exactly `count` and the writer has dropped them. The caller must then drop
+    /// the batch.
     fn move_out(&mut self, count: u64) -> Option<Vec<Entry>> {
-        if self.entries.len() < MIN_MOVED || self.entries.len() as u64 != count {
+        if self.entries.len() as u64 != count {
             return None;
         }
-        let entries = Arc::get_mut(&mut self.entries)?;
-        let last = entries.last()?.clone();
-        (self.origin, self.held.start) = (last.index, last.index);
-        Some(std::mem::replace(entries, vec![last]))
+        Arc::get_mut(&mut self.entries).map(std::mem::take)
     }
 }
 
 impl Tail {
     pub(super) const fn new(budget: u64) -> Self {
-        Self { batches: VecDeque::new(), bytes: 0, budget }
+        Self { batches: VecDeque::new(), bytes: 0, budget, freed: TermRun::EMPTY }
     }
 
     pub(super) const fn set_budget(&mut self, budget: u64) {
@@ -87,6 +104,10 @@ impl Tail {
     }
 
     fn truncate_from(&mut self, index: u64) {
+        if index <= self.freed.indexes.start {
+            self.freed = TermRun::EMPTY;
+        }
+        self.freed.indexes.end = self.freed.indexes.end.min(index);
         while let Some(last) = self.batches.back_mut()
             && last.held.end > index
         {
@@ -135,6 +156,7 @@ impl Tail {
         let Some(first) = self.batches.front().filter(|first| first.held.end <= index + 1) else {
             return false;
         };
+        self.freed.extend(first.within(0, u64::MAX));
         self.bytes -= first.bytes;
         self.batches.pop_front().is_some()
     }
@@ -142,10 +164,19 @@ impl Tail {
     pub(super) fn clear(&mut self) {
         self.batches.clear();
         self.bytes = 0;
+        self.freed = TermRun::EMPTY;
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        self.range(index, index + 1).next()
+        self.batches.get(self.position(index))?.within(index, index + 1).first()
+    }
+
+    /// The term of an entry that is cached, or was among the last to leave.
+    pub(super) fn term(&self, index: u64) -> Option<u64> {
+        if self.freed.indexes.contains(&index) {
+            return Some(self.freed.term);
+        }
+        self.get(index).map(|entry| entry.term)
     }
 
     /// The cached entries in `[low, high)`; none if the first of them is missing.
@@ -157,7 +188,7 @@ impl Tail {
     }
 
     /// Returns the entries of `range`, which must be cached. Whole batches up to the index `unneeded` are moved out,
-    /// and the cache then begins with their last entry.
+    /// and the cache then begins after them.
     pub(super) fn take(&mut self, mut range: Range<u64>, unneeded: u64) -> Vec<Entry> {
         let mut taken = Vec::new();
         while !range.is_empty() {
@@ -167,7 +198,8 @@ impl Tail {
             if end - 1 <= unneeded
                 && let Some(mut entries) = batch.move_out(end - range.start)
             {
-                self.free_through(range.start - 1);
+                self.free_through(end - 1);
+                self.freed.extend(&entries);
                 if taken.is_empty() { taken = entries } else { taken.append(&mut entries) }
             } else {
                 taken.reserve_exact((range.end - range.start) as usize);

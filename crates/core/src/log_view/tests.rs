@@ -500,7 +500,10 @@ fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
             moves += u32::from(view.tail.first() != before);
 
             let needed = handed.min(replicated).max(1);
-            assert!(view.tail.get(needed).is_some(), "seed {seed}: entry {needed} is gone (O12)");
+            let known = Some(all[needed as usize - 1].term);
+            assert_eq!(view.tail.term(needed), known, "seed {seed}: entry {needed} (O12)");
+            let has_next = needed == view.last() || view.tail.get(needed + 1).is_some();
+            assert!(has_next, "seed {seed}: the entry after {needed} is gone");
             assert_eq!(get(&view, 1, view.last() + 1).as_ref(), Ok(&all), "seed {seed}");
         }
         view.trim();
@@ -509,13 +512,39 @@ fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
     assert!(moves > 50, "only {moves} batches were moved");
 }
 
-/// A host limits its memory by this count.
+/// O12: the log may have to read a term from its disk.
 #[test]
-fn the_entry_that_stays_of_a_moved_batch_counts_for_the_buffer_that_it_shares() {
-    let (_, mut view) = view(0);
-    view.append(&entries(1, 5, 1)).expect("fits");
-    view.persisted(5, 1);
-    let before = view.cached_bytes();
-    assert_eq!(view.take(1..6, u64::MAX, 5), entries(1, 5, 1));
-    assert_eq!((view.tail.first(), view.cached_bytes()), (Some(5), before));
+fn batches_that_leave_the_cache_leave_only_their_term() {
+    let (_, mut view) = view(0); // the log stays empty, so it answers nothing
+    view.limit_cache(u64::MAX);
+    for (first, last) in [(1, 5), (6, 6), (7, 8)] {
+        view.append(&entries(first, last, 1)).expect("fits");
+    }
+    view.persisted(8, 1);
+    assert_eq!(view.take(1..7, u64::MAX, 8), entries(1, 6, 1));
+    assert_eq!(view.tail.first(), Some(7));
+    view.free_through(8);
+    assert_eq!(view.cached_bytes(), 0);
+    view.append(&entries(9, 9, 2)).expect("fits");
+    assert!((1..=8).all(|index| view.term(index) == Ok(1)));
+}
+
+#[test]
+fn the_term_of_freed_entries_is_forgotten_when_they_are_replaced() {
+    for from in 1..=8 {
+        let (mut log, mut view) = view(3);
+        for new in [entries(4, 7, 1), entries(from, 9, 2)] {
+            view.append(&new).expect("fits");
+            assert!(
+                new.iter().all(|entry| view.term(entry.index) == Ok(entry.term)),
+                "from {from}"
+            );
+            write(&mut log, &new);
+            view.persisted(view.last(), new[0].term);
+            view.trim();
+        }
+        for index in 1..=9 {
+            assert_eq!(view.term(index), Ok(if index < from { 1 } else { 2 }), "from {from}");
+        }
+    }
 }
