@@ -233,11 +233,14 @@ impl Inbox {
     pub(crate) fn messages(&self, messages: impl IntoIterator<Item = Data>) -> u64 {
         let mut queues = self.queues.lock();
         let before = queues.data.len();
-        let refused = messages.into_iter().filter_map(|data| queues.message(data).err()).count();
+        let mut refused = 0;
+        for data in messages {
+            refused += u64::from(queues.message(data).is_err());
+        }
         let late = self.late_ack.load(Ordering::Relaxed);
         let is_news = |data: &Data| late == 0 || data.acknowledged() != Some(late);
         self.arrived_if(queues.data.range(before..).any(is_news), queues);
-        refused as u64
+        refused
     }
 
     /// Adds requests, with one lock and one wake for all. Returns those that are refused, and why.
@@ -383,7 +386,7 @@ mod tests {
     fn message(bytes: usize) -> Data {
         let entry = Entry { data: convert::to_raft(vec![0; bytes].into()), ..Entry::default() };
         let message = Message { entries: convert::list_to_raft(vec![entry]), ..Message::default() };
-        Data::Message { from: 2, message: Box::new(message) }
+        Data::Message { from: 2, message }
     }
 
     fn empty(inbox: &Inbox) -> (usize, usize) {
@@ -415,6 +418,14 @@ mod tests {
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES / 2)), Ok(()));
         assert_eq!(inbox.data(message(MAX_MESSAGE_BYTES / 2)), Err(InboxError::Full));
         assert_eq!(inbox.data(message(1)), Ok(()), "a small one fits");
+    }
+
+    #[test]
+    fn a_trimmed_inbox_keeps_no_room_for_messages() {
+        let inbox = Inbox::new(2, None);
+        inbox.take(&mut Bursts::default(), &mut VecDeque::new(), &mut VecDeque::with_capacity(64));
+        inbox.trim();
+        assert_eq!(inbox.queues.lock().data.capacity(), 0);
     }
 
     /// An entry may be larger than the limit for all messages. If it were never accepted, the node could not continue.
@@ -482,7 +493,7 @@ mod tests {
         let inbox = Arc::new(Inbox::new(1, Some(Arc::clone(&runtime) as _)));
         runtime.0.set(Arc::downgrade(&inbox)).expect("it is new");
         let wakes = |kind, index, reject| {
-            let mut message = Box::new(Message { index, reject, ..Message::default() });
+            let mut message = Message { index, reject, ..Message::default() };
             message.set_msg_type(kind);
             inbox.messages([Data::Message { from: 2, message }]);
             runtime.1.swap(0, Ordering::Relaxed)
@@ -527,7 +538,7 @@ mod tests {
         let (inbox, mut bursts) = (Inbox::new(2, None), Bursts::default());
         for _ in 0..Bursts::SINGLE_ARRIVALS_LIMIT {
             inbox.data(read()).expect("there is room");
-            inbox.messages([2, 3].map(|from| Data::Message { from, message: Box::default() }));
+            inbox.messages([2, 3].map(|from| Data::Message { from, message: Message::default() }));
             inbox.take(&mut bursts, &mut VecDeque::new(), &mut VecDeque::new());
         }
         assert!(!bursts.expected(), "a lone caller waits for company");

@@ -36,7 +36,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// any other, and dropped if too many are waiting.
     #[doc(hidden)]
     pub fn step(&self, from: u64, message: Message) {
-        if self.shared().inbox.data(Data::Message { from, message: Box::new(message) }).is_err() {
+        if self.shared().inbox.data(Data::Message { from, message }).is_err() {
             self.shared().counters.messages_shed.add(1);
         }
     }

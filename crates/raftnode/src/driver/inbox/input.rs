@@ -85,9 +85,10 @@ pub(crate) enum ReadKind {
 /// Messages of peers and requests of callers. The inbox refuses them when it is full.
 #[derive(Debug)]
 pub(crate) enum Data {
+    /// The message has no box, which one thread would allocate and another free.
     Message {
         from: u64,
-        message: Box<Message>,
+        message: Message,
     },
     /// A message to this peer was lost.
     Unreachable(u64),

@@ -38,7 +38,7 @@ impl Node {
                         message.request_snapshot = message.request_snapshot.max(min);
                     }
                     self.delayed_ack.arrived(&message);
-                    if let Err(error) = self.core.handle_message(from, *message) {
+                    if let Err(error) = self.core.handle_message(from, message) {
                         self.message_refused(from, &error);
                     }
                 }

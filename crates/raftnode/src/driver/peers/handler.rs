@@ -99,6 +99,7 @@ impl PeerHandler {
 
     /// Decodes a message for the node thread. Handles other messages itself.
     #[deny(clippy::wildcard_enum_match_arm)]
+    #[inline(always)] // saves copies of the message
     fn decode(
         &self,
         from: u64,
@@ -116,7 +117,7 @@ impl PeerHandler {
                 self.shared.question_answered(from, answer);
                 return Ok(None);
             }
-            Inbound::Raft(message) => Data::Message { from, message },
+            Inbound::Raft(message) => Data::Message { from, message: *message },
             Inbound::Forward(forward) => Data::Forward { from, forward },
             Inbound::ForwardReply(reply) => Data::ForwardReply { from, reply },
             other => {
