@@ -3,22 +3,54 @@
 //! That saves an iteration of the node's loop. The ready loop decides which acknowledgements may leave this way, so
 //! threads, hosts and simulators share the rule.
 
+use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use oarlock_core::util::failpoint::fail_point;
-use oarlock_transport::Envelope;
+use raft::eraftpb::{Message, MessageType};
 
+use crate::driver::peers::outbox::sendable;
 use crate::driver::state::NodeState;
 
+/// A `MsgAppendResponse`, packed so that it usually holds no heap memory while it waits for the sync.
 #[derive(Debug)]
 pub(crate) struct Ack {
+    to: u64,
+    from: u64,
+    term: u64,
     /// The last entry that it acknowledges.
-    pub(crate) index: u64,
-    /// The single envelope, already in the list that the transport takes.
-    pub(crate) envelopes: Vec<Envelope>,
+    index: u64,
+    commit: u64,
+    history: u64,
+    /// The other fields, if any of them is set.
+    rest: Option<Box<Message>>,
+}
+
+fn blank_response() -> Message {
+    let mut message = Message::default();
+    message.set_msg_type(MessageType::MsgAppendResponse);
+    message
 }
 
 impl Ack {
+    pub(crate) fn new(mut message: Message) -> Self {
+        Self {
+            to: take(&mut message.to),
+            from: take(&mut message.from),
+            term: take(&mut message.term),
+            index: take(&mut message.index),
+            commit: take(&mut message.commit),
+            history: take(&mut message.deprecated_priority),
+            rest: if message == blank_response() { None } else { Some(Box::new(message)) },
+        }
+    }
+
+    fn into_message(self) -> Message {
+        let Self { to, from, term, index, commit, history, rest } = self;
+        let rest = rest.map_or_else(blank_response, |rest| *rest);
+        Message { to, from, term, index, commit, deprecated_priority: history, ..rest }
+    }
+
     /// Records that the entries are durable. Call it before the write's report is queued, because the node may reset
     /// the recorded index when it handles that report.
     pub(super) fn note_durable(&self, shared: &NodeState) {
@@ -28,8 +60,11 @@ impl Ack {
     /// Sends the acknowledgement. Call it after the write's report is queued (O16).
     pub(crate) fn send(self, shared: &NodeState) {
         fail_point!("raftBeforeWriterSend", shared.id);
-        if let Some(transport) = shared.transport.get() {
-            transport.send(self.envelopes);
+        if let Some(transport) = shared.transport.get()
+            && let Some(envelope) =
+                sendable(shared, oarlock_wire::into_envelope(self.into_message()))
+        {
+            transport.send(vec![envelope]);
         }
         fail_point!("raftAfterWriterSend", shared.id);
     }
@@ -41,13 +76,12 @@ mod tests {
     use std::sync::Arc;
     use std::time::Instant;
 
-    use bytes::Bytes;
     use oarlock_core::bootstrap::{Boot, boot};
     use oarlock_core::{Config, NoObserver};
-    use oarlock_logstore::{MemSnapshots, MemStore};
+    use oarlock_logstore::{MemSnapshots, MemStore, convert};
     use oarlock_membership::{Cluster, Levels};
     use oarlock_transport::{
-        Handler, Lane, PeerError, SnapshotDone, SnapshotEnvelope, Stats, Transport,
+        Envelope, Handler, PeerError, SnapshotDone, SnapshotEnvelope, Stats, Transport,
     };
     use oarlock_wire::Hello;
     use oarlock_wire::levels::Gate;
@@ -95,6 +129,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn packing_keeps_every_field_and_boxes_only_rare_ones() {
+        let mut usual = Message { to: 1, from: 2, term: 3, index: 4, ..blank_response() };
+        (usual.commit, usual.deprecated_priority) = (5, 6);
+        let with_context = Message { context: convert::to_raft("a".into()), ..usual.clone() };
+        let with_hint = Message { reject_hint: 7, ..usual.clone() };
+        for (message, is_boxed) in [(usual, false), (with_context, true), (with_hint, true)] {
+            let ack = Ack::new(message.clone());
+            assert_eq!((ack.rest.is_some(), ack.into_message()), (is_boxed, message));
+        }
+    }
+
     /// O7, O16. A hello with a shorter log would make the leader take this member for an older copy (M1).
     #[test]
     fn the_writer_acknowledges_after_its_sync_and_its_report() {
@@ -110,8 +156,7 @@ mod tests {
         shared.transport.get_or_init(|| Arc::clone(&spy) as _);
 
         let (mut writer, mut jobs) = HostedWriter::new(Box::new(log), shared);
-        let envelopes = vec![Envelope::new(2, Lane::Message, Bytes::new())];
-        let ack = Some(Ack { index: 70, envelopes });
+        let ack = Some(Ack::new(Message { to: 2, index: 70, ..blank_response() }));
         let persist = Default::default();
         jobs.submit(WriteJob::Write { persist, awaited: true, urgency: Urgency::OwnWrite, ack })
             .expect("queued");

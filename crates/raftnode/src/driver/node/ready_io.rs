@@ -150,9 +150,11 @@ impl Driver for Node {
     fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
         let WriteHint { awaited, urgency, overhead, ack } = hint;
         self.compaction.compactor.appended(&persist);
+        if !persist.entries.is_empty() {
+            self.measure_disks(self.now);
+        }
         let (number, persist) = (persist.number, Stage::from(persist));
         self.backlog.add_write(number, self.now, persist.bytes + overhead);
-        self.measure_disks(self.now);
         self.submit(WriteJob::Write { persist, awaited, urgency, ack })
     }
 
@@ -162,8 +164,7 @@ impl Driver for Node {
         hint: WriteHint,
         ack: Message,
     ) -> Result<(), NodeError> {
-        let index = ack.index;
-        let ack = self.out.encode(ack).map(|envelope| Ack { index, envelopes: vec![envelope] });
+        let ack = Some(Ack::new(ack));
         self.write(persist, WriteHint { urgency: Urgency::OwnWrite, ack, ..hint })
     }
 

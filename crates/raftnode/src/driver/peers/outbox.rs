@@ -53,7 +53,7 @@ impl Outbox {
                 MessageType::MsgHeartbeat => self.observe_heartbeat(message.to),
                 _ => {}
             }
-            envelopes.extend(self.encode(message));
+            envelopes.extend(sendable(&self.shared, wire::into_envelope(message)));
         }
         if !envelopes.is_empty() {
             self.transport.send(envelopes);
@@ -77,7 +77,7 @@ impl Outbox {
     pub(crate) fn forward(&mut self, to: u64, forward: &Forward) {
         self.shared.counters.forwards.add(1);
         let encoded = wire::encode_forward(to, forward);
-        self.forwards.extend(self.sendable(encoded));
+        self.forwards.extend(sendable(&self.shared, encoded));
     }
 
     /// Answers a forwarded proposal with the next [`flush`](Self::flush).
@@ -85,7 +85,8 @@ impl Outbox {
     /// If one of the `next` messages carries the entry, the answer shares that message's lane, write and wake. The
     /// answer to a repeated forward must not wait behind appends, or the follower would repeat it again.
     pub(crate) fn forward_reply(&mut self, to: u64, reply: &ForwardReply, next: &[Message]) {
-        let Some(mut envelope) = self.sendable(wire::encode_forward_reply(to, reply)) else {
+        let Some(mut envelope) = sendable(&self.shared, wire::encode_forward_reply(to, reply))
+        else {
             return;
         };
         if let ForwardReply::Accepted { index, .. } = reply {
@@ -110,18 +111,6 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn encode(&self, message: Message) -> Option<Envelope> {
-        self.sendable(wire::into_envelope(message))
-    }
-
-    fn sendable(&self, encoded: Result<Envelope, WireError>) -> Option<Envelope> {
-        let id = Hex(self.shared.id);
-        let failed = |error: &WireError| {
-            log::error!(id:%, error:%; "a message to another member cannot be sent: {error}");
-        };
-        encoded.inspect_err(failed).ok()
-    }
-
     /// Reports a heartbeat that is sent later than twice its interval, because the node thread is overloaded or was
     /// blocked (O11). Each one counts; the log has one line for each member in ten seconds.
     fn observe_heartbeat(&mut self, to: u64) {
@@ -144,4 +133,17 @@ impl Outbox {
             }
         }
     }
+}
+
+/// Logs why a message could not be encoded.
+#[inline]
+pub(crate) fn sendable(
+    shared: &NodeState,
+    encoded: Result<Envelope, WireError>,
+) -> Option<Envelope> {
+    let failed = |error: &WireError| {
+        let id = Hex(shared.id);
+        log::error!(id:%, error:%; "a message to another member cannot be sent: {error}");
+    };
+    encoded.inspect_err(failed).ok()
 }
