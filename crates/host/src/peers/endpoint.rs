@@ -3,7 +3,6 @@
 //! The handshake is the same as for a node with its own transport, so births, rollbacks and levels are checked for each
 //! group. A row is accepted only if it names the runs of two members that have admitted each other.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -24,7 +23,7 @@ use super::beats::Timing;
 use super::descriptor::Descriptor;
 use super::links::Links;
 use super::row::{Body, Greeting, Refused, Row};
-use super::session::Session;
+use super::session::{Session, Sessions};
 use super::warm_up::Wakefulness;
 use crate::queue::{Clock, MemberJobs};
 
@@ -59,8 +58,7 @@ pub(crate) struct Endpoint {
     handler: RwLock<Option<Arc<dyn Handler>>>,
     /// Whether there is a handler. The router asks that for every row.
     is_running: AtomicBool,
-    /// The sessions are boxed, because a B-tree node allocates room for eleven values.
-    pub(super) sessions: Mutex<BTreeMap<u64, Box<Session>>>,
+    pub(super) sessions: Mutex<Sessions>,
     /// These two track changes to the sessions and the links: `upkeep` since [`maintain`](Self::maintain) last ran, and
     /// `liveness` since the node last asked which peers are alive.
     pub(crate) upkeep: Seen,
@@ -190,9 +188,9 @@ impl Endpoint {
 
     /// The number of the present session with `member`.
     fn admitted(&self, member: u64) -> Option<u64> {
-        let sessions = self.sessions.lock();
-        let session = sessions.get(&member)?;
-        Some(self.links.read(host_of(member), |link| session.admitted(link))??.session)
+        let mut sessions = self.sessions.lock();
+        let handshake = sessions.handshake(member)?;
+        self.links.read(host_of(member), |link| handshake.session(link))?
     }
 
     fn end_session(&self, member: u64) {
@@ -527,7 +525,7 @@ impl Transport for Endpoint {
     fn stop(&self) {
         self.is_running.store(false, SeqCst);
         let handler = self.handler.write().take();
-        let sessions = std::mem::take(&mut *self.sessions.lock());
+        let sessions = std::mem::take(&mut **self.sessions.lock());
         for (member, session) in &sessions {
             self.withdraw(*member, session);
         }

@@ -1,5 +1,7 @@
 //! What a member knows of its handshake with another member (H1).
 
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -14,6 +16,58 @@ use crate::permits::Permit;
 const MAX_DOUBLINGS: u32 = 6;
 /// The most doublings while the member's host defers the invitation.
 const DEFERRED_DOUBLINGS: u32 = 2;
+
+/// The sessions of an endpoint, by member.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// The sessions are boxed, because a B-tree node allocates room for eleven values.
+    all: BTreeMap<u64, Box<Session>>,
+    /// The last two results of [`handshake`](Self::handshake), which every row needs. Any mutable access to the
+    /// sessions clears them, so they are never stale (H1).
+    recent: [Option<Handshake>; 2],
+}
+
+/// The part of [`Admitted`] that a row needs.
+#[derive(Clone, Copy)]
+pub(super) struct Handshake {
+    member: u64,
+    session: u64,
+    host_start: u64,
+}
+
+impl Handshake {
+    /// The number of the session, unless the member's host has restarted since.
+    pub(super) fn session(&self, link: &Link) -> Option<u64> {
+        is_present_start(self.host_start, link).then_some(self.session)
+    }
+}
+
+impl Sessions {
+    /// The last handshake with `member`, unless its session has ended.
+    pub(super) fn handshake(&mut self, member: u64) -> Option<Handshake> {
+        if let Some(known) = self.recent.iter().flatten().find(|known| known.member == member) {
+            return Some(*known);
+        }
+        let Admitted { session, host_start, .. } = self.all.get(&member)?.admitted?;
+        self.recent = [Some(Handshake { member, session, host_start }), self.recent[0]];
+        self.recent[0]
+    }
+}
+
+impl Deref for Sessions {
+    type Target = BTreeMap<u64, Box<Session>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl DerefMut for Sessions {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.recent = [None; 2];
+        &mut self.all
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -79,7 +133,7 @@ pub(super) struct SentSnapshot {
 
 impl Session {
     pub(super) fn admitted(&self, link: &Link) -> Option<Admitted> {
-        self.admitted.filter(|admitted| admitted.host_start == link.start.load(Relaxed))
+        self.admitted.filter(|admitted| is_present_start(admitted.host_start, link))
     }
 
     pub(super) fn admit(&mut self, session: u64, link: &Link, now: Instant) {
@@ -139,5 +193,43 @@ impl Session {
         let losses = link.map_or(self.losses, |link| link.losses.load(Relaxed));
         std::mem::take(&mut self.has_dropped)
             | (std::mem::replace(&mut self.losses, losses) != losses)
+    }
+}
+
+fn is_present_start(host_start: u64, link: &Link) -> bool {
+    host_start == link.start.load(Relaxed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// H1.
+    #[test]
+    fn a_lookup_never_returns_a_session_that_has_ended() {
+        let (mut sessions, mut expected) = (Sessions::default(), [None; 4]);
+        let (mut random, since) = (fastrand::Rng::with_seed(1), Instant::now());
+        for session in 0..2000 {
+            let member = random.u64(..4);
+            let expected = &mut expected[member as usize];
+            match random.u8(..10) {
+                0 | 1 => {
+                    let admitted = Admitted { session, host_start: 1, since };
+                    sessions.entry(member).or_default().admitted = Some(admitted);
+                    *expected = Some(session);
+                }
+                2 => {
+                    sessions.entry(member).or_default().refuse();
+                    *expected = None;
+                }
+                3 => {
+                    sessions.remove(&member);
+                    *expected = None;
+                }
+                _ => {}
+            }
+            let found = sessions.handshake(member).map(|handshake| handshake.session);
+            assert_eq!(found, *expected, "a stale session at step {session}");
+        }
     }
 }
