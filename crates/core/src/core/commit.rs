@@ -57,6 +57,9 @@ impl Core {
     /// Whether raft-rs has committed a conf change, or a chosen command, since the last hard state was given out.
     pub(super) fn has_committed_change(&self) -> bool {
         let new = self.pipeline.commit + 1..self.raw.raft.raft_log.committed + 1;
+        if new.is_empty() {
+            return false;
+        }
         self.chosen.any_in(new.clone()) || self.raw.store().last_change(new).is_some()
     }
 

@@ -191,6 +191,9 @@ pub fn apply_members<D: Driver>(
 
 fn release(driver: &mut impl Driver) {
     let (core, held) = driver.parts();
+    if held.is_empty() {
+        return;
+    }
     let (id, mut messages, mut restores) = (core.id(), Vec::new(), Vec::new());
     while let Some(mut stage) = held.pop_due(core.acknowledged(), core.change_applied()) {
         restores.extend(stage.restore);

@@ -25,6 +25,7 @@ pub struct Held {
 
 impl Held {
     /// Adds a stage, unless it is empty.
+    #[inline]
     pub fn hold(&mut self, stage: AfterPersist) {
         if !stage.messages.is_empty() || stage.restore.is_some() || stage.await_change.is_some() {
             self.stages.push_back(stage);

@@ -259,6 +259,11 @@ pub(super) fn unbundle(
 }
 
 fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
+    match payloads {
+        [] => return Vec::new(),
+        [only] => return vec![Bytes::copy_from_slice(only)],
+        _ => {}
+    }
     let mut buffer = BytesMut::with_capacity(payloads.iter().map(Bytes::len).sum());
     let copy = |payload: &Bytes| {
         buffer.extend_from_slice(payload);

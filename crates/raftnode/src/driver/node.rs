@@ -184,13 +184,14 @@ impl Node {
         // On a host, a write of only a commit index is deferred until the next write, whose record it shares, or until
         // the next tick (O35).
         let is_routine = matches!(job, WriteJob::Write { urgency: Urgency::Routine, .. });
-        let mut reports = self.threads.writer.submit(job)?;
-        let ack = reports.ack.take();
-        for report in reports.in_order() {
-            self.on_control(report)?;
-        }
-        if let Some(ack) = ack {
-            ack.send(&self.shared);
+        if let Some(mut reports) = self.threads.writer.submit(job)? {
+            let ack = reports.ack.take();
+            for report in reports.in_order() {
+                self.on_control(report)?;
+            }
+            if let Some(ack) = ack {
+                ack.send(&self.shared);
+            }
         }
         if !is_routine || self.ticker.is_inert() {
             self.shared.runtime.wake(Work::Write);

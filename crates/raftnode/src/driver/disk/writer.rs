@@ -130,7 +130,8 @@ impl Reports {
     }
 
     pub(crate) fn in_order(self) -> impl Iterator<Item = Control> {
-        self.earlier.into_iter().chain(self.persisted.map(|number| Control::Persisted { number }))
+        let last = self.persisted.into_iter().map(|number| Control::Persisted { number });
+        self.earlier.into_iter().chain(last)
     }
 }
 
@@ -321,25 +322,25 @@ pub(crate) enum WriterHandle {
 
 impl WriterHandle {
     /// Runs a job, and returns its reports; or queues it for the thread, which reports through the inbox.
-    pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Reports, LogError> {
+    pub(crate) fn submit(&mut self, job: WriteJob) -> Result<Option<Reports>, LogError> {
         match self {
-            Self::Inline(writer) if !writer.is_alone => writer.run([job]),
+            Self::Inline(writer) if !writer.is_alone => writer.run([job]).map(Some),
             Self::Inline(writer) => {
                 let shared = Arc::clone(&writer.shared);
                 shared.inline_write.begins(); // a disk that hangs now hangs the node thread
                 let done = writer.run([job]);
                 shared.inline_write.ended();
-                done
+                done.map(Some)
             }
             Self::Thread { jobs, .. } => {
                 let _ = jobs.send(job); // a writer that has gone has reported why
-                Ok(Reports::default())
+                Ok(None)
             }
             Self::Hosted(jobs) => {
                 jobs.lock().push_back(job);
-                Ok(Reports::default())
+                Ok(None)
             }
-            Self::Gone => Ok(Reports::default()),
+            Self::Gone => Ok(None),
         }
     }
 

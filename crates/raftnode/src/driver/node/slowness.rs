@@ -114,6 +114,7 @@ impl ApplyWatch {
     ) -> bool {
         if !busy || steps != self.steps {
             *self = Self { steps, ..Self::new(now) };
+            return false;
         }
         let late = now.saturating_duration_since(self.since) > timeout;
         late && !std::mem::replace(&mut self.stalled, true)

@@ -19,20 +19,22 @@ impl Node {
         let (now, is_asleep) = (self.now, self.sleep.is_asleep);
         let stall =
             self.backlog.oldest_write().map(|at| at + self.shared.config.election_timeout());
-        [
-            self.ticker.next().filter(|_| !is_asleep),
-            self.waiters.next_deadline(),
-            self.callers.next_deadline(now),
-            self.shared.questions.any().then_some(self.next_questions.max(now)),
-            self.out.snapshots.next_due(),
-            self.early_election.map(|_| now + EARLY_ELECTION_POLL),
-            self.ending.hand_over_until,
-            self.ending.is_removed().then(|| now + EARLY_ELECTION_POLL),
-            stall.filter(|at| *at > now && !self.ticker.is_inert()),
-        ]
-        .into_iter()
-        .flatten()
-        .fold(if is_asleep { self.shared.after(Duration::MAX) } else { now + IDLE }, Instant::min)
+        let mut wake = if is_asleep { self.shared.after(Duration::MAX) } else { now + IDLE };
+        let mut wake_by = |due: Option<Instant>| {
+            if let Some(due) = due {
+                wake = wake.min(due);
+            }
+        };
+        wake_by(self.ticker.next().filter(|_| !is_asleep));
+        wake_by(self.waiters.next_deadline());
+        wake_by(self.callers.next_deadline(now));
+        wake_by(self.shared.questions.any().then(|| self.next_questions.max(now)));
+        wake_by(self.out.snapshots.next_due());
+        wake_by(self.early_election.map(|_| now + EARLY_ELECTION_POLL));
+        wake_by(self.ending.hand_over_until);
+        wake_by(self.ending.is_removed().then(|| now + EARLY_ELECTION_POLL));
+        wake_by(stall.filter(|at| *at > now && !self.ticker.is_inert()));
+        wake
     }
 
     pub(super) fn on_time(&mut self, now: Instant) {

@@ -370,7 +370,8 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
     }
 
     fn expired(&self, now: Instant) -> Vec<ProposalId> {
-        if self.earliest.load(Ordering::Relaxed) > self.since_epoch(now) {
+        let earliest = self.earliest.load(Ordering::Relaxed);
+        if earliest == u64::MAX || earliest > self.since_epoch(now) {
             return Vec::new();
         }
         let mut expired = Vec::new();
