@@ -172,7 +172,7 @@ impl Case {
                 Box::new(|_| theirs.turn(their_case, setting, &runtime)),
                 Box::new(|_| ours.turn(self, setting, &runtime)),
             ],
-            setting.args.times(6.0, if setting.args.quick { 5 } else { 10 }),
+            setting.args.times(14.0, if setting.args.quick { 5 } else { 10 }),
         )?;
         Ok([theirs.finish(), ours.finish()])
     }
