@@ -130,8 +130,10 @@ pub fn encode_in(op: Op, envelope: &Envelope) -> Result<Bytes, Refusal> {
 
 /// Encodes `op` with its envelope, without checking that the entry can be decoded.
 pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
-    let mut entry = Command { op: Some(op) }.encode_to_vec();
-    entry.extend(envelope.encode_to_vec()); // protobuf reads messages in a row as one
+    let command = Command { op: Some(op) };
+    let mut entry = Vec::with_capacity(command.encoded_len() + envelope.encoded_len());
+    command.encode_raw(&mut entry);
+    envelope.encode_raw(&mut entry); // protobuf reads messages in a row as one
     entry.into()
 }
 

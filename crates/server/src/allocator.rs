@@ -7,15 +7,19 @@ use std::{thread, time::Duration};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Makes `malloc` keep less free memory.
+/// Lets `malloc` reuse the buffers of requests, and unmap larger blocks.
 ///
 /// By default it raises both thresholds when a large block is freed, up to 32 and 64 MiB, in each of up to eight arenas
-/// per processor. The process would then keep the memory of a single large request for good.
-pub(crate) fn give_free_memory_back() {
-    /// Blocks of at least this size are mapped separately, and unmapped when they are freed.
-    const MAP_FROM: i32 = 64 << 10;
-    /// Free memory at the end of an arena beyond this size is returned to the system.
-    const KEEP: i32 = 128 << 10;
+/// per processor. The process would then keep the memory of a single large answer for good.
+pub(crate) fn set_thresholds() {
+    /// Blocks of at least this size are mapped separately, and unmapped when they are freed. Requests are smaller by
+    /// default: the page faults of a new mapping cost several times as much as a copy.
+    const MAP_FROM: i32 = 4 << 20;
+    /// Free memory at the end of an arena beyond this size is returned to the system. `malloc_trim` returns the rest
+    /// only for the main arena.
+    const KEEP: i32 = 8 << 20;
+    /// The limit of arenas, so that they keep at most 128 MiB together, however many processors there are.
+    const MAX_ARENAS: i32 = 16;
     /// The limit of mapped blocks: half of Linux's default `vm.max_map_count`, which the log and threads need too.
     const MAX_MAPS: i32 = 32 << 10;
     // SAFETY: `mallopt` takes plain numbers, and no other thread runs yet. Invalid values are ignored.
@@ -23,66 +27,31 @@ pub(crate) fn give_free_memory_back() {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MAP_FROM);
         libc::mallopt(libc::M_TRIM_THRESHOLD, KEEP);
         libc::mallopt(libc::M_MMAP_MAX, MAX_MAPS);
+        if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+            libc::mallopt(libc::M_ARENA_MAX, MAX_ARENAS);
+        }
         // No fast bins: one later call would merge all the small blocks that a compaction has freed.
         libc::mallopt(libc::M_MXFAST, 0);
     }
 }
 
-/// Starts the thread `oarlock-trim`, which returns the free memory in the middle of arenas whenever work has ended.
+/// Starts the thread `oarlock-trim`, which returns the free memory in the middle of arenas, busy or not.
 ///
-/// `malloc` returns only the end of an arena. `malloc_trim` locks one arena after the other, so it waits for a pause.
-pub(crate) fn trim_when_idle() {
+/// `malloc` returns only the end of an arena, and does not reuse one thread's free memory for another.
+pub(crate) fn trim_periodically() {
+    const MIN_PAUSE: Duration = Duration::from_secs(2);
+    /// `malloc_trim` locks one arena after the other, and visits all their free blocks. So that it delays few calls in
+    /// a large heap too, the pause after it lasts this many times as long.
+    const PAUSE_FACTOR: u32 = 100;
     let trim = || {
-        let used = || clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or(Duration::ZERO);
-        let mut activity = Activity::default();
+        let used = || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or(Duration::ZERO);
         loop {
-            let before = used(); // after the last trim, which is no work
-            thread::sleep(Activity::PERIOD);
-            if activity.has_ended(used().saturating_sub(before)) {
-                // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
-                unsafe { libc::malloc_trim(0) };
-            }
+            let before = used();
+            // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
+            unsafe { libc::malloc_trim(0) };
+            thread::sleep(MIN_PAUSE.max(used().saturating_sub(before) * PAUSE_FACTOR));
         }
     };
     // Without the thread, the process only keeps more memory.
     drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
-}
-
-/// Tells from the processor time of the process when work is followed by a pause.
-#[derive(Default)]
-struct Activity {
-    /// The processor time of busy periods since the last pause that was reported.
-    work: Duration,
-}
-
-impl Activity {
-    const PERIOD: Duration = Duration::from_secs(1);
-    /// A period with less processor time is a pause. Heartbeats take less.
-    const IDLE: Duration = Duration::from_millis(30);
-    /// Less work leaves too little free memory.
-    const MIN_WORK: Duration = Duration::from_millis(500);
-
-    /// Call it once in each period, with the processor time of that period.
-    fn has_ended(&mut self, period: Duration) -> bool {
-        if period >= Self::IDLE {
-            self.work += period;
-            return false;
-        }
-        self.work >= Self::MIN_WORK && !std::mem::take(&mut self.work).is_zero()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_is_trimmed_once_in_the_pause_after_work() {
-        let mut activity = Activity::default();
-        let mut ends = |milliseconds| activity.has_ended(Duration::from_millis(milliseconds));
-        assert!(!(0..1000).any(|_| ends(10)), "heartbeats are no work");
-        assert!(!ends(900) && !ends(900) && !ends(100), "calls would wait for the trim");
-        assert!(ends(10) && !ends(10));
-        assert!(!ends(300) && !ends(10) && !ends(300) && ends(10), "work adds up");
-    }
 }

@@ -10,8 +10,8 @@ mod allocator;
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        allocator::give_free_memory_back();
-        allocator::trim_when_idle();
+        allocator::set_thresholds();
+        allocator::trim_periodically();
     }
     oarlock_server::main()
 }

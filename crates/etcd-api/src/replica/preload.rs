@@ -14,9 +14,6 @@ use oarlock_kv::Store;
 use oarlock_raftnode::{SnapshotHead, SnapshotId};
 use oarlock_wal::snapshot;
 
-/// A snapshot with more bytes of long values is left to the apply thread, which could not reuse their memory.
-const MAX_LONG_BYTES: u64 = 16 << 20;
-
 /// A snapshot that is being read.
 #[derive(Debug)]
 pub struct Preload {
@@ -45,7 +42,7 @@ impl Preload {
             WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
         let read = move || {
             SnapshotHead::read_from(&mut content).ok()?;
-            Store::read_packed_image(&mut content, MAX_LONG_BYTES).ok()
+            Store::read_image(&mut content).ok()
         };
         let thread = thread::Builder::new().name("oarlock-preload".into()).spawn(read).ok()?;
         Some(Self { id, thread, _wanted: wanted })
@@ -84,18 +81,16 @@ mod tests {
     }
 
     #[test]
-    fn many_long_values_are_left_to_the_thread_that_overwrites_them() {
-        for (value_len, is_preloaded) in [(2 << 10, true), (8 << 10, false)] {
-            let (dir, mut store) = (tempfile::tempdir().expect("a directory"), Store::default());
-            for key in 0..=MAX_LONG_BYTES / value_len {
-                let (key, value) = (key.to_string().into(), vec![0; value_len as usize].into());
-                let put = Op::Put(PutRequest { key, value, ..Default::default() });
-                store.apply(&put, Answer::Unwanted).expect("a put");
-            }
-            let (_, id) = found(dir.path(), store);
-            let preload = Preload::begin(&dir.path().join("snap")).expect("a file");
-            assert_eq!(preload.finish(id).is_some(), is_preloaded, "values of {value_len} bytes");
+    fn many_long_values_are_preloaded() {
+        let (dir, mut store) = (tempfile::tempdir().expect("a directory"), Store::default());
+        for key in 0..20 {
+            let (key, value) = (key.to_string().into(), vec![0; 1 << 20].into());
+            let put = Op::Put(PutRequest { key, value, ..Default::default() });
+            store.apply(&put, Answer::Unwanted).expect("a put");
         }
+        let (_, id) = found(dir.path(), store);
+        let preload = Preload::begin(&dir.path().join("snap")).expect("a file");
+        assert_eq!(preload.finish(id).expect("the store").0.size().keys, 20);
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl Store {
     ///
     /// Shorter values are packed into large pages, but each long one has an allocation of its own. An allocator such as
     /// glibc's reuses such allocations only for the thread that made them. So once the long values are overwritten,
-    /// they take twice the memory.
+    /// they take twice the memory, unless the program trims its heap, as the server does.
     ///
     /// # Errors
     /// As [`read_image`](Self::read_image), and [`ImageError::LongValues`] as soon as the limit is exceeded.

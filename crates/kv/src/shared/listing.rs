@@ -27,8 +27,7 @@ use crate::{
     },
 };
 
-/// The size of a piece in bytes. glibc's `malloc` may map blocks of 64 KiB separately. A longer value is a piece of
-/// its own, and is not copied.
+/// The size of a piece in bytes. A longer value is a piece of its own, and is not copied.
 const PIECE_BYTES: usize = 60 << 10;
 
 impl Shared {

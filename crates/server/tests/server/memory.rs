@@ -70,7 +70,7 @@ fn what_is_free_does_not_stay_with_the_process() {
         let calls: u64 = clients.into_iter().map(|client| client.join().unwrap_or_default()).sum();
         assert!(calls > 1_000, "only {calls} calls were answered");
 
-        thread::sleep(Duration::from_secs(2)); // waits until the last snapshot is written
+        thread::sleep(Duration::from_secs(5)); // waits for the last snapshot, and for a trim after it
         let after_load = held(&mut member)?;
         // A new process with the same state shows how much memory is needed.
         member.kill();
@@ -83,6 +83,31 @@ fn what_is_free_does_not_stay_with_the_process() {
             held < MAX_RATIO * needed,
             "{held:.0} MiB, of {needed:.0} in use, after {calls} calls"
         );
+        Ok(())
+    });
+}
+
+/// Every tenth value stays, so the free memory is not at the end of the heap.
+#[test]
+#[cfg(target_env = "gnu")]
+fn a_member_that_is_never_idle_gives_memory_back() {
+    scenario("busy-memory", |scratch| {
+        let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
+        member.start()?;
+        let (client, value) = (member.client()?, "v".repeat(50 << 10));
+        for number in 0..3000 {
+            client.put(&format!("k{number}"), &value)?;
+        }
+        let full = held(&mut member)?;
+        for number in (0..3000).filter(|number| number % 10 != 0) {
+            client.delete(&format!("k{number}"))?;
+        }
+        client.compact(client.put("busy", "")?)?;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while held(&mut member)? > full / 2.0 {
+            assert!(Instant::now() < deadline, "{} of {full} bytes stay", held(&mut member)?);
+            client.put("busy", "")?;
+        }
         Ok(())
     });
 }
