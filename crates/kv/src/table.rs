@@ -324,7 +324,7 @@ impl Table {
         }
         self.order.touch(position, version.modified);
         if live != was_live {
-            self.order.set_live(position, live);
+            self.order.set_live(position, live, version.modified);
         }
     }
 

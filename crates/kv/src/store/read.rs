@@ -117,13 +117,13 @@ impl Read {
     }
 
     /// Begins to count the range from its present size, by undoing the changes since the revision of the read. Does
-    /// nothing if visiting each key is cheaper.
+    /// nothing if visiting the range is cheaper, so changes outside it never cost more than that.
     fn count_back(&mut self, table: &Table) {
         let (from, to) = table.positions(&self.span);
-        let now = table.order.live(from, to, &table.keys);
-        let next = table.events.next();
-        if table.count_since(self.moment.revision.saturating_add(1)) <= now {
-            (self.count, self.undone) = (now as i64, Some(next));
+        let changes = table.count_since(self.moment.revision.saturating_add(1));
+        if changes == 0 || changes <= table.order.visits_to_count(from, to, self.moment.revision) {
+            let now = table.order.live(from, to, &table.keys);
+            (self.count, self.undone) = (now as i64, Some(table.events.next()));
         }
     }
 
@@ -174,8 +174,15 @@ impl Read {
         for visited in 0..keys {
             let enough = self.is_counted && self.has_enough();
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
-            table.prefetch_keys(at, end, visited);
             self.looked += 1;
+            if (self.request.count_only || self.has_enough())
+                && let Some(next) = table.order.skip_same_keys(at, self.moment.revision)
+            {
+                self.count += table.order.live(at, next.min(end), &table.keys) as i64;
+                at = next;
+                continue;
+            }
+            table.prefetch_keys(at, end, visited);
             if let Some(version) = table.at_moment(id, self.moment) {
                 self.take(version, &table.keys[id].name, table.short_values(self.bytes));
             }

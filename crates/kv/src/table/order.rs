@@ -32,6 +32,8 @@ struct Block {
     live: usize,
     /// No key of the block has changed after this revision.
     modified: i64,
+    /// No key of the block was created or deleted after this revision, so `live` holds for all later ones.
+    live_since: i64,
 }
 
 /// Where a key is, or where it would be. Valid until the next change.
@@ -118,7 +120,7 @@ impl KeyIndex {
     ) {
         let name = &keys[id].name;
         let Some(last) = self.blocks.len().checked_sub(1) else {
-            self.add_block(0, Block { modified, ..Block::new(vec![id], keys) });
+            self.add_block(0, Block::new(vec![id], modified, keys));
             return;
         };
         let mut position = position;
@@ -136,14 +138,16 @@ impl KeyIndex {
         if self.blocks[position.block].ids.len() == BLOCK {
             if position == (KeyPosition { block: last, at: BLOCK }) {
                 // Keys that arrive in order fill their blocks.
-                self.add_block(last + 1, Block { modified, ..Block::new(vec![id], keys) });
+                self.add_block(last + 1, Block::new(vec![id], modified, keys));
                 return;
             }
             let mut lower = std::mem::take(&mut self.blocks[position.block].ids);
-            let modified = self.blocks[position.block].modified;
-            let upper = Block { modified, ..Block::new(lower.split_off(BLOCK / 2), keys) };
+            let Block { modified, live_since, .. } = self.blocks[position.block];
+            let upper =
+                Block { live_since, ..Block::new(lower.split_off(BLOCK / 2), modified, keys) };
             let first = self.blocks[position.block].first.clone();
-            self.blocks[position.block] = Block { first, modified, ..Block::new(lower, keys) };
+            self.blocks[position.block] =
+                Block { first, live_since, ..Block::new(lower, modified, keys) };
             self.add_block(position.block + 1, upper);
             if position.at > BLOCK / 2 {
                 position = KeyPosition { block: position.block + 1, at: position.at - BLOCK / 2 };
@@ -152,6 +156,7 @@ impl KeyIndex {
         let block = &mut self.blocks[position.block];
         block.ids.insert(position.at, id);
         block.modified = block.modified.max(modified);
+        block.live_since = block.live_since.max(modified);
         block.live += usize::from(keys[id].live);
         if !block.abbreviations.insert(position.at, name) {
             block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &*keys[*id].name));
@@ -186,10 +191,33 @@ impl KeyIndex {
         }
     }
 
-    /// Records that the key at `position` has become live, or was deleted.
-    pub(crate) fn set_live(&mut self, position: KeyPosition, live: bool) {
-        let count = &mut self.blocks[position.block].live;
-        *count = if live { *count + 1 } else { *count - 1 };
+    /// Records that the key at `position` has become live at `revision`, or was deleted.
+    pub(crate) fn set_live(&mut self, position: KeyPosition, live: bool, revision: i64) {
+        let block = &mut self.blocks[position.block];
+        block.live = if live { block.live + 1 } else { block.live - 1 };
+        block.live_since = revision.max(block.live_since);
+    }
+
+    /// The position of the next block, if the block of `position` has the same live keys as at `revision`.
+    pub(crate) fn skip_same_keys(
+        &self,
+        position: KeyPosition,
+        revision: i64,
+    ) -> Option<KeyPosition> {
+        let has_same_keys = self.blocks.get(position.block)?.live_since <= revision;
+        has_same_keys.then_some(KeyPosition { block: position.block + 1, at: 0 })
+    }
+
+    /// About how many keys and blocks from `from` to before `to` have to be visited, to count the keys at `revision`.
+    pub(crate) fn visits_to_count(
+        &self,
+        from: KeyPosition,
+        to: KeyPosition,
+        revision: i64,
+    ) -> usize {
+        let blocks = self.blocks.get(from.block..self.blocks.len().min(to.block + 1));
+        let visits = |block: &Block| if block.live_since <= revision { 1 } else { block.ids.len() };
+        self.width(from, to).min(blocks.unwrap_or_default().iter().map(visits).sum())
     }
 
     /// Records that the key at `position` has changed at `revision`.
@@ -246,6 +274,9 @@ impl KeyIndex {
             if block.live == block.ids.len() {
                 return to - from; // without a look at each key
             }
+            if to - from == block.ids.len() {
+                return block.live;
+            }
             block.ids[from..to].iter().filter(|id| keys[**id].live).count()
         };
         if from >= to {
@@ -262,7 +293,7 @@ impl KeyIndex {
 }
 
 impl Block {
-    fn new(ids: Vec<Id>, keys: &Slab<Key>) -> Self {
+    fn new(ids: Vec<Id>, modified: i64, keys: &Slab<Key>) -> Self {
         let live = ids.iter().filter(|id| keys[**id].live).count();
         let names = ids.iter().map(|id| &*keys[*id].name);
         Self {
@@ -270,7 +301,8 @@ impl Block {
             abbreviations: Abbreviations::new(names),
             ids,
             live,
-            modified: 0,
+            modified,
+            live_since: modified,
         }
     }
 }

@@ -129,6 +129,64 @@ fn keys_of_the_past_are_counted_in_pieces_while_the_store_changes() {
     }
 }
 
+/// More changes follow than there are keys, so no count undoes them.
+#[test]
+fn an_old_page_costs_no_more_for_changes_of_other_prefixes() {
+    let name = |number: usize| bytes::Bytes::from(format!("key {number:05}"));
+    for seed in 0..4 {
+        let (mut rng, shared) = (Rng::with_seed(seed), filled(Level::History, u64::MAX));
+        let apply = |op| shared.apply(&op, Answer::Unwanted).expect("a change").revision();
+        let mut revisions = Vec::new();
+        for _ in 0..8 {
+            let first = rng.usize(..KEYS);
+            let (key, range_end) = (name(first), name(first + rng.usize(..700)));
+            revisions.push(apply(Op::DeleteRange(DeleteRangeRequest {
+                key,
+                range_end,
+                prev_kv: false,
+            })));
+            revisions.push(apply(put(first, vec![])));
+            let key = format!("key {:05} new", rng.usize(..KEYS)).into();
+            revisions.push(apply(Op::Put(PutRequest { key, ..Default::default() })));
+        }
+        let revision = shared.with(Store::revision);
+        for kv in shared.range(&everything()).expect("the latest").kvs {
+            apply(Op::Put(PutRequest { key: kv.key, ..Default::default() }));
+        }
+        for number in 0..2 * KEYS {
+            apply(Op::Put(PutRequest {
+                key: format!("other {number}").into(),
+                ..Default::default()
+            }));
+        }
+        let page = RangeRequest {
+            key: name(0),
+            range_end: "l".into(),
+            limit: 10,
+            revision,
+            ..Default::default()
+        };
+        assert!(shared.read(&page).expect("readable").is_complete(), "seed {seed}: several pieces");
+
+        let mut image = Vec::new();
+        shared.with(|store| store.write_image(0, &mut image)).expect("memory");
+        let (restored, _) = Store::read_image(&mut &image[..]).expect("an image");
+        for revision in revisions {
+            let (key, range_end) =
+                (name(rng.usize(..KEYS / 2)), name(rng.usize(KEYS / 2..2 * KEYS)));
+            let all = RangeRequest { key, range_end, revision, ..Default::default() };
+            let keys = shared.range(&all).expect("readable").kvs.len() as i64;
+            let page = RangeRequest { limit: 10, count_only: rng.bool(), ..all };
+            assert_eq!(shared.range(&page).expect("readable").count, keys, "seed {seed}: {page:?}");
+            assert_eq!(
+                restored.range(&page).expect("readable").count,
+                keys,
+                "seed {seed}: {page:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn a_reader_that_is_too_slow_ends_and_frees_what_it_kept() {
     let shared = filled(Level::Latest, 50_000);
