@@ -124,8 +124,8 @@ impl Backups {
         Ok(slot)
     }
 
-    /// Writes the present state of `store` to a file, and returns the file's length. Blocks on the disk. Fails early
-    /// once `is_wanted` returns false.
+    /// Writes the present state of `store` to a file without a checksum, and returns the file's length. Blocks on the
+    /// disk. Fails early once `is_wanted` returns false.
     pub(crate) fn write(
         &self,
         slot: &BackupSlot,
@@ -135,7 +135,7 @@ impl Backups {
     ) -> Result<u64, BackupFailure> {
         let file = self.file().map_err(BackupFailure::from)?;
         let mut file = GuardedFile { file, written: 0, next_check: 0, is_wanted };
-        let len = store.backup(origin).write_to(&mut file)?;
+        let len = store.backup(origin).write_database(&mut file)?;
         *slot.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
         Ok(len)
     }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Instant};
 
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::backup::Origin;
+use ring::digest;
 use tokio::sync::mpsc;
 use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
 
@@ -21,10 +22,8 @@ use crate::{
 
 /// Bytes of a part, as in etcd.
 const PART_BYTES: usize = 32 << 10;
-/// Bytes that are read at once: those of several parts.
-const READ_BYTES: usize = 8 * PART_BYTES;
-/// Bytes of the checksum at the end.
-const CHECKSUM_BYTES: u64 = 32;
+/// The parts that are read and hashed at once, while as many are being sent.
+const PARTS_PER_READ: usize = 8;
 
 /// The parts of one backup.
 pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
@@ -37,7 +36,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<Parts, Status> {
         let (caller, generation) = (validated.caller.clone(), validated.generation);
         let slot = self.backups.slot()?;
-        let (parts, sent) = mpsc::channel(1);
+        let (parts, sent) = mpsc::channel(PARTS_PER_READ);
         let ended = self.stream_shutdown.ended(caller.requires_leader);
         let api = self.clone();
         tokio::spawn(async move {
@@ -75,23 +74,34 @@ impl<B: Backend> Api<B> {
         self.validator.authorize_again(generation, caller, &SnapshotRequest {})?;
         log::info!(
             target: "oarlock_server::api::snapshot",
-            "a backup of {len} bytes was written in {:?}, and is being sent",
+            "a backup of {} bytes was written in {:?}, and is being sent",
+            len + digest::SHA256_OUTPUT_LEN as u64,
             begun.elapsed()
         );
-        let (mut at, data) = (0, len - CHECKSUM_BYTES);
+        let (mut at, mut hash) = (0, digest::Context::new(&digest::SHA256));
         while at < len {
-            let end = if at < data { data.min(at + READ_BYTES as u64) } else { len };
-            let from = Arc::clone(slot);
-            let mut piece = run_blocking(move || from.read(at, (end - at) as usize)).await?;
+            let (from, bytes) =
+                (Arc::clone(slot), (len - at).min((PARTS_PER_READ * PART_BYTES) as u64));
+            let read = move || {
+                let piece = from.read(at, bytes as usize)?;
+                hash.update(&piece);
+                Ok((piece, hash))
+            };
+            let mut piece;
+            (piece, hash) = run_blocking(read).await?;
             while !piece.is_empty() {
                 let blob = piece.split_to(PART_BYTES.min(piece.len()));
                 at += blob.len() as u64;
-                let remaining_bytes = data.saturating_sub(at);
+                let remaining_bytes = len - at;
                 let part = SnapshotResponse { remaining_bytes, blob, ..Default::default() };
                 if parts.send(Ok(part)).await.is_err() {
                     return Ok(()); // the client is gone
                 }
             }
+        }
+        let blob = hash.finish().as_ref().to_vec().into();
+        if parts.send(Ok(SnapshotResponse { blob, ..Default::default() })).await.is_err() {
+            return Ok(());
         }
         log::info!(
             target: "oarlock_server::api::snapshot",

@@ -67,7 +67,7 @@ impl Contents {
         }
     }
 
-    /// Writes the backup to `to`, which has to be empty, with its checksum. Returns its length.
+    /// Writes the database to `to`, which has to be empty. Returns its length.
     fn write_to(self, to: &mut dyn File, look: &mut WithTable<'_>) -> Result<u64, SaveError> {
         let Self { mut versions, compacted, revision, leases, alarms, users, origin } = self;
         let mut writer = Writer::new(to)?;
@@ -122,10 +122,8 @@ impl Contents {
         writer.put(b"term", &origin.term.to_be_bytes())?;
         writer.end_bucket(schema::META)?;
         let len = writer.finish()?;
-        let sum = sum(to, len)?;
-        to.write_all(&sum)?;
         to.flush()?;
-        Ok(len + sum.len() as u64)
+        Ok(len)
     }
 }
 
@@ -142,8 +140,8 @@ fn bucket(
     writer.end_bucket(name)
 }
 
-/// The SHA-256 of all `len` bytes of `file`. Leaves the file's position at the end.
-fn sum(file: &mut dyn File, len: u64) -> io::Result<[u8; 32]> {
+/// Appends the SHA-256 of all `len` bytes of `file`. Returns the new length.
+fn append_checksum(file: &mut dyn File, len: u64) -> io::Result<u64> {
     let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; 64 << 10], 0);
     file.seek(SeekFrom::Start(0))?;
     while at < len {
@@ -153,7 +151,10 @@ fn sum(file: &mut dyn File, len: u64) -> io::Result<[u8; 32]> {
         hash.update(piece);
         at += next;
     }
-    Ok(hash.finalize().into())
+    let sum = hash.finalize();
+    file.write_all(&sum)?;
+    file.flush()?;
+    Ok(len + sum.len() as u64)
 }
 
 impl Store {
@@ -167,7 +168,8 @@ impl Store {
         origin: Origin,
         to: &mut F,
     ) -> Result<u64, SaveError> {
-        Contents::new(self, origin).write_to(to, &mut |step| step(&self.table))
+        let len = Contents::new(self, origin).write_to(to, &mut |step| step(&self.table))?;
+        Ok(append_checksum(to, len)?)
     }
 }
 
@@ -184,6 +186,16 @@ impl SharedBackup {
     /// # Errors
     /// The errors of `to`; and a [`ReadError`] if writing took too long or the store was replaced.
     pub fn write_to<F: Read + Write + Seek>(self, to: &mut F) -> Result<u64, SaveError> {
+        let len = self.write_database(to)?;
+        Ok(append_checksum(to, len)?)
+    }
+
+    /// Writes only the backup's database, and returns its length in bytes. A backup is this database followed by its
+    /// SHA-256, which a server can compute while it sends the file.
+    ///
+    /// # Errors
+    /// As for [`write_to`](Self::write_to).
+    pub fn write_database<F: Read + Write + Seek>(self, to: &mut F) -> Result<u64, SaveError> {
         let Self { contents, pinned } = self;
         contents.write_to(to, &mut |step| pinned.with_table(step)?)
     }

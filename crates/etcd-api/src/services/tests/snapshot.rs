@@ -71,6 +71,7 @@ async fn so_many_backups_are_sent_at_once_and_no_more() {
     served.fake.kv().raise(Level::History);
     for number in 0..40 {
         put(&served, "key".to_owned(), vec![number; 50_000]).await;
+        put(&served, format!("key {number}"), vec![number; 50_000]).await;
     }
     let mut silent = Vec::new();
     for _ in 0..4 {

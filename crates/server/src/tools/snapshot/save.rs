@@ -14,7 +14,7 @@ use oarlock_etcd_proto::etcdserverpb::{
     maintenance_client::MaintenanceClient,
 };
 use oarlock_kv::auth::AuthError;
-use sha2::{Digest, Sha256};
+use ring::digest;
 use tonic::{
     Code, Request, Status,
     metadata::AsciiMetadataValue,
@@ -148,7 +148,7 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     let parts = client.snapshot(request).await;
     let mut parts = parts.map_err(|status| refused(url, &status, AT_FIRST))?.into_inner();
     let (mut version, mut progress) = (String::new(), Progress::new());
-    let (mut hash, mut tail, mut len) = (Sha256::new(), Vec::new(), 0);
+    let (mut hash, mut tail, mut len) = (digest::Context::new(&digest::SHA256), Vec::new(), 0);
     while let Some(next) =
         parts.message().await.map_err(|status| refused(url, &status, "save it again"))?
     {
@@ -165,7 +165,7 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
         progress.show(len, next.remaining_bytes);
     }
     progress.end();
-    if hash.finalize()[..] != tail[..] {
+    if hash.finish().as_ref() != tail {
         let error = format!("{url} has sent {len} bytes whose checksum does not match");
         return Err(Failure::new(Kind::Io, error).help("save the backup again"));
     }
