@@ -8,7 +8,7 @@
 //! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
 //! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
 //!
-//! Work that could block the thread goes to other threads: a request or an answer beyond 64 KiB, a range beyond 100
+//! Work that could block the thread goes to other threads: a request or an answer beyond 64 KiB, a read beyond 100
 //! keys, a write's answer beyond 1,000 keys, reads beyond 16 MiB for one round, and incomplete requests beyond 128 on
 //! one connection.
 
@@ -40,8 +40,8 @@ use crate::{
     node::{Backend, ReplyQueue},
     replica::quota::QuotaReservation,
     services::{
-        Api, ClientVersion, Dispatch, Method, ValidatedRead, complete_header, mismatch,
-        routes::Counted,
+        Api, ClientVersion, Dispatch, Method, ReadResponse, ValidatedRead, complete_header,
+        mismatch, routes::Counted,
     },
     validation::{Caller, ConnectionWatches, MemberState, Token, requires_leader},
 };
@@ -55,6 +55,10 @@ const DEADLINE_SLACK: Duration = Duration::from_millis(10);
 const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The memory of a waiting read beside its message, in bytes.
 const READ_OVERHEAD: usize = 1 << 10;
+/// No round counts serializable reads. One whose decoded operations take more bytes than this waits for the service in
+/// its encoded form.
+const MAX_UNCOUNTED_BYTES: usize = 4 << 10;
+
 type Call = oarlock_grpc::Call<CallHead>;
 
 /// What a call's path and headers say.
@@ -228,11 +232,15 @@ impl<B: Backend> BatchLoop<B> {
                     let write = PendingWrite { call, caller, pin, _quota: quota, since };
                     self.writes.insert(self.next, write);
                 }
-                Ok(Dispatch::Read(request)) if request.serializable => {
-                    serializable.push((ValidatedRead { request, caller, generation }, call));
+                Ok(Dispatch::Read(request)) if request.is_serializable() => {
+                    if request.decoded_bytes() > MAX_UNCOUNTED_BYTES {
+                        self.pass_on(call);
+                    } else {
+                        serializable.push((ValidatedRead { request, caller, generation }, call));
+                    }
                 }
                 Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
-                    self.read_bytes += READ_OVERHEAD + call.body.len();
+                    self.read_bytes += READ_OVERHEAD + call.body.len() + request.decoded_bytes();
                     let read = ValidatedRead { request, caller, generation };
                     self.reads.push(WaitingRead { read, call, since });
                 }
@@ -311,13 +319,17 @@ impl<B: Backend> BatchLoop<B> {
 
     /// Answers reads from the present state, which is new enough for them.
     fn read(&mut self, reads: Vec<(ValidatedRead, Call)>, state: &MemberState) {
-        self.api.counts.reads.add_ranges(reads.len());
+        let ranges = reads.iter().filter_map(|(read, _)| read.request.as_range());
+        self.api.counts.reads.add_ranges(ranges.clone().count());
         if reads.len() > 1 {
-            self.api.prefetch(reads.iter().map(|(read, _)| &read.request));
+            self.api.prefetch(ranges);
         }
         for (read, mut call) in reads {
             match self.api.read_few(&read, call.peer.budget(), state) {
-                Ok(Some((response, reservation))) => {
+                Ok(Some((ReadResponse::Range(response), reservation))) => {
+                    self.responder.send(&mut call, &response, reservation);
+                }
+                Ok(Some((ReadResponse::Txn(response), reservation))) => {
                     self.responder.send(&mut call, &response, reservation);
                 }
                 Ok(None) => {

@@ -10,7 +10,7 @@ use axum::{
     body::{Body, HttpBody},
     response::Response,
 };
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use oarlock_grpc::MESSAGE_HEADER;
 use tonic::{Code, Status};
 
@@ -73,16 +73,22 @@ impl Messages {
         self.arrived = if self.arrived.is_empty() {
             data // the usual case: nothing is copied
         } else {
-            let mut all = BytesMut::with_capacity(self.arrived.len() + data.len());
-            all.extend_from_slice(&self.arrived);
+            // The second piece of a message makes room for all of it, so later ones copy only themselves.
+            let missing = self.message_end().unwrap_or(0).saturating_sub(self.arrived.len());
+            let mut all = Vec::from(std::mem::take(&mut self.arrived));
+            all.reserve_exact(missing.max(data.len()));
             all.extend_from_slice(&data);
-            all.freeze()
+            all.into()
         };
     }
 
+    /// The length of the first message with its header, once that header has arrived.
+    fn message_end(&self) -> Option<usize> {
+        Some(MESSAGE_HEADER + self.arrived.get(1..MESSAGE_HEADER)?.get_u32() as usize)
+    }
+
     fn take(&mut self) -> Option<Bytes> {
-        let mut length = self.arrived.get(1..MESSAGE_HEADER)?;
-        let end = MESSAGE_HEADER + length.get_u32() as usize;
+        let end = self.message_end()?;
         if self.arrived.len() < end {
             return None;
         }
@@ -92,5 +98,24 @@ impl Messages {
             if is_all { std::mem::take(&mut self.arrived) } else { self.arrived.split_to(end) };
         message.advance(MESSAGE_HEADER);
         Some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_in_many_pieces_is_gathered_in_one_buffer() {
+        let message = frame([vec![0; MESSAGE_HEADER], vec![7; 100_000]].concat());
+        let (mut messages, mut buffers) = (Messages::new(Response::default()), Vec::new());
+        for piece in message.chunks(1000) {
+            assert_eq!(messages.take(), None);
+            messages.push(message.slice_ref(piece));
+            buffers.push(messages.arrived.as_ptr());
+        }
+        buffers.dedup();
+        assert_eq!(buffers.len(), 2, "the first piece, and the whole message");
+        assert_eq!(messages.take(), Some(message.slice(MESSAGE_HEADER..)));
     }
 }

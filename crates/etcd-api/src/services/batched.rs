@@ -1,8 +1,7 @@
 //! The calls of `etcdserverpb.KV` that [`batch`](crate::batch) carries out together.
 //!
 //! Calls that need only the log or the present state begin here. The methods in [`kv`], which may wait,
-//! handle the rest: large requests, a full store, read-only transactions, and messages that cannot be
-//! decoded.
+//! handle the rest: large requests, a full store, and messages that cannot be decoded.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,11 +11,11 @@ use oarlock_kv::{
     PendingReply, Reply, ReplyPin,
     command::Action,
     is_read_only,
-    pb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, command::Op},
+    pb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, command::Op},
 };
 use prost::Message;
 
-use super::{Api, kv};
+use super::{Api, kv, small_reads::ReadRequest};
 use crate::{
     error::Error,
     node::{Backend, ReplyQueue},
@@ -29,8 +28,6 @@ use crate::{
 const GRACE: Duration = Duration::from_millis(500);
 /// The largest answer that is built while other calls wait, in bytes.
 const SMALL_ANSWER_BYTES: usize = 64 << 10;
-/// How many keys a range may visit while other calls wait.
-const FEW_KEYS: usize = 100;
 
 /// A method whose calls are carried out together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,21 +65,13 @@ pub(crate) fn complete_header(reply: &mut Reply, member: &MemberState) {
     }
 }
 
-/// A read that was validated in a batch.
-pub(crate) struct ValidatedRead {
-    pub(crate) request: RangeRequest,
-    pub(crate) caller: Caller,
-    /// The generation of the users that have allowed it.
-    pub(crate) generation: u64,
-}
-
 /// How a validated call is served.
 pub(crate) enum Dispatch {
     /// The command is to be proposed. `pin` keeps the keys of its answer.
     Write { command: Bytes, pin: Option<ReplyPin>, quota: QuotaReservation },
     /// [`Api::read_few`] or [`Api::read_many`] answers the read. Unless it is serializable, the state first has to show
     /// all writes that were acknowledged before the call (O24).
-    Read(RangeRequest),
+    Read(ReadRequest),
     /// The gRPC service handles the call.
     Service,
 }
@@ -131,9 +120,8 @@ impl<B: Backend> Api<B> {
                 let Ok(request) = RangeRequest::decode(message) else {
                     return Ok(Dispatch::Service);
                 };
-                return Ok(Dispatch::Read(
-                    self.validator.validate(member, caller, request)?.request,
-                ));
+                let validated = self.validator.validate(member, caller, request)?;
+                return Ok(Dispatch::Read(ReadRequest::Range(validated.request)));
             }
             Method::Put => {
                 let Ok(request) = PutRequest::decode(message) else { return Ok(Dispatch::Service) };
@@ -155,7 +143,7 @@ impl<B: Backend> Api<B> {
                 }
                 let validated = self.validator.validate(member, caller, request)?;
                 if is_read_only(&validated.request) {
-                    return Ok(Dispatch::Service);
+                    return Ok(Dispatch::Read(ReadRequest::Txn(validated.request)));
                 }
                 Op::Txn(validated.request)
             }
@@ -201,51 +189,13 @@ impl<B: Backend> Api<B> {
     pub(crate) fn is_state_current(&self) -> bool {
         self.backend.is_state_current()
     }
-
-    /// Looks the keys of reads up together, so that their cache misses overlap.
-    pub(crate) fn prefetch<'a>(&self, reads: impl Iterator<Item = &'a RangeRequest>) {
-        /// More would keep a command waiting for the lock, and push the first keys out of the caches.
-        const MAX_KEYS: usize = 1000;
-        let keys = reads.take(MAX_KEYS).map(|read| &read.key[..]);
-        self.backend.kv().with(|store| store.prefetch_reads(keys));
-    }
-
-    /// Answers a read of few keys from the present state. `None` if there are too many, or if there is no memory for
-    /// the answer now.
-    ///
-    /// # Errors
-    /// The error for the client.
-    pub(crate) fn read_few(
-        &self,
-        ValidatedRead { request, caller, generation }: &ValidatedRead,
-        budget: &ConnectionBudget,
-        state: &MemberState,
-    ) -> Result<Option<(RangeResponse, Option<Reservation>)>, Error> {
-        let store = self.backend.kv();
-        // So few keys are gathered faster than they are measured: long values are not copied.
-        let is_sorted = request.sort_order != 0 && request.limit > 0;
-        let few = || store.with(|it| it.measure(request, FEW_KEYS)).map(|part| part.next.is_none());
-        if !request.range_end.is_empty() && (is_sorted || !few()?) {
-            return Ok(None);
-        }
-        let reading = store.read(request)?;
-        if !reading.is_complete() {
-            return Ok(None);
-        }
-        self.validator.authorize_again(*generation, caller, request)?;
-        let mut response = reading.finish();
-        let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
-        let Ok(reservation) = reserve_small(budget, bytes) else { return Ok(None) };
-        response.header = response.header.map(|header| state.vitals.header(header.revision));
-        Ok(Some((response, reservation)))
-    }
 }
 
 /// An answer is not small, or there is no memory for it now.
 pub(crate) struct NeedsWorker;
 
 /// Reserves memory for an answer, if it needs any.
-fn reserve_small(
+pub(super) fn reserve_small(
     budget: &ConnectionBudget,
     bytes: usize,
 ) -> Result<Option<Reservation>, NeedsWorker> {

@@ -170,7 +170,7 @@ pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
 /// Whether the transaction accepts a stale state: it has reads, and all of them are serializable. A comparison cannot
 /// ask for that, so a transaction without reads is answered from a linearizable state. (etcd's `isTxnSerializable`
 /// allows a stale state for one without reads.)
-fn is_serializable(txn: &TxnRequest) -> bool {
+pub(super) fn is_serializable(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).peekable();
     let serializable = |op: &RequestOp| match &op.request {
         Some(request_op::Request::RequestRange(range)) => range.serializable,

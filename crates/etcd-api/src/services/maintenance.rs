@@ -6,9 +6,9 @@ use oarlock_etcd_proto::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use oarlock_kv::{Fingerprint, Store};
-use tonic::{Response, Status, codegen::BoxStream};
+use tonic::{Response, codegen::BoxStream};
 
-use super::{Api, RpcResult, kv::retry_read_once, range_body::unary_response};
+use super::{Api, RpcResult, kv::retry_read_once};
 use crate::{
     error::Error,
     node::Backend,
@@ -31,7 +31,7 @@ impl<B: Backend> Api<B> {
     pub(super) async fn status(
         &self,
         _: Validated<'_, StatusRequest>,
-    ) -> Result<axum::response::Response, Status> {
+    ) -> RpcResult<FullStatusResponse> {
         let vitals = self.backend.vitals();
         let cluster = self.backend.cluster();
         let (revision, used) =
@@ -46,7 +46,7 @@ impl<B: Backend> Api<B> {
         }));
         // Clients compare the size with the quota, so the log is not part of it.
         let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
-        Ok(unary_response(&FullStatusResponse {
+        Ok(Response::new(FullStatusResponse {
             header: Some(self.header_at(revision)),
             version: API_VERSION.to_owned(),
             db_size: size,

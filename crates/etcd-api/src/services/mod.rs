@@ -28,13 +28,14 @@ mod range_stream;
 mod reads;
 mod response_stream;
 pub(crate) mod routes;
+mod small_reads;
 mod snapshot;
 mod stream_shutdown;
 #[cfg(test)]
 pub(crate) mod tests;
-mod throttle;
 mod unserved;
 mod watch;
+mod watch_encoding;
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,10 +45,11 @@ use tokio::time::Instant;
 use tonic::Status;
 
 pub(crate) use backups::Backups;
-pub(crate) use batched::{Dispatch, Method, ValidatedRead, complete_header};
+pub(crate) use batched::{Dispatch, Method, complete_header};
 pub(crate) use kv::mismatch;
 pub(crate) use learner::ClientVersion;
 use lease::LeaseIds;
+pub(crate) use small_reads::{ReadResponse, ValidatedRead};
 pub(crate) use stream_shutdown::StreamShutdown;
 pub(crate) use unserved::speaks_grpc;
 

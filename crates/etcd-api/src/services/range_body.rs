@@ -1,4 +1,4 @@
-//! The bodies of long answers over gRPC. That of a `Range` is made as fast as its client reads (K7).
+//! The bodies of unary answers over gRPC. That of a long `Range` is made as fast as its client reads (K7).
 //!
 //! tonic encodes a message at once. For a long list, that copies all values and occupies a core that writes need.
 //! The bytes here are the same as tonic's. This module does not know the connection.
@@ -18,14 +18,17 @@ use axum::{
 use bytes::{BufMut, Bytes};
 use hyper::body::Frame;
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, ResponseMemory, trailers};
-use oarlock_kv::{Level, Listing, PendingReply, ReadError, Reply, Store, pb::RangeRequest};
+use oarlock_kv::{
+    Level, Listing, PendingReply, ReadError, Reply, Store,
+    pb::{RangeRequest, TxnRequest},
+};
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::{
     Api, ValidatedRead,
     reads::{check_size, reserve},
-    throttle::ReadThrottle,
+    small_reads::ReadRequest,
 };
 use crate::{error::Error, node::Backend};
 
@@ -40,15 +43,39 @@ impl<B: Backend> Api<B> {
         ValidatedRead { request, caller, generation }: ValidatedRead,
         budget: ConnectionBudget,
     ) -> Response {
-        let answer = match self.list(&request, &budget).await {
-            Ok(Some(answer)) => Ok(answer),
-            Ok(None) => {
-                let answer = self.read_range(request.clone(), Some(&budget)).await;
-                answer.and_then(|(message, memory)| Ok((RangeBody::whole(&message)?, memory)))
+        let answer = match &request {
+            ReadRequest::Range(range) => {
+                let answer = self.range_body(range, &budget).await;
+                self.validator.authorize_again(generation, &caller, range).and(answer)
             }
-            Err(error) => Err(error),
+            ReadRequest::Txn(txn) => {
+                let answer = self.txn_body(txn, &budget).await;
+                self.validator.authorize_again(generation, &caller, txn).and(answer)
+            }
         };
-        into_http(self.validator.authorize_again(generation, &caller, &request).and(answer))
+        into_http(answer)
+    }
+
+    async fn range_body(
+        &self,
+        request: &RangeRequest,
+        budget: &ConnectionBudget,
+    ) -> Result<(RangeBody, ResponseMemory), Error> {
+        if let Some(answer) = self.list(request, budget).await? {
+            return Ok(answer);
+        }
+        let (message, memory) = self.read_range(request.clone(), Some(budget)).await?;
+        Ok((RangeBody::whole(&message)?, memory))
+    }
+
+    async fn txn_body(
+        &self,
+        request: &TxnRequest,
+        budget: &ConnectionBudget,
+    ) -> Result<(RangeBody, ResponseMemory), Error> {
+        let (message, memory) = self.read_txn(request, Some(budget)).await?;
+        self.counts.reads.add_txn(&message);
+        Ok((RangeBody::whole(&message)?, memory))
     }
 
     /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.
@@ -90,22 +117,25 @@ impl<B: Backend> Api<B> {
     }
 
     async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
-        let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        let store = self.backend.kv();
         // At level 0 every write compacts, so slow clients would often lose their revision.
         if store.with(Store::level) < Level::History {
             return Ok(None);
         }
         let Some(mut measuring) = store.list(request)? else { return Ok(None) };
         while measuring.step() == Ok(false) {
-            throttle.after_piece(store).await;
+            tokio::task::yield_now().await;
         }
         Ok(measuring.finish(self.header_at(0)).ok())
     }
 }
 
-/// The response with one short message.
-pub(super) fn unary_response(message: &impl Message) -> Response {
-    into_http(RangeBody::whole(message).map(|body| (body, ResponseMemory::default())))
+/// The response with one message, and the memory that its handler has reserved.
+pub(super) fn unary_response(response: tonic::Response<impl Message>) -> Response {
+    let (_, message, mut extensions) = response.into_parts();
+    into_http(
+        RangeBody::whole(&message).map(|body| (body, extensions.remove().unwrap_or_default())),
+    )
 }
 
 fn into_http(answer: Result<(RangeBody, ResponseMemory), Error>) -> Response {
@@ -139,22 +169,28 @@ struct RangeBody {
 }
 
 impl RangeBody {
+    fn starting_with(first: Vec<u8>) -> Self {
+        Self {
+            ready: [first.into()].into(),
+            listing: None,
+            status: Some(Status::new(Code::Ok, "")),
+        }
+    }
+
     /// A body that has only gRPC's header for a message of `bytes`.
     fn of_length(bytes: usize) -> Result<Self, Error> {
         let mut head = Vec::with_capacity(MESSAGE_HEADER);
         put_header(bytes, &mut head)?;
-        Ok(Self {
-            ready: [head.into()].into(),
-            listing: None,
-            status: Some(Status::new(Code::Ok, "")),
-        })
+        Ok(Self::starting_with(head))
     }
 
     /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).
     fn whole(message: &impl Message) -> Result<Self, Error> {
-        let mut body = Self::of_length(message.encoded_len())?;
-        body.ready.push_back(message.encode_to_vec().into());
-        Ok(body)
+        let (len, mut encoded) = (message.encoded_len(), Vec::new());
+        put_header(len, &mut encoded)?;
+        encoded.reserve_exact(len);
+        message.encode_raw(&mut encoded);
+        Ok(Self::starting_with(encoded))
     }
 
     fn next_piece(&mut self) -> Option<Result<Bytes, ReadError>> {

@@ -19,7 +19,6 @@ use super::{
     reads::reserve,
     response_stream::{ResponseSource, ResponseStream},
     stream_shutdown::Ended,
-    throttle::ReadThrottle,
 };
 use crate::{error::Error, node::Backend, validation::Validated};
 
@@ -34,17 +33,23 @@ impl<B: Backend> Api<B> {
         if !validated.request.serializable {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
-        let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        let store = self.backend.kv();
         // At level 0 every write compacts, so a slow client would lose its revision. Clients then use `Range`.
         if store.with(Store::level) < Level::History {
             return Err(Status::unimplemented("oarlock: RangeStream needs machine level 1"));
         }
-        let Some(mut measuring) = store.list(&validated.request).map_err(Error::from)? else {
+        // The listing outlives the memory that was reserved for the request's buffer (S6).
+        let request = RangeRequest {
+            key: Bytes::copy_from_slice(&validated.request.key),
+            range_end: Bytes::copy_from_slice(&validated.request.range_end),
+            ..validated.request
+        };
+        let Some(mut measuring) = store.list(&request).map_err(Error::from)? else {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         };
         self.counts.reads.add_ranges(1);
         while !measuring.step().map_err(Error::from)? {
-            throttle.after_piece(store).await;
+            tokio::task::yield_now().await;
         }
         let listing = measuring.finish(self.header_at(0)).map_err(Error::from)?;
         self.authorize_again(&validated)?; // the rights may have ended meanwhile (U4)

@@ -10,7 +10,7 @@ use oarlock_kv::{
 };
 use tonic::Response;
 
-use super::{Api, throttle::ReadThrottle};
+use super::Api;
 use crate::{error::Error, node::Backend, validation::Caller};
 
 /// The largest answer that etcd's clients accept, in bytes (`defaultMaxCallRecvMsgSize` in their `options.go`).
@@ -68,7 +68,7 @@ impl<B: Backend> Api<B> {
             let has_failed = matches!(reply, Reply::Txn(txn) if !txn.succeeded);
             (reply.revision(), if has_failed { " by its failure branch" } else { "" })
         });
-        let read = self.read_keys(reply, budget, &mut ReadThrottle::default()).await;
+        let read = read_keys(reply, budget).await;
         read.map_err(|cause| {
             let Some((revision, branch)) = effect else { return cause };
             let cause = match cause {
@@ -85,15 +85,15 @@ impl<B: Backend> Api<B> {
         request: &TxnRequest,
         budget: Option<&ConnectionBudget>,
     ) -> Result<(TxnResponse, ResponseMemory), Error> {
-        let (store, mut throttle) = (self.backend.kv(), ReadThrottle::default());
+        let store = self.backend.kv();
         let mut is_repeated = false;
         loop {
             let read = async {
                 let mut comparing = store.compare(request)?;
                 while !comparing.step()? {
-                    throttle.after_piece(store).await;
+                    tokio::task::yield_now().await;
                 }
-                self.read_keys(comparing.finish()?, budget, &mut throttle).await
+                read_keys(comparing.finish()?, budget).await
             };
             match read.await {
                 Ok((Reply::Txn(mut response), memory)) => {
@@ -127,23 +127,21 @@ impl<B: Backend> Api<B> {
             _ => Err(Error::WrongReply),
         }
     }
+}
 
-    async fn read_keys(
-        &self,
-        mut reply: PendingReply,
-        budget: Option<&ConnectionBudget>,
-        throttle: &mut ReadThrottle,
-    ) -> Result<(Reply, ResponseMemory), Error> {
-        let store = self.backend.kv();
-        while !reply.measure()? {
-            check_size(reply.bytes())?;
-            throttle.after_piece(store).await;
-        }
-        let memory = reserve(budget, reply.bytes()).await?;
-        while !reply.step()? {
-            memory.note_progress();
-            throttle.after_piece(store).await;
-        }
-        Ok((reply.finish(), memory))
+/// Each piece releases the store's lock, so a write waits for one piece at most.
+async fn read_keys(
+    mut reply: PendingReply,
+    budget: Option<&ConnectionBudget>,
+) -> Result<(Reply, ResponseMemory), Error> {
+    while !reply.measure()? {
+        check_size(reply.bytes())?;
+        tokio::task::yield_now().await;
     }
+    let memory = reserve(budget, reply.bytes()).await?;
+    while !reply.step()? {
+        memory.note_progress();
+        tokio::task::yield_now().await;
+    }
+    Ok((reply.finish(), memory))
 }

@@ -8,9 +8,12 @@
 //! 4. Write its handler, of the same name, in the file of its service.
 //!
 //! The generated traits are released, and stay as they are. So a method that they lack, or whose answer has gained
-//! fields, has a route of its own in [`Api::routes`].
+//! fields, has a route of its own in [`Api::routes`]. So do the methods that carry values, which tonic would copy.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    convert::identity,
+    sync::{Arc, atomic::Ordering},
+};
 
 use axum::{
     Router,
@@ -19,6 +22,7 @@ use axum::{
     response::Response,
     routing::any,
 };
+use bytes::Buf;
 use http_body_util::BodyExt;
 use oarlock_etcd_proto::{
     etcdserverpb as pb, schema::METHODS, v3electionpb as election, v3lockpb as lock,
@@ -33,7 +37,7 @@ use tonic::{
     service::Routes,
 };
 
-use super::{Api, ClientVersion, RpcResult, unserved, watch};
+use super::{Api, ClientVersion, Method, RpcResult, range_body::unary_response, unserved, watch};
 use crate::{
     metrics::{ClientCounts, OpenCall},
     node::Backend,
@@ -139,15 +143,19 @@ impl<B: Backend> Api<B> {
         let leases = pb::lease_server::LeaseServer::new(services.clone())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(UNCOUNTED_REQUEST_BYTES);
-        let (watches, ranges, statuses) = (self.clone(), self.clone(), self.clone());
-        let range_stream = async move |request| {
-            let (caller, request) = decode(request).await?;
-            ranges.range_stream(ranges.validate(&caller, request).await?).await
-        };
-        let status = async move |request| {
-            let (caller, request) = decode(request).await?;
-            statuses.status(statuses.validate(&caller, request).await?).await
-        };
+        macro_rules! own_route {
+            ($method:ident, $encode:expr) => {{
+                let api = self.clone();
+                let call = async move |request| {
+                    let (caller, request) = decode(request).await?;
+                    api.$method(api.validate(&caller, request).await?).await
+                };
+                any(async move |request| {
+                    call(request).await.map_or_else(Status::into_http, $encode)
+                })
+            }};
+        }
+        let watches = self.clone();
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();
         Routes::new(limited!(pb::kv_server::KvServer::new(services.clone())))
@@ -160,11 +168,10 @@ impl<B: Backend> Api<B> {
             .add_service(limited!(health))
             .into_axum_router()
             .route(watch::PATH, any(move |request| watches.watch(request)))
-            .route(
-                RANGE_STREAM,
-                any(async move |it| range_stream(it).await.unwrap_or_else(Status::into_http)),
-            )
-            .route(STATUS, any(async move |it| status(it).await.unwrap_or_else(Status::into_http)))
+            .route(RANGE_STREAM, own_route!(range_stream, identity))
+            .route(STATUS, own_route!(status, unary_response))
+            .route(Method::Put.path(), own_route!(put, unary_response))
+            .route(Method::Txn.path(), own_route!(txn, unary_response))
             .layer(middleware::from_fn_with_state((self.requests, max_bytes), receive))
             .layer(middleware::from_fn(deadline::enforce))
             .layer(middleware::from_fn(unserved::explain_unserved))
@@ -203,13 +210,13 @@ async fn receive(
 async fn decode<R: Message + Default>(request: extract::Request) -> Result<(Caller, R), Status> {
     let (head, body) = request.into_parts();
     let message = body.collect().await.map_err(|error| Status::internal(error.to_string()))?;
-    Ok((Caller::of_request(&head.headers, head.extensions), decode_message(&message.to_bytes())?))
+    Ok((Caller::of_request(&head.headers, head.extensions), decode_message(message.to_bytes())?))
 }
 
-/// Decodes a message with gRPC's header. The result has copies of its bytes, and so does not keep its buffer.
-pub(super) fn decode_message<R: Message + Default>(message: &[u8]) -> Result<R, Status> {
-    R::decode(message.get(MESSAGE_HEADER..).unwrap_or_default())
-        .map_err(|error| Status::internal(error.to_string()))
+/// Decodes a message with gRPC's header. If that is a `Bytes`, the result shares its buffer.
+pub(super) fn decode_message<R: Message + Default>(mut message: impl Buf) -> Result<R, Status> {
+    message.advance(MESSAGE_HEADER.min(message.remaining()));
+    R::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Marks a request that the batch loop has passed on, and counts itself.

@@ -21,16 +21,16 @@ use oarlock_kv::{
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
     watch::{Next, Settings},
 };
-use prost::Message;
 use tokio::sync::Notify;
 use tonic::Status;
 
 use super::{
     Api,
-    range_body::{grpc_response, put_header},
+    range_body::grpc_response,
     response_stream::{ResponseSource, ResponseStream},
     routes::decode_message,
     stream_shutdown::Ended,
+    watch_encoding::EncodedResponses,
 };
 use crate::{
     error::Error,
@@ -43,10 +43,6 @@ pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Responses of up to this many bytes are made before their memory is reserved, and share a frame of about this size.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
-
-/// How long a stream gathers new events after a response with events. Otherwise a watch of busy keys would wake three
-/// threads, and compete for the store's lock, for nearly every write.
-pub(super) const COALESCE_WINDOW: Duration = Duration::from_millis(1);
 
 impl<B: Backend> Api<B> {
     /// Answers a call of [`PATH`]. tonic would keep the buffers of the largest messages until the stream ends.
@@ -63,7 +59,8 @@ impl<B: Backend> Api<B> {
         }
         let session = Session { requests: Some(requests), ..self.session(&caller) };
         let memory = session.memory.clone();
-        grpc_response(Body::new(StreamBody::new(ResponseStream::of(Frames(Some(session))))), memory)
+        let frames = Frames { session: Some(session), ready: EncodedResponses::default() };
+        grpc_response(Body::new(StreamBody::new(ResponseStream::of(frames))), memory)
     }
 
     /// A stream without watches, on behalf of `caller`.
@@ -85,7 +82,6 @@ impl<B: Backend> Api<B> {
             begun: Instant::now(),
             memory: ResponseMemory::default(),
             has_fragments: false,
-            last_events: None,
             generation: self.backend.kv().users_generation(),
             denial: None,
         }
@@ -122,8 +118,6 @@ pub(super) struct Session<B> {
     memory: ResponseMemory,
     /// Whether the last response was a fragment. The others are in memory already.
     has_fragments: bool,
-    /// When the last response with events was made.
-    last_events: Option<Instant>,
     /// The generation of the users that allow all its watches.
     generation: u64,
     /// Why a watch was last refused or ended for lack of rights.
@@ -169,17 +163,9 @@ impl<B: Backend> Session<B> {
                     self.receive(request).await?;
                 }
                 // A long history is read in pieces, and others have their turn between them.
-                () = self.woken.notified() => self.gather().await,
+                () = self.woken.notified() => tokio::task::yield_now().await,
                 () = wait_until(due) => {}
             }
-        }
-    }
-
-    /// Lets other tasks run. A stream that has just sent events waits for more, to send them in one response.
-    async fn gather(&mut self) {
-        match self.last_events.take().filter(|last| last.elapsed() < COALESCE_WINDOW) {
-            Some(last) => tokio::time::sleep_until((last + COALESCE_WINDOW).into()).await,
-            None => tokio::task::yield_now().await,
         }
     }
 
@@ -259,7 +245,6 @@ impl<B: Backend> Session<B> {
     /// Fills in the header.
     fn complete(&mut self, mut response: WatchResponse) -> WatchResponse {
         response.header = response.header.map(|header| self.api.header_at(header.revision));
-        self.last_events = (!response.events.is_empty()).then(Instant::now);
         self.has_fragments = response.fragment;
         response
     }
@@ -277,16 +262,13 @@ impl<B: Backend> Session<B> {
     }
 
     /// The next response as gRPC sends it. A small one takes further small ones along that are ready.
-    async fn next_frame(&mut self) -> Result<Bytes, Status> {
-        let (mut response, mut frame) = (self.next().await?, Vec::new());
+    async fn next_encoded(&mut self) -> Result<EncodedResponses, Status> {
+        let (mut response, mut encoded) = (self.next().await?, EncodedResponses::default());
         let is_small = self.memory.get().is_none();
         let most = if is_small { self.unreserved() } else { 0 };
         loop {
-            let len = response.encoded_len();
-            put_header(len, &mut frame)?;
-            frame.reserve(len);
-            response.encode_raw(&mut frame);
-            if frame.len() >= most {
+            encoded.push(response)?;
+            if encoded.len() >= most {
                 break;
             }
             let Next::Response(next) = self.next_allowed(SMALL_RESPONSE_BYTES) else { break };
@@ -294,22 +276,36 @@ impl<B: Backend> Session<B> {
         }
         self.memory.note_progress();
         if is_small {
-            self.reserve(frame.len()).await?;
+            self.reserve(encoded.len()).await?;
         }
-        Ok(frame.into())
+        Ok(encoded)
     }
 }
 
-/// The body of the answer. `None` after its trailers.
-struct Frames<B>(Option<Session<B>>);
+/// The body of the answer.
+struct Frames<B> {
+    /// `None` after the trailers.
+    session: Option<Session<B>>,
+    /// The pieces that were not sent yet. The session keeps their memory reserved until its next response.
+    ready: EncodedResponses,
+}
 
 impl<B: Backend> ResponseSource for Frames<B> {
     type Item = Frame<Bytes>;
 
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
-        let frame = self.0.as_mut()?.next_frame().await;
-        self.0.take_if(|_| frame.is_err());
-        Some(Ok(frame.map_or_else(|status| trailers(&status), Frame::data)))
+        loop {
+            if let Some(piece) = self.ready.pop() {
+                return Some(Ok(Frame::data(piece)));
+            }
+            match self.session.as_mut()?.next_encoded().await {
+                Ok(encoded) => self.ready = encoded,
+                Err(status) => {
+                    self.session = None;
+                    return Some(Ok(trailers(&status)));
+                }
+            }
+        }
     }
 }
 
@@ -320,7 +316,8 @@ async fn next_request(
     if let Some(stream) = requests
         && let Some((message, memory)) = stream.next().await?
     {
-        return Ok((decode_message(&message)?, memory));
+        // Decoding a slice copies the keys, so a watch does not keep its message.
+        return Ok((decode_message(&message[..])?, memory));
     }
     *requests = None;
     pending().await

@@ -10,7 +10,9 @@ use h2::{
 use oarlock_grpc::MESSAGE_HEADER;
 use oarlock_kv::{
     Level,
-    pb::{RangeResponse, command::Op as Command, range_request::SortOrder},
+    pb::{
+        RangeResponse, TxnResponse, command::Op as Command, range_request::SortOrder, request_op,
+    },
 };
 use prost::Message;
 use tokio::{
@@ -135,6 +137,38 @@ async fn reads_share_the_round_after_their_arrival_and_hold_up_no_write() {
     drop(round);
     all_succeed(later.into_iter().chain([first])).await;
     assert_eq!(rounds(&served), 2, "O24: one round for the first read, and one for the later ones");
+}
+
+fn read_only(reads: Vec<RangeRequest>) -> TxnRequest {
+    let op = |read| RequestOp { request: Some(request_op::Request::RequestRange(read)) };
+    TxnRequest { success: reads.into_iter().map(op).collect(), ..Default::default() }
+}
+
+#[tokio::test]
+async fn read_only_transactions_of_any_size_share_the_round_of_ranges() {
+    let served = at_level_1().await;
+    let page = RangeRequest { limit: 150, ..write_long_list(&served, 1) };
+    let connection = Connection::open(&served).await;
+    let round = served.fake.0.reading.lock().await;
+    let first = connection.call(Method::Range, &get("k"));
+    connection.settle().await;
+    let txns = [vec![], vec![get("k00001"), get("new")], vec![page, get("new")]].map(read_only);
+    let answers = txns.each_ref().map(|txn| connection.call(Method::Txn, txn));
+    let stale = read_only(vec![RangeRequest { serializable: true, ..get("k") }]);
+    all_succeed([connection.call(Method::Txn, &stale)]).await;
+    served.fake.kv().apply(&Command::Put(put("new", "v")), Answer::Unwanted).expect("a put");
+    drop(round);
+    all_succeed([first]).await;
+    for ((txn, answer), is_large) in txns.iter().zip(answers).zip([false, false, true]) {
+        let answer = answer.await.expect("the connection lives");
+        assert_eq!(answer.headers().contains_key("date"), is_large, "only a worker adds a date");
+        let (body, _) = read_on(answer).await;
+        let answer = TxnResponse::decode(&body[MESSAGE_HEADER..]).expect("whole");
+        let expected = served.fake.kv().read_txn(txn).expect("the latest");
+        assert!(answer.responses == expected.responses, "O24: read before the round ended");
+        assert_eq!(answer.header.expect("always").member_id, MEMBER_ID);
+    }
+    assert_eq!(rounds(&served), 2);
 }
 
 #[tokio::test]

@@ -212,8 +212,8 @@ async fn learners_serve_no_watches() {
     assert_status(refused, Code::Unavailable, "etcdserver: rpc not supported for learner");
 }
 
-#[tokio::test]
-async fn a_stream_that_has_just_sent_events_gathers_the_next_ones() {
+#[tokio::test(start_paused = true)]
+async fn an_event_waits_for_no_timer() {
     const ROUNDS: u32 = 100;
     let fake = Fake::new();
     let (_stop, stopping) = tokio::sync::watch::channel(false);
@@ -225,17 +225,35 @@ async fn a_stream_that_has_just_sent_events_gathers_the_next_ones() {
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
     session.receive(RequestUnion::CreateRequest(create).into()).await.expect("admitted");
     assert!(session.next().await.expect("the answer").created);
-    let begun = Instant::now();
-    for _ in 0..=ROUNDS {
+    let begun = tokio::time::Instant::now();
+    for _ in 0..ROUNDS {
         // The stream is waiting when the key changes.
         let write = api.write(&caller, oarlock_kv::pb::command::Op::Put(put("k", "v")));
         let (response, written) = tokio::join!(biased; session.next(), write);
         written.expect("a put");
         assert_eq!(response.expect("the change").events.len(), 1);
     }
-    let took = begun.elapsed();
-    assert!(
-        took >= ROUNDS * crate::services::watch::COALESCE_WINDOW,
-        "{ROUNDS} responses in {took:?}"
-    );
+    assert_eq!(begun.elapsed(), Duration::ZERO, "the paused clock advances only for timers");
+}
+
+#[tokio::test]
+async fn every_watcher_gets_long_values_whole() {
+    let served = Served::start(super::batches::ROOMY).await;
+    let mut watchers = Vec::new();
+    for _ in 0..3 {
+        let mut watcher = Watcher::open(&served, false).await.expect("served");
+        watcher.create(WatchCreateRequest { prev_kv: true, ..Default::default() }).await;
+        watchers.push(watcher);
+    }
+    let mut previous = None;
+    for len in [100_000, 70_000, 10, 200_000] {
+        let value = Bytes::from(vec![len as u8; len]);
+        served.kv().put(put("k", value.clone())).await.expect("served");
+        for watcher in &mut watchers {
+            let event = watcher.next().await.expect("open").events.remove(0);
+            assert!(event.kv.is_some_and(|kv| kv.value == value), "{len} bytes");
+            assert!(event.prev_kv.map(|kv| kv.value) == previous, "before {len} bytes");
+        }
+        previous = Some(value);
+    }
 }
