@@ -141,7 +141,7 @@ impl<S: Service> Setup<S> {
     /// their own URL. A majority of the founders is enough for commands of every [version](Service::VERSION). Only
     /// [migrations](Service::MIGRATIONS), and the commands that wait for them, need every founder to have started.
     ///
-    /// A founder that has lost its directory is refused if another member knows it. To notice that, a sole founder
+    /// A founder that has lost its directory is refused if another member knows it. To notice that, a founder
     /// listens for 2.5 s before its first start. This check cannot work while the other members are down or cut off. So
     /// once the cluster has grown, start its founder with [`join`](Self::join) too.
     pub fn found(self, founders: &[impl AsRef<str>]) -> Call<Node<S>> {

@@ -135,7 +135,7 @@ impl Callers {
         Ok(())
     }
 
-    /// Lets each client call for `time`, and at least once, and waits for all events. Returns the nanoseconds for a call.
+    /// Lets each client call for `time`, and at least once, and waits for all events. Returns the nanoseconds per call.
     pub(crate) async fn run_for(&mut self, time: Duration) -> Result<f64> {
         let begun = Instant::now();
         let calls = tokio::time::timeout(time + PATIENCE, self.run_until(begun + time)).await;

@@ -43,7 +43,7 @@ pub enum Fault {
     OlderDisk,
     /// The majority is lost for good, and a member that is left goes on alone by force.
     Rescue,
-    /// Clocks run a quarter too slow or too fast.
+    /// Clocks run from a fifth too slow to a third too fast.
     Drift,
     /// Clocks jump forwards, by up to a day.
     Jump,
