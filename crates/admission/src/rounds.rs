@@ -42,6 +42,8 @@ pub(crate) struct Rounds<'a> {
     pub(crate) answers: Vec<(&'static str, Bytes)>,
     /// If the member has a log: the payload of its [`QUERY_LOG_END`], and its responder for that query.
     pub(crate) log: Option<(Bytes, Responder)>,
+    /// Whether a peer's answer shows that it has no data to remember, should it fall silent.
+    pub(crate) is_blank: fn(&Peer) -> bool,
     pub(crate) timeout: Duration,
 }
 
@@ -83,7 +85,7 @@ impl<'a> Rounds<'a> {
     /// Rounds in which the member does not listen.
     pub(crate) fn new(asker: Asker<'a>, port: &'a dyn PeerPort, timeout: Duration) -> Self {
         let (urls, answers) = Default::default();
-        Self { asker, port, urls, identity: None, answers, log: None, timeout }
+        Self { asker, port, urls, identity: None, answers, log: None, is_blank: |_| false, timeout }
     }
 
     /// Lets the member listen as `id`, and announce that it plans `cluster`.
@@ -115,6 +117,7 @@ impl<'a> Rounds<'a> {
             let mut departed = Vec::new();
             for peer in &peers {
                 match peer.with_answer() {
+                    Some(_) if (self.is_blank)(peer) => _ = last_answers.remove(&peer.url),
                     Some(answered) => _ = last_answers.insert(peer.url.clone(), answered),
                     None => {
                         departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer));

@@ -7,6 +7,7 @@ use oarlock_core::bootstrap::{
 };
 use oarlock_membership::Cluster;
 
+use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
 use super::waits::Applicant;
 use super::{Disk, SetupError};
@@ -42,10 +43,16 @@ impl StartingMember<'_> {
                 .or_any_of(self.intent.adoptable_levels.iter().copied().map(at)),
         };
         let delay = self.intent.founding_delay;
-        let rounds = self.rounds(DEFAULT_TIMEOUT).surveying(&admission, delay);
+        let mut rounds = self.rounds(DEFAULT_TIMEOUT).surveying(&admission, delay);
+        rounds.is_blank = |peer| LogEnd::told_by(peer).is_some_and(|end| end.has_just_founded());
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
-            founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)
+            Ok::<_, SetupError>(
+                match founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)? {
+                    Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
+                    next => next,
+                },
+            )
         };
         rounds.run(decide).await?;
 
@@ -78,12 +85,22 @@ impl StartingMember<'_> {
             let (admission, delay) =
                 (&mut Admission::found(id, &cluster), self.intent.founding_delay);
             Ok(match founding::decide(admission, &evidence, delay, refusal)? {
+                Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
                 Next::Done(()) => Next::Done(Boot::New { id, cluster: cluster.clone() }),
                 Next::Listen => Next::Listen,
                 Next::Wait(reason, error) => Next::Wait(reason, error),
             })
         };
         self.rounds(LONG_TIMEOUT).planning(id, &cluster).run(decide).await
+    }
+
+    /// Whether a peer may have yet to apply the entries that show an earlier run of this founder. The wait is bounded,
+    /// because a peer under load may always have entries to apply.
+    fn awaits_replay(&self, evidence: &Evidence) -> bool {
+        let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
+        !self.intent.founding_delay.is_zero()
+            && evidence.listened < self.asker.patience()
+            && ends.any(|end| end.replays && !end.has_just_founded())
     }
 
     /// Asks the listed members once about a restarted one. Returns whether its URL is free of other members.

@@ -43,7 +43,7 @@ pub(super) struct LogEnd {
     /// Whether its log lacks the asker's last committed entry.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) lacks: bool,
-    /// The id of its data directory, if it runs a node.
+    /// The id of its data directory, if it runs a node or was just restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) birth: Option<u64>,
     /// Whether the member knows later entries to be committed, and has yet to apply them.
@@ -124,6 +124,12 @@ impl LogEnd {
         let contradicts = theirs.committed.contradicts(log, commit)
             || theirs.proposal.is_some_and(|proposal| proposal.has_other_data_in(log));
         Self { contradicts, lacks, ..self }
+    }
+
+    /// Whether a node runs on a log with only the entries that several founders begin with. Those have term 1, which
+    /// has no leader. A restored log ends at index 1.
+    pub(super) const fn has_just_founded(&self) -> bool {
+        self.birth.is_some() && self.term == 1 && self.index > 1
     }
 
     /// Whether both logs end at the same entry, and have committed the same one last.

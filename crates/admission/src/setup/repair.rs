@@ -95,6 +95,8 @@ pub(super) struct Claim {
     confirmed: Option<Confirmation>,
     /// The last committed entry, if the log can be read.
     committed: Option<EntryId>,
+    /// The first proposal after it, which may have been acknowledged too.
+    proposal: Option<EntryId>,
     /// The history id and the member's peer URLs, if the data is intact.
     intact: Option<(History, Vec<String>)>,
     /// Tells survivors where an intact log ends. If the majority is lost, it may be the one to rescue (M18).
@@ -191,14 +193,26 @@ impl StartingMember<'_> {
         };
         let confirmation = check(theirs)?;
         let Some(committed) = claim.committed else { return Ok(confirmation) };
-        match as_json(
-            self.asker.with_majority_timeout().ask(url, QUERY_HOLDS, json(&committed)).await,
-        ) {
-            // The member has made a read index for its answer, so its list is current now.
-            Ok(Some(true)) => check(&self.members_of(url).await?),
-            Ok(Some(false)) => Err(refusal(&claim.damage, HAS_ONLY_COPY)),
-            _ => Err(not_admitted(url, &"no majority confirms that it has this member's entries")),
+        let holds = async |entry: EntryId| {
+            let answer =
+                self.asker.with_majority_timeout().ask(url, QUERY_HOLDS, json(&entry)).await;
+            let answer: Option<bool> = as_json(answer).ok().flatten();
+            answer.ok_or_else(|| {
+                not_admitted(url, &"no majority confirms that it has this member's entries")
+            })
+        };
+        if !holds(committed).await? {
+            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
         }
+        // Other data at the same index and term shows that a majority on older copies has led that term again.
+        if let Some(proposal) = claim.proposal
+            && holds(EntryId { crc: None, ..proposal }).await?
+            && !holds(proposal).await?
+        {
+            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
+        }
+        // The member has made a read index for its answer, so its list is current now.
+        check(&self.members_of(url).await?)
     }
 }
 
@@ -213,6 +227,9 @@ impl Claim {
         let log = disk.log.clone().open_read_only().ok();
         let committed =
             |log: &WalView| EntryId::at(&*log.reader(), log.state().ok()?.hard_state.commit);
+        let proposal = |log: &WalView| {
+            EntryId::proposal_after(&*log.reader(), log.state().ok()?.hard_state.commit)
+        };
         let intact = |log: &WalView| {
             let recovered = inspect(log, &*log.snapshots()).ok()?;
             Some((recovered.history().history?, recovered.identity().urls))
@@ -229,6 +246,7 @@ impl Claim {
             owner,
             confirmed: markers.confirmation()?,
             committed: log.as_ref().and_then(committed),
+            proposal: log.as_ref().and_then(proposal),
             intact: log.as_ref().and_then(intact),
             log_end: log.as_ref().and_then(log_end),
         })
@@ -313,6 +331,7 @@ mod tests {
             owner,
             confirmed: None,
             committed: None,
+            proposal: None,
             intact: None,
             log_end: None,
         }

@@ -24,8 +24,10 @@ impl StartingMember<'_> {
         let mut rounds = self.rounds(LONG_TIMEOUT).planning(own.id, ours);
         let is_list_longer = rounds.urls.iter().any(|url| ours.member_by_peer_url(url).is_none());
         self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
-        rounds.log = LogEnd::of(ours.id(), own.id, &*log.reader(), commit)
-            .map(|end| (Bytes::new(), end.responder(log.reader(), commit)));
+        if let Some(mut end) = LogEnd::of(ours.id(), own.id, &*log.reader(), commit) {
+            end.birth = Some(own.birth); // or a survivor with the same cluster id would count it for its majority
+            rounds.log = Some((Bytes::new(), end.responder(log.reader(), commit)));
+        }
         let is_alone = ours.members().len() == 1;
         let decide = async |evidence: Evidence, urls: &mut Vec<String>| {
             if is_alone && !delay.is_zero() {

@@ -1,4 +1,4 @@
-//! Findings of the simulation that few seeds meet, in tests that need no particular one.
+//! Findings of the simulation that few seeds meet, mostly in tests that need no particular one.
 
 use oarlock_core::bootstrap::{Boot, Remedy, boot};
 use oarlock_core::util::ids::with_seeded_ids;
@@ -426,4 +426,49 @@ fn a_cluster_with_the_same_member_ids_does_not_pass_for_a_rescued_one() {
         let refusal = world.machines[0].refusal.take().expect("it is refused");
         assert_eq!(refusal.remedy, Remedy::StopOthers, "(M21) {}", refusal.text);
     });
+}
+
+/// A member has not stored the commit of its last writes, and the others lead its term again.
+#[test]
+fn a_repair_keeps_writes_beyond_the_stored_commit_that_a_reverted_majority_has_replaced() {
+    for seed in [3730, 4414, 5714] {
+        let case = |world: &mut World| {
+            let sequence = world.draw_sequence();
+            world.play(&sequence);
+        };
+        Tally::of(seed, &format!("OARLOCK_SEED={seed}"), case).conclude(&["is reverted"]);
+    }
+}
+
+#[test]
+fn a_fellow_founder_that_falls_silent_in_its_first_moment_is_no_survivor() {
+    for seed in 0..8 {
+        let case = |world: &mut World| {
+            world.install_program(Kind::Server, false);
+            let plan = world.add_plan(vec![0, 1, 2], "token", Levels::new(1, 0), Origin::Founded);
+            world.set_up(0, plan);
+            world.set_up(1, plan);
+            world.wait(STEP_ROUNDS, |world| {
+                world.start(0);
+                world.start(1);
+                world.node(0).is_some()
+            });
+            world.partition(&[0]);
+            assert!(world.wait(STEP_ROUNDS, |world| world.node(1).is_some()), "it does not found");
+        };
+        Tally::of(seed, &format!("seed {seed}"), case).conclude(&[]);
+    }
+}
+
+/// A survivor knows an earlier directory of the founder, but its first answers after a restart do not show that.
+#[test]
+fn a_late_founder_waits_for_the_replay_of_its_peers() {
+    Tally::of(2488, "OARLOCK_SEED=2488", World::run).conclude(&[]);
+}
+
+#[test]
+fn restored_members_that_wait_form_no_majority_with_a_survivor() {
+    for seed in [5029, 8273] {
+        Tally::of(seed, &format!("OARLOCK_SEED={seed}"), World::run).conclude(&[]);
+    }
 }

@@ -34,7 +34,7 @@ impl World {
                 && self.machines[at].directory == self.listed(anchor, at);
             let (refusal, is_on) = (self.refusal(at), self.switched_on().contains(&at));
             if is_in_place && self.is_sound(at) {
-                if refusal.as_ref().is_some_and(|it| !it.obstacles.is_empty()) {
+                if refusal.as_ref().map_or(!is_on, |it| !it.obstacles.is_empty()) {
                     held_up.push(at);
                 } else if let Some(refusal) = refusal {
                     // The operator has told a member to join another cluster, and takes that back.
@@ -122,8 +122,12 @@ impl World {
             });
             members.retain(|at| self.yielded.contains(at));
             // A member on another's machine may serve through reverse connections, but has to make room.
+            // One that gives way after each restart may complete a majority in between.
             let has_moved = |at: &usize| {
-                self.label(*at) == history && self.is_misplaced(*at) && self.node(*at).is_some()
+                let restarts = self.yielded.contains(at) && self.switched_on().contains(at);
+                self.label(*at) == history
+                    && self.is_misplaced(*at)
+                    && (self.node(*at).is_some() || restarts)
             };
             members.extend((0..MACHINES).filter(has_moved));
             if members.is_empty() {
@@ -194,7 +198,8 @@ impl World {
                 // The server's flag leaves such a member to the command.
                 Some(Refusal { text, .. }) if text.contains("has lost entries") => {
                     self.serving = self.settle();
-                    if self.kind == Kind::Server && self.serving.is_empty() {
+                    let serves = self.serving.iter().any(|it| self.label(*it) == self.label(at));
+                    if self.kind == Kind::Server && !serves {
                         self.rescue_unchecked(at);
                     }
                 }
@@ -208,8 +213,13 @@ impl World {
                 }
                 return Some(serving);
             }
-            if self.machines[at].refusal.as_ref().is_some_and(|refusal| refusal.is_removal)
-                && self.histories[own.history].was_removed(own.id)
+            let refusal = self.machines[at].refusal.as_ref();
+            // A member that a rescue has left out is told to make a backup from its directory.
+            let is_left_out = refusal.is_some_and(|it| it.text.contains("by the rescue of"))
+                && self.histories.iter().any(|it| it.rescued_from == Some(own.history));
+            if is_left_out
+                || refusal.is_some_and(|it| it.is_removal)
+                    && self.histories[own.history].was_removed(own.id)
             {
                 return None; // it is no survivor
             }
