@@ -3,7 +3,10 @@
 //! jemalloc would do as well, but needs `make` and a long build, and mimalloc keeps more memory. The libraries leave
 //! the allocator alone.
 
-use std::{thread, time::Duration};
+use std::{
+    fs, thread,
+    time::{Duration, Instant},
+};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -39,7 +42,6 @@ pub(crate) fn set_thresholds() {
 ///
 /// `malloc` returns only the end of an arena, and does not reuse one thread's free memory for another.
 pub(crate) fn trim_periodically() {
-    const MIN_PAUSE: Duration = Duration::from_secs(2);
     /// `malloc_trim` locks one arena after the other, and visits all their free blocks. So that it delays few calls in
     /// a large heap too, the pause after it lasts this many times as long.
     const PAUSE_FACTOR: u32 = 100;
@@ -49,9 +51,27 @@ pub(crate) fn trim_periodically() {
             let before = used();
             // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
             unsafe { libc::malloc_trim(0) };
-            thread::sleep(MIN_PAUSE.max(used().saturating_sub(before) * PAUSE_FACTOR));
+            pause(used().saturating_sub(before) * PAUSE_FACTOR);
         }
     };
     // Without the thread, the process only keeps more memory.
     drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
+}
+
+/// Sleeps for at least one interval, and then until `time` has passed or the heap has grown by a sixteenth. A heap also
+/// grows while values move from one arena to another, as they do after a restart.
+fn pause(time: Duration) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let (begun, limit) = (Instant::now(), heap_pages().map(|pages| pages + pages / 16));
+    thread::sleep(INTERVAL);
+    while begun.elapsed() < time && heap_pages() <= limit {
+        thread::sleep(INTERVAL);
+    }
+}
+
+/// The resident pages that belong to no file (`statm` in `proc(5)`).
+fn heap_pages() -> Option<u64> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let field = |number| statm.split(' ').nth(number)?.parse::<u64>().ok();
+    field(1)?.checked_sub(field(2)?)
 }
