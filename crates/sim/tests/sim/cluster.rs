@@ -342,7 +342,7 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
 #[test]
 fn levels_rise_while_members_run_different_versions() {
     let (mut upgrades, mut rises, mut too_old) = (0, 0, 0);
-    let seeds = crate::seeds(30);
+    let seeds = 30; // the number of rises varies too much among fewer
     for seed in 0..seeds {
         let simulation = simulation(seed).members(3).faults([Fault::Levels, Fault::Members]);
         let outcome = simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
