@@ -137,6 +137,16 @@ impl World {
         directories.filter(|theirs| theirs.history != own.history).collect()
     }
 
+    /// A rival that gives way has had no majority. If old disks give it one later, it restarts as any member does.
+    pub(super) fn forget_rival(&mut self, at: usize) {
+        let rival = self.machines[at].directory;
+        for other in 0..MACHINES {
+            if let Some(node) = self.node_mut(other) {
+                node.process.rivals.retain(|it| Some(*it) != rival);
+            }
+        }
+    }
+
     /// Checks that no restored member is among the `serving` machines together with such a rival.
     pub(super) fn check_restored(&mut self, serving: &[usize]) {
         for at in 0..MACHINES {

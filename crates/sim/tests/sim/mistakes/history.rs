@@ -93,6 +93,11 @@ impl History {
         self.cluster.members.contains_key(&id)
     }
 
+    /// Whether `id` is a member that has never had a directory.
+    pub(super) fn awaits(&self, id: u64) -> bool {
+        !self.has_directory(id) && self.members().contains(&id)
+    }
+
     /// Whether the directory of `holder` is known to have synced this committed entry.
     fn holds(&self, holder: u64, entry: Option<&Entry>) -> bool {
         let log = &self.cluster.members[&holder].model.durable;

@@ -102,6 +102,9 @@ impl World {
         }
         match self.greet(from, to)? {
             Ok(()) if self.greet(to, from)?.is_ok() => {
+                if self.unite_founders(from, to) {
+                    return None;
+                }
                 self.node_mut(from)?.process.links.insert(peer, to);
                 // The peer cannot dial a member at another address, and asks it for a reverse connection.
                 if self.is_misplaced(from) {

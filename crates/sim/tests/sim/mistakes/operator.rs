@@ -107,12 +107,11 @@ impl World {
         if self.homes[&id] == LOCALHOST {
             return Some(self.histories.len()); // no member can dial it
         }
-        let awaits = |it: &History| !it.has_directory(id) && it.members().contains(&id);
         let open = self
             .histories
             .iter()
             .rposition(|it| it.is_founded_by(founders))
-            .filter(|it| awaits(&self.histories[*it]));
+            .filter(|it| self.histories[*it].awaits(id));
         let started = 1 + open.map_or(0, |it| self.histories[it].cluster.members.len());
         // Below library level 5 only directory ids protect. That is enough against a minority, or a sole founder
         // that stays alone, if the earlier history knows a directory of that founder.
@@ -123,6 +122,31 @@ impl World {
         earlier
             .all(|it| it.knows_founders() && (!needs_id && it.has_directory(id) || it.is_settled()))
             .then_some(history)
+    }
+
+    /// Corrects [`history_to_found`](Self::history_to_found) when founders from the same call meet. Until a directory
+    /// has an entry of a leader, it is the same in each history that awaits it. Returns whether one of the two has
+    /// changed its history, for which it restarts.
+    pub(super) fn unite_founders(&mut self, one: usize, other: usize) -> bool {
+        let mut pairs = [(one, other), (other, one)];
+        pairs.sort_by_key(|(at, _)| self.label(*at));
+        let change = pairs.into_iter().find_map(|(at, peer)| {
+            let (own, log) = (self.machines[at].directory?, &self.node(at)?.log);
+            let (ours, theirs) = (self.history(at), self.history(peer));
+            let fits = ours.origin == theirs.origin
+                && theirs.is_founded_by(&ours.founders)
+                && theirs.awaits(own.id)
+                && log.term(log.last()) == Some(1);
+            fits.then_some((at, own, self.label(peer)?))
+        });
+        let Some((at, own, history)) = change else { return false };
+        self.note(at, "turns out to be a founder of another history");
+        self.stop(at);
+        self.histories[own.history].cluster.members.remove(&own.id);
+        self.directories.retain(|it| *it != own);
+        self.copies.retain(|_, (it, _)| *it != own);
+        self.add_directory(at, Directory { history, ..own });
+        true
     }
 
     /// The histories before `history` that were founded by the same call.
