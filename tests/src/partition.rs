@@ -19,7 +19,7 @@ pub struct Network {
     _relays: Runtime,
 }
 
-/// The two ends of a connection, as its hello names them (`docs/internals/formats/protocol.md`).
+/// The two ends of a connection, as its hello names them (`crates/transport/src/codec/greeting.rs`).
 #[derive(Message)]
 struct Ends {
     #[prost(fixed64, tag = "3")]

@@ -1,4 +1,4 @@
-//! What hosts send each other in a rescue. `docs/internals/formats/host.md` describes it.
+//! What hosts send each other in a rescue. `docs/internals/formats/host.md` has the rules.
 
 use std::collections::BTreeMap;
 

@@ -109,7 +109,7 @@ impl Lineage {
 mod tests {
     use super::*;
 
-    /// The origin of a grandchild, byte for byte, as `docs/internals/formats/host.md` gives the fields.
+    /// The origin of a grandchild, byte for byte.
     const GRANDCHILD: &[u8] = b"\x0a\x04\x08\x02\x18\x02\
         \x22\x08\x10\x02\x1a\x04\x08\x01\x18\x01\
         \x2a\x0b\x08\x02\x11history.\x2a\x0b\x08\x01\x11history.";

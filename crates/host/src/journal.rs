@@ -441,8 +441,7 @@ mod tests {
     use super::*;
     use oarlock_host_core::origin::Creation;
 
-    /// A fact of each kind, byte for byte, as `docs/internals/formats/host.md` gives the fields, and one of a later
-    /// version.
+    /// A fact of each kind, byte for byte, and one of a later version.
     const ENTRY: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x20\x09\
         \x0a\x27\x08\x02\x11child...\x2a\x1a\x0a\x0d\x08\x01\x11parent..\x18\x09\
             \x12\x07\x08\x01\x12\x03\x01\x02\x03\x18\x01\

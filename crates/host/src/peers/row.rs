@@ -76,7 +76,7 @@ pub(super) enum Body {
     #[prost(message, boxed, tag = "13")]
     Beat(Box<Beat>),
     /// Asks the group's member on the receiving host, of any generation, whether the sender was removed from this
-    /// cluster. The row's session is the sender's run. The only answer is a refusal.
+    /// cluster. The row's session is the sender's run. A sender that is still a member gets no answer.
     #[prost(fixed64, tag = "14")]
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
@@ -283,7 +283,7 @@ mod tests {
         Ok(rows)
     }
 
-    /// A row of each kind, byte for byte, as `docs/internals/formats/host.md` gives the fields.
+    /// A row of each kind, byte for byte.
     const BUNDLE: &[u8] = b"\x14\x08\x07\x10\x01\x18\x02\x21session!\x28\x02\x32\x01m\
         \x1f\x3a\x1d\x09run.....\x11cluster.\x18\x03\x22\x01h\x2a\x02ms\x30\x09\
         \x02\x42\x00\

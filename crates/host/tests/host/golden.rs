@@ -1,5 +1,4 @@
-//! Version 1 of the host's record and of its hello, byte for byte, as `docs/internals/formats/host.md` gives the
-//! fields.
+//! Version 1 of the host's record and of its hello, byte for byte.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -160,7 +160,7 @@ fn hosts_restart_from_copies_of_different_ages() {
     }
 }
 
-/// The fields of `docs/internals/formats/host.md`, byte for byte.
+/// The formats of a rescue, byte for byte.
 #[test]
 fn the_lost_hosts_the_restore_and_the_mark_of_a_copy_keep_their_bytes() {
     let sites = Sites::new(2);

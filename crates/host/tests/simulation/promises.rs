@@ -25,7 +25,7 @@ use crate::world::open_log;
 const REMOVE: u8 = 2;
 const BATCH: u8 = 3;
 
-/// The fields of `docs/internals/formats/host.md` that lead to Raft's messages.
+/// The fields of a row (`src/peers/row.rs`) that lead to Raft's messages.
 #[derive(prost::Message)]
 struct Row {
     #[prost(uint64, tag = "1")]

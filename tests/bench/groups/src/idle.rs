@@ -32,8 +32,8 @@ pub(crate) const IDLE: Work = Work {
     name: "host-idle",
     title: "10,000 idle groups, for each host",
     notes: "Each host is a process. The figures are the highest of the three once all groups sleep: after their \
-            creation, and after all hosts were killed and started again. Memory is anonymous memory. The answers are \
-            those to 300 linearizable reads in the first six seconds. Each figure is measured once.",
+            creation, and after all hosts were killed and started again. Memory is anonymous memory. The slowest answer \
+            is among 300 linearizable reads in the first six seconds. Each figure is measured once.",
     run: |setting, report| rest_and_restart(setting, report, IDLE.name, &[IDLE_GROUPS]),
 };
 
@@ -127,7 +127,7 @@ fn at_rest(hosts: &Processes<'_>, groups: usize, args: &Args, row: &mut Row) -> 
         .running
         .iter()
         .try_fold(Usage::default(), |most, it| it.usage().map(|it| it.max(most)))?;
-    row.figure("KB a group", memory as f64 / 1e3 / groups as f64);
+    row.figure("KB per group", memory as f64 / 1e3 / groups as f64);
     row.figure("% of a core", 100.0 * busy / window.as_nanos() as f64);
     row.figure("threads", threads as f64);
     row.figure("open files", files as f64);

@@ -47,8 +47,8 @@ pub(crate) const OPEN: Work = Work {
             let bytes: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
             memory.cell(*name, summary(&[bytes / (rounds * GROUPS) as f64]));
         }
-        time.ratio("vs raft-engine", &samples[1], &samples[0]);
-        memory.figure("vs raft-engine", memory.p50(NAMES[1]) / memory.p50(NAMES[0]));
+        time.ratio("cost vs raft-engine", &samples[1], &samples[0]);
+        memory.figure("cost vs raft-engine", memory.p50(NAMES[1]) / memory.p50(NAMES[0]));
         report.rows.extend([time, memory]);
         Ok(())
     },

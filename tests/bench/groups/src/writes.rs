@@ -60,7 +60,7 @@ pub(crate) const LOOPED: Work = Work {
     name: "host-loop",
     title: "many groups beside raft-rs with raft-engine",
     notes: "Each caller has one write in flight at its group's leader. The 48 groups get writes of 16 B. With 1,000 \
-            groups, each turn starts new hosts, so that no contender pays for the other's heartbeats.",
+            groups, each round starts new hosts, so that no contender pays for the other's heartbeats.",
     run: |setting, report| {
         for case in beside_loop(LOOPED.name, setting.args) {
             let turns = case.beside_loop(setting)?;

@@ -26,7 +26,7 @@ pub(super) const SMALL: Work = Work {
 pub(super) const LARGE: Work = Work {
     name: "append-large",
     title: "synced batches up to 2 MiB",
-    notes: "The next segments are prepared meanwhile.",
+    notes: "The time is that of one batch. oarlock-wal prepares its next segments meanwhile.",
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {
             let mut row = synced(setting, LARGE.name, len, 256)?;

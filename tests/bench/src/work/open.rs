@@ -13,7 +13,7 @@ const BATCH: usize = 16;
 
 pub(super) const OPEN: Work = Work {
     name: "open",
-    title: "a log of 1 KiB entries, warm",
+    title: "opening a log of 1 KiB entries, from the page cache",
     notes: "oarlock-wal checks a payload when it is read. With `verify`, it checks all while it opens, as the \
             baseline and okaywal do.",
     run: |setting, report| {

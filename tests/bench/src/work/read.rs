@@ -33,7 +33,7 @@ pub(super) const GET: Work = Work {
 
 pub(super) const RANGE: Work = Work {
     name: "range",
-    title: "256 consecutive entries, warm, per entry",
+    title: "reading 256 consecutive entries from the page cache, per entry",
     notes: "oarlock-wal reads in place (`visit`).",
     run: |setting, report| {
         for len in [128, 1 << 10, 8 << 10] {

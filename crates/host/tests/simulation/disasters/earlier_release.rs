@@ -20,7 +20,7 @@ const GONE: u32 = 6;
 const NEEDED: u32 = 7;
 const NOT_NEEDED: u32 = 8;
 
-/// A row between two founders, as `docs/internals/formats/host.md` gives the fields.
+/// A row between two founders, as `src/peers/row.rs` defines it.
 #[derive(Message)]
 struct Row {
     #[prost(uint64, tag = "1")]

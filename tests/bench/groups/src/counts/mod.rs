@@ -46,7 +46,7 @@ pub(crate) const COUNTS: Work = Work {
     name: "counts",
     title: "the work of one write, counted by callgrind",
     notes: "One thread does the work of all three members, without sockets or ticks, and the kernel's part is not \
-            counted. Each caller writes once in a round. The simulated caches have 32 KiB for instructions, and 1 MiB \
+            counted. All callers write in lockstep. The simulated caches have 32 KiB for instructions, and 1 MiB \
             at the last level for data. The workload needs valgrind.",
     run: |setting, report| {
         if !callgrind::is_installed() {

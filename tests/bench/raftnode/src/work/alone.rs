@@ -20,7 +20,7 @@ const OURS: &str = "oarlock-raftnode";
 pub(super) const ONE: Work = Work {
     name: "latency",
     title: "one member, synced inline, one proposal in flight",
-    notes: "The time lasts from the call to the answer.",
+    notes: "The time is from the call to the answer. The columns of oarlock-wal append and sync without Raft.",
     run: |setting, report| {
         let mut row = measure(setting, ONE.name, 1)?;
         row.ratio_of_cells("time vs baseline", OURS, BASELINE);

@@ -25,7 +25,7 @@ pub(super) const OVER_TCP: Work = Work {
     notes: "A caller is a tokio task with one write in flight. Both logs have a writer thread that shares syncs, and \
             neither side takes snapshots. openraft's appends have a minimal encoding without checksums, and each \
             waits for its answer, as its network does by default. The options are `Config::shared_passes`, and \
-            `never_blocks` on the state machine. The speed is that of our defaults, beside the fastest of openraft's \
+            `never_blocks` on the state machine. The ratio compares our defaults with the fastest of openraft's \
             runtimes, which are named by their threads.",
     run: |setting, report| compare(setting, report, OVER_TCP.name, Medium::Tcp),
 };
@@ -41,7 +41,7 @@ pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
     title: "three members, all in memory, empty writes",
     notes: "Set up as openraft's own benchmark. Both sides take snapshots at their defaults, and both logs run inline: \
-            ours declares `never_blocks`. The speed is that with the options.",
+            ours declares `never_blocks`. The ratio is that of the column *with options*.",
     run: |setting, report| compare(setting, report, IN_MEMORY.name, Medium::Memory),
 };
 

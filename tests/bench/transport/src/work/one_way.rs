@@ -20,7 +20,7 @@ const SECURE: &str = "oarlock-transport, TLS";
 pub(super) const MESSAGES: Work = Work {
     name: "messages",
     title: "one way, up to 2,048 in flight",
-    notes: "Time per message. One thread sends them one by one.",
+    notes: "Time per message. One thread sends them one by one. The baseline writes each by itself, or 64 at once.",
     run: |setting, report| {
         const LEN: usize = 128;
         let turn = setting.args.scaled(16 << 10);
