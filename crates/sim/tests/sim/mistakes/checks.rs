@@ -124,7 +124,6 @@ impl World {
     /// Ends a member for an objection from the history `source`. The server goes on to repair a removal.
     pub(super) fn give_way(&mut self, at: usize, reason: Unwelcome, source: Option<usize>) {
         self.end(at, &reason);
-        self.forget_rival(at);
         let (machine, refusal) = (&mut self.machines[at], Refusal::unwelcome(&reason, source));
         if refusal.is_removal && self.is_repairing && self.kind == Kind::Server {
             (machine.fault, machine.starts_at) = (Some((DataFault::Removed, reason)), 0);
@@ -174,6 +173,9 @@ impl World {
             "an outsider ends machine {at}, which has a majority (M14): {reason}"
         );
         self.note(at, "gives way");
+        if !has_majority {
+            self.forget_rival(at);
+        }
         self.yielded.insert(at);
         self.exit(at);
     }

@@ -137,7 +137,7 @@ impl World {
         directories.filter(|theirs| theirs.history != own.history).collect()
     }
 
-    /// A rival that gives way has had no majority. If old disks give it one later, it restarts as any member does.
+    /// A rival without a majority has given way. If old disks give it one later, it restarts as any member does.
     pub(super) fn forget_rival(&mut self, at: usize) {
         let rival = self.machines[at].directory;
         for other in 0..MACHINES {
