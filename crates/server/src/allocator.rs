@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use oarlock_etcd_api::expected_state_bytes;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Lets `malloc` reuse the buffers of requests, and unmap larger blocks.
@@ -38,7 +39,7 @@ pub(crate) fn set_thresholds() {
     }
 }
 
-/// Starts the thread `oarlock-trim`, which returns the free memory in the middle of arenas, busy or not.
+/// Starts the thread `oarlock-trim`, which returns the free memory in the middle of arenas.
 ///
 /// `malloc` returns only the end of an arena, and does not reuse one thread's free memory for another.
 pub(crate) fn trim_periodically() {
@@ -46,32 +47,47 @@ pub(crate) fn trim_periodically() {
     /// a large heap too, the pause after it lasts this many times as long.
     const PAUSE_FACTOR: u32 = 100;
     let trim = || {
-        let used = || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or(Duration::ZERO);
         loop {
-            let before = used();
             // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
-            unsafe { libc::malloc_trim(0) };
-            pause(used().saturating_sub(before) * PAUSE_FACTOR);
+            let took = cpu_time(ClockId::ThreadCPUTime, || _ = unsafe { libc::malloc_trim(0) });
+            wait_until_due(took * PAUSE_FACTOR);
         }
     };
     // Without the thread, the process only keeps more memory.
     drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
 }
 
-/// Sleeps for at least one interval, and then until `time` has passed or the heap has grown by a sixteenth. A heap also
-/// grows while values move from one arena to another, as they do after a restart.
-fn pause(time: Duration) {
+/// Returns when the heap has grown by a sixteenth and beyond the expected state, as it does after a restart while values
+/// move to another arena. After `pause`, it also returns when the process is idle, or far larger than that state.
+///
+/// So a busy member keeps what a regular compaction has freed. Writes would wait for the trim, and then fill it again.
+fn wait_until_due(pause: Duration) {
     const INTERVAL: Duration = Duration::from_secs(1);
-    let (begun, limit) = (Instant::now(), heap_pages().map(|pages| pages + pages / 16));
-    thread::sleep(INTERVAL);
-    while begun.elapsed() < time && heap_pages() <= limit {
-        thread::sleep(INTERVAL);
+    /// An interval with less processor time is idle. Heartbeats take less.
+    const IDLE: Duration = Duration::from_millis(30);
+    let (begun, limit) = (Instant::now(), heap_bytes().map(|bytes| bytes + bytes / 16));
+    loop {
+        let is_idle = cpu_time(ClockId::ProcessCPUTime, || thread::sleep(INTERVAL)) < IDLE;
+        let (heap, expected) = (heap_bytes(), expected_state_bytes());
+        let has_grown = heap > limit && heap > Some(expected);
+        let has_excess = heap.is_none_or(|bytes| bytes > expected / 2 * 3);
+        if has_grown || begun.elapsed() >= pause && (is_idle || has_excess) {
+            return;
+        }
     }
 }
 
-/// The resident pages that belong to no file (`statm` in `proc(5)`).
-fn heap_pages() -> Option<u64> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let field = |number| statm.split(' ').nth(number)?.parse::<u64>().ok();
-    field(1)?.checked_sub(field(2)?)
+/// The processor time that `clock` counts during `action`.
+fn cpu_time(clock: ClockId, action: impl FnOnce()) -> Duration {
+    let now = || clock_gettime(clock).try_into().unwrap_or(Duration::ZERO);
+    let before = now();
+    action();
+    now().saturating_sub(before)
+}
+
+/// The resident memory that belongs to no file (`RssAnon` in `proc(5)`).
+fn heap_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    line.trim().strip_suffix(" kB")?.parse().ok().map(|kib: u64| kib << 10)
 }

@@ -24,6 +24,8 @@ pub(crate) use counts::OperationCounts;
 mod lease_deadlines;
 pub(crate) use lease_deadlines::{LeaseDeadlines, LeaseStats, RenewalResult};
 
+mod peak;
+pub use peak::expected_state_bytes;
 mod preload;
 pub use preload::Preload;
 

@@ -7,8 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use oarlock_kv::Shared;
+use oarlock_kv::{Shared, Store};
 use tokio::sync::Mutex;
+
+use super::peak::Peak;
 
 /// How many changes are freed under one lock.
 const CHANGES_PER_LOCK: usize = 100;
@@ -23,11 +25,12 @@ pub(crate) struct Purger {
     store: Shared,
     /// Held for a burst and its pause. Otherwise several callers would fill each other's pauses.
     burst_lock: Arc<Mutex<()>>,
+    peak: Arc<Mutex<Peak>>,
 }
 
 impl Purger {
     pub(crate) fn new(store: Shared) -> Self {
-        Self { store, burst_lock: Arc::default() }
+        Self { store, burst_lock: Arc::default(), peak: Arc::default() }
     }
 
     /// Frees deleted and overwritten values, also while nothing is written. Each command frees a few; after a command
@@ -36,8 +39,17 @@ impl Purger {
         let mut pauses = tokio::time::interval(Duration::from_secs(1));
         loop {
             pauses.tick().await;
+            self.peak.lock().await.publish(self.store.with(Store::size));
             self.free_all().await;
         }
+    }
+
+    /// Frees all that it can, and lets the allocator return that memory to the system.
+    pub(crate) async fn defragment(&self) {
+        self.free_all().await;
+        let mut peak = self.peak.lock().await;
+        *peak = Peak::default();
+        peak.publish(self.store.with(Store::size));
     }
 
     /// Frees what was deleted, overwritten and compacted until now, except what a reader still needs.
@@ -74,7 +86,7 @@ mod tests {
     use std::task::{Context, Waker};
 
     use oarlock_kv::{
-        Answer, Store,
+        Answer,
         pb::{Compaction, PutRequest, command::Op},
     };
 

@@ -72,7 +72,7 @@ impl<B: Backend> Api<B> {
         &self,
         _: Validated<'_, DefragmentRequest>,
     ) -> RpcResult<DefragmentResponse> {
-        self.backend.purger().free_all().await;
+        self.backend.purger().defragment().await;
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 

@@ -94,12 +94,12 @@ fn a_member_that_is_never_idle_gives_memory_back() {
     scenario("busy-memory", |scratch| {
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.start()?;
-        let (client, value) = (member.client()?, "v".repeat(50 << 10));
-        for number in 0..3000 {
+        let (client, value) = (member.client()?, "v".repeat(200 << 10));
+        for number in 0..600 {
             client.put(&format!("k{number}"), &value)?;
         }
         let full = held(&mut member)?;
-        for number in (0..3000).filter(|number| number % 10 != 0) {
+        for number in (0..600).filter(|number| number % 10 != 0) {
             client.delete(&format!("k{number}"))?;
         }
         client.compact(client.put("busy", "")?)?;
