@@ -365,6 +365,11 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
         }
         HelloError::Refused(id, refusal) => {
             shared.record_refusal(id, &refusal);
+            if matches!(refusal, Refusal::Rejected { .. })
+                && let Some(peer) = shared.peer(id)
+            {
+                peer.lane(Lane::Message).dial_back();
+            }
             refusal
         }
     };

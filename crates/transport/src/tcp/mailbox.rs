@@ -40,6 +40,8 @@ struct State {
     missing: bool,
     /// Whether to dial again without a pause.
     dial_now: bool,
+    /// Whether a rejected peer was dialled back since the last connection.
+    has_dialled_back: bool,
     /// Whether a caller's direct write has left unsent bytes.
     has_unsent: bool,
 }
@@ -82,6 +84,7 @@ impl Mailbox {
             reverse: None,
             missing: false,
             dial_now: false,
+            has_dialled_back: false,
             has_unsent: false,
         };
         Self {
@@ -197,6 +200,7 @@ impl Mailbox {
         let mut state = self.state.lock();
         state.dialled = Some((url, Arc::clone(stream)));
         state.missing = false;
+        state.has_dialled_back = false;
         if let Some(reverse) = &state.reverse {
             let _ = reverse.shutdown(Shutdown::Both); // an error means that it has ended already
             self.sender.notify_one();
@@ -221,6 +225,17 @@ impl Mailbox {
             return None;
         }
         Some(if state.end.is_some() { 0 } else { state.queue.clear() })
+    }
+
+    /// The owner has rejected the peer, which may need the owner's hello to draw the consequence (M1). So dial now, but
+    /// only once, since two members may reject each other.
+    pub(super) fn dial_back(&self) {
+        let mut state = self.state.lock();
+        if !std::mem::replace(&mut state.has_dialled_back, true) {
+            state.dial_now = true;
+            drop(state);
+            self.dialler.notify_one();
+        }
     }
 
     /// The peer has dialled this member, so it is running. If the last attempt to dial did not find it, dial again now.

@@ -16,7 +16,8 @@ use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::{ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, code, purpose};
 use crate::common::{
-    BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, outcome, tcp_member, url,
+    BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, member_at, outcome, tcp_member,
+    url,
 };
 
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
@@ -98,6 +99,25 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
     eventually("its own lanes", || two.stats().peers[&1].connects == 2);
     eventually("they are counted", || one.stats().accepted >= 2);
     assert_eq!(one.stats().accepted, 2, "no reverse connections");
+}
+
+/// An old copy learns from its leader's hello that it has lost entries. It must not have the time to vote first (M1).
+#[test]
+fn a_rejected_member_is_dialled_back_once() {
+    let hour = Duration::from_secs(3600);
+    let options = || TcpOptions::new().backoff(hour, hour);
+    let ((one, first), port) = (tcp_member(1, options()), ReservedPort::new());
+    one.add_peer(2, &[format!("http://{}", port.address)]).expect("a good url");
+    eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+    let (two, second) = member_at(2, port.address, options());
+    for handler in [&first, &second] {
+        *handler.admit.lock() = Box::new(|_| Err(Refusal::rejected("an old copy")));
+    }
+    two.add_peer(1, &[url(&one)]).expect("a good url");
+    eventually("the call back", || two.stats().accepted > 0);
+    eventually("the call back to that", || one.stats().accepted >= 3);
+    std::thread::sleep(Duration::from_millis(100));
+    assert_eq!((one.stats().accepted, two.stats().accepted), (3, 1), "they dial without a pause");
 }
 
 /// Queue, order and limits of a lane are the same on both kinds of connections, and when it changes between them.
