@@ -40,7 +40,10 @@ pub(super) static DIFFERENCES: [Difference; 5] = [
     Difference {
         row: "`--force-new-cluster` while other members run",
         fact: Fact::ForcedBesideOthers,
-        is_refusal: |start| start.exited_with("`oarlock rescue`"),
+        is_refusal: |start| {
+            start.exited_with("`oarlock rescue`")
+                || start.exited_with("start without --force-new-cluster")
+        },
     },
     Difference {
         row: "`--force-new-cluster` at two starts in a row",
@@ -54,7 +57,9 @@ pub(super) static DIFFERENCES: [Difference; 5] = [
         row: "a wiped member that starts under its old id",
         fact: Fact::Wiped,
         is_refusal: |start| {
-            start.exited_with("already been bootstrapped") || start.exited_with("has already run")
+            start.exited_with("already been bootstrapped")
+                || start.exited_with("has already run")
+                || start.awaits_majority()
         },
     },
     Difference {
@@ -64,6 +69,7 @@ pub(super) static DIFFERENCES: [Difference; 5] = [
             start.log.contains("takes no part any more")
                 || start.exited_with("has lost entries")
                 || start.exited_with("has diverged")
+                || start.log.contains("has lost entries") && start.awaits_majority()
         },
     },
     Difference {
@@ -77,6 +83,12 @@ impl Start {
     /// Whether the process exited with code 78 and printed `text`.
     fn exited_with(&self, text: &str) -> bool {
         self.exit_code == Some(78) && self.log.contains(text)
+    }
+
+    /// Whether the process repairs itself in place of an exit, and waits for a majority that would admit it.
+    fn awaits_majority(&self) -> bool {
+        self.exit_code.is_none()
+            && self.log.lines().last().is_some_and(|line| line.contains("no majority runs"))
     }
 
     fn differences(&self) -> impl Iterator<Item = &'static Difference> {
@@ -113,7 +125,9 @@ pub(super) fn explain(etcd: &End, ours: &End) -> Option<&'static Difference> {
 
 /// The refusal that keeps a machine's last start from serving. A repeated force is none: the member restarts as usual.
 fn refusal(ours: &End, at: usize) -> Option<&'static Difference> {
-    ours.starts[at].last()?.differences().find(|difference| difference.fact != Fact::ForcedBefore)
+    let start =
+        ours.starts[at].last().filter(|it| !it.awaits_majority() || ours.serving.is_empty())?;
+    start.differences().find(|difference| difference.fact != Fact::ForcedBefore)
 }
 
 fn lists(ours: &End, asked: usize, at: usize) -> bool {
@@ -158,6 +172,18 @@ mod tests {
     #[test]
     fn one_refusal_among_three_members_excuses_no_other_member() {
         assert_eq!(explained(&[Fact::Wiped], REFUSAL, &[]), None);
+    }
+
+    #[test]
+    fn a_repair_may_wait_only_without_a_majority() {
+        let log = "no majority runs".to_owned();
+        let waits = vec![Start { facts: [Fact::Wiped].into(), log, exit_code: None }];
+        let most = End { starts: vec![waits.clone(), waits.clone(), Vec::new()], ..End::default() };
+        assert!(is_excused(&[0, 1, 2], &most));
+        for serving in [vec![], vec![1, 2]] {
+            let starts = vec![waits.clone(), Vec::new(), Vec::new()];
+            assert!(!is_excused(&[0, 1, 2], &End { serving, starts, ..End::default() }));
+        }
     }
 
     /// An end at which the first machine was refused a force, and has started again as usual. All that are `running`
