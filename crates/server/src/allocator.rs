@@ -57,8 +57,8 @@ pub(crate) fn trim_periodically() {
     drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
 }
 
-/// Returns when the heap has grown by a sixteenth and beyond the expected state, as it does after a restart while values
-/// move to another arena. After `pause`, it also returns when the process is idle, or far larger than that state.
+/// Returns when the heap has grown by a sixteenth and beyond the expected state, as it does after a restart while
+/// values move to another arena. After `pause`, it also returns when the process is idle, or far exceeds that state.
 ///
 /// So a busy member keeps what a regular compaction has freed. Writes would wait for the trim, and then fill it again.
 fn wait_until_due(pause: Duration) {

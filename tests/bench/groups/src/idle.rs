@@ -32,8 +32,8 @@ pub(crate) const IDLE: Work = Work {
     name: "host-idle",
     title: "10,000 idle groups, for each host",
     notes: "Each host is a process. The figures are the highest of the three once all groups sleep: after their \
-            creation, and after all hosts were killed and started again. Memory is anonymous memory. The slowest answer \
-            is among 300 linearizable reads in the first six seconds. Each figure is measured once.",
+            creation, and after all hosts were killed and started again. Memory is anonymous memory. The slowest \
+            answer is among 300 linearizable reads in the first six seconds. Each figure is measured once.",
     run: |setting, report| rest_and_restart(setting, report, IDLE.name, &[IDLE_GROUPS]),
 };
 
