@@ -1,5 +1,7 @@
 //! What a leader keeps for a member that restores or lags (O39).
 
+use oarlock_core::Role;
+
 use crate::members::{ELECTION_TICKS, pass_ticks};
 use crate::support::sim::{Packet, Sim, elected};
 
@@ -30,6 +32,30 @@ fn a_copy_stays_for_a_member_that_accepted_it_and_needs_it_again() {
     sim.core(1).handle_snapshot_sent(3, true); // and the member crashes before its mark is durable
     sim.core(1).handle_snapshot_sent(3, false);
     assert_eq!(sim.core(1).withdraw_unneeded_content(), None);
+}
+
+/// After a power cut, own data can be ahead of the commit index. Without the follower that needs a snapshot of that
+/// data, a new leader may have no majority (O37).
+#[test]
+fn own_data_commits_the_entries_of_earlier_terms_that_it_holds() {
+    let mut sim = elected(3);
+    let index = sim.core(1).vitals().commit + 1;
+    sim.propose(1, "committed");
+    sim.deliver_and_write();
+    sim.deliver_and_write();
+    assert_eq!(sim.core(1).vitals().commit, index);
+    sim.cut = vec![1];
+    let leader = (0..1000).find_map(|_| {
+        sim.tick(2);
+        sim.tick(3);
+        sim.deliver_and_write();
+        [2, 3].into_iter().find(|id| sim.core(*id).vitals().role == Role::Leader)
+    });
+    let leader = leader.expect("an election");
+    assert!(sim.core(leader).vitals().commit < index, "it has heard of the commit");
+    sim.core(leader).commit_state_applied(index);
+    sim.poll(leader);
+    assert_eq!(sim.core(leader).vitals().commit, index, "a snapshot waits for a commit (O37)");
 }
 
 /// Own data that is not this cluster's can claim any index (O37).

@@ -303,8 +303,8 @@ fn wiped_founders_hear_a_survivor_that_they_do_not_list() {
 
 #[test]
 fn wiped_founders_wait_for_a_survivor_that_waits_for_its_rescue() {
-    // The repeated order of a library waits for a majority. It lasts longer than the founding delay.
-    let actions = [Rescue(0), Stop(1), Stop(2), Hurry(0), Force(0b001), Lose(0b110)];
+    // All three listen for the same time, and the last machine decides last.
+    let actions = [Stop(0), Stop(1), Hurry(0), Force(0b100), Lose(0b011)];
     play_as(Kind::Library, Past::New, false, &actions, &["is rescued"]);
 }
 

@@ -168,10 +168,3 @@ fn a_request_just_before_a_copy_is_complete_causes_no_second_one() {
         simulation(&format!("--members 3 --faults {faults} --without 0-8"), 11918, &Arc::default());
     simulation.run_once().unwrap_or_else(|failure| panic!("{failure}"));
 }
-
-/// All lose power while a follower needs a snapshot (O37). The run is long, so that the leader has released a segment.
-#[test]
-fn a_snapshot_after_a_power_cut_of_all_members_waits_for_no_commit() {
-    let case = "--members 3 --faults crash,snapshots,members --time 40";
-    simulation(case, 5, &Arc::default()).run_once().unwrap_or_else(|failure| panic!("{failure}"));
-}
