@@ -1,24 +1,20 @@
-//! Directories that earlier releases wrote are kept with each file gzipped.
+//! Directories that earlier releases wrote are kept as archives.
 
-use crate::Outcome;
+use crate::{Failure, Outcome};
 use flate2::read::GzDecoder;
+use std::fs::File;
 use std::path::Path;
-use std::{fs, io};
 
-/// Unpacks every `NAME.gz` below `from` to `NAME` below `to`. A `.gitkeep` marks an empty directory.
+/// Unpacks the archive `{stem}.tar.gz` into the directory `to`, where it replaces files of the same names.
 ///
 /// # Errors
-/// If a file cannot be read, decoded or written.
-pub fn unpack(from: &Path, to: &Path) -> Outcome {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            unpack(&path, &to.join(path.file_name().expect("a name")))?;
-        } else if !path.ends_with(".gitkeep") {
-            let to = to.join(path.file_stem().expect("a name"));
-            io::copy(&mut GzDecoder::new(fs::File::open(&path)?), &mut fs::File::create(to)?)?;
-        }
-    }
-    Ok(())
+/// If the archive cannot be read or decoded, or a file cannot be written.
+pub fn unpack(stem: &Path, to: &Path) -> Outcome {
+    let mut path = stem.as_os_str().to_owned();
+    path.push(".tar.gz");
+    let file =
+        File::open(&path).map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+    let mut archive = tar::Archive::new(GzDecoder::new(file));
+    archive.set_preserve_mtime(false);
+    Ok(archive.unpack(to)?)
 }

@@ -21,7 +21,7 @@ fn run(binary: &str, ports: impl IntoIterator<Item = u16>) {
     run_with(binary, ports, |_, _| Ok(()));
 }
 
-/// Runs `binary check DIR` on the directory `data` of `tests/golden`, which a release wrote.
+/// Runs `binary check DIR` on the archive `data` of `tests/golden`, which a release wrote.
 fn check(binary: &str, ports: impl IntoIterator<Item = u16>, data: &str) {
     run_with(binary, ports, |command, dir| {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
