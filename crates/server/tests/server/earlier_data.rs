@@ -150,6 +150,11 @@ fn data_of_the_sixth_release_keeps_its_history_and_leases() {
     keeps_history_and_leases("6b65bdc");
 }
 
+#[test]
+fn data_of_the_seventh_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("a41a732");
+}
+
 /// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
 #[test]
 fn a_transaction_that_ended_the_second_release_keeps_its_effect() {
