@@ -5,6 +5,7 @@ use oarlock_wal::{Options, Stats, Vfs};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt::Debug;
 use std::io::{self, Cursor};
+use std::ops::DerefMut;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ hold! {
     fn f() { Error::Source(any::<String>()); }
     fn f() { Error::StateMachine(any::<Box<dyn std::error::Error + Send + Sync>>()); }
     fn f() { Error::Snapshot { dir: any::<PathBuf>(), source: any::<io::Error>() }; }
+    fn f() { Error::SnapshotsOfOtherLog { dir: any::<PathBuf>(), owner: any::<String>() }; }
 
     fn f() { is::<StoreOptions<MessagePack>>(StoreOptions::new()); }
     fn f() where StoreOptions: Clone + Debug + Default + Send + Sync + Unpin {}
@@ -88,6 +90,7 @@ mod v0_10 {
             dir: impl Into<PathBuf>, source: &mut impl RaftLogStorage<C>, machine: &mut impl RaftStateMachine<C>,
         ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
         fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
+        fn f<M>(it: DiskSnapshots<M>) -> impl DerefMut<Target = M> { it }
         fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
             -> impl Debug + Send + Sync + Unpin
         { it }
@@ -133,6 +136,7 @@ mod v0_9 {
             dir: impl Into<PathBuf>, source: &mut impl RaftLogStorage<C>, machine: &mut impl RaftStateMachine<C>,
         ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
         fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
+        fn f<M>(it: DiskSnapshots<M>) -> impl DerefMut<Target = M> { it }
         fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
             -> impl Debug + Send + Sync + Unpin
         { it }
