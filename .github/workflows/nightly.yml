@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, delays, schedules, mistakes, hosts, states, upgrade, programs, requests, etcd, backups, procedures, patroni, kubernetes, prometheus]
+        part: [planted, features, long, delays, schedules, mistakes, hosts, states, upgrade, disks, programs, requests, etcd, backups, procedures, patroni, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v6
         with:
@@ -67,7 +67,14 @@ jobs:
           echo "$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_PATH"
       - if: matrix.part == 'prometheus'
         run: sudo apt-get install --yes prometheus
-      - run: cargo xtask prove ${{ matrix.part }}
+      - if: matrix.part == 'disks'
+        name: cargo xtask prove disks, as root
+        run: |
+          sudo apt-get install --yes e2fsprogs xfsprogs btrfs-progs
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask prove disks
+          sudo chown --recursive "$USER" target "$HOME/.cargo" # for the step that saves the cache
+      - if: matrix.part != 'disks'
+        run: cargo xtask prove ${{ matrix.part }}
 
   benchmarks:
     name: the benchmarks compile

@@ -4,7 +4,8 @@
 //!
 //! The system's page cache survives the death of a process, so this loop proves the order *acknowledge after append*,
 //! recovery, and agreement between members; that the bytes had reached the disk is proved by the tests that cut the
-//! power of a simulated disk (`oarlock-wal`) and by the one that watches `fdatasync` with `strace`.
+//! power of a simulated disk (`oarlock-wal`), by the one that watches `fdatasync` with `strace`, and by
+//! [`power_cuts`](crate::power_cuts), which runs this loop and drops the page cache after each kill.
 
 use crate::cluster::{CALL_TIMEOUT, Cluster, START_TIMEOUT};
 use crate::scratch::on_disk;
@@ -87,6 +88,7 @@ pub fn short_crash_loop(scratch: &Scratch, members: usize, rounds: u32) -> Outco
 struct Loop<'a> {
     options: &'a CrashOptions,
     cluster: Cluster,
+    after_kill: &'a dyn Fn() -> Outcome,
     rng: fastrand::Rng,
     report: CrashReport,
     ledger: Ledger,
@@ -106,21 +108,37 @@ pub fn crash_loop(
     say: &mut dyn FnMut(&str),
 ) -> Outcome<CrashReport> {
     on_disk(dir)?;
+    let mut cluster = prepare(dir, options, &[])?;
+    cluster.start_all()?;
+    run_rounds(cluster, options, &|| Ok(()), say)
+}
+
+/// The members of a loop, with the `extra` flags. They are not running yet.
+pub(crate) fn prepare(dir: &Path, options: &CrashOptions, extra: &[&str]) -> Outcome<Cluster> {
     // Snapshots, compaction and released segments are part of what must survive, so they happen often.
     let flags = "--heartbeat-interval 50 --election-timeout 500 --snapshot-count 2000 --snapshot-catchup-entries 500";
-    let flags: Vec<&str> = flags.split(' ').collect();
-    let cluster = Cluster::prepare(dir, options.members, &flags, &options.server)?;
+    let flags: Vec<&str> = flags.split(' ').chain(extra.iter().copied()).collect();
+    Cluster::prepare(dir, options.members, &flags, &options.server)
+}
+
+/// Runs the loop on a healthy `cluster`, and calls `after_kill` whenever it has killed members.
+pub(crate) fn run_rounds(
+    cluster: Cluster,
+    options: &CrashOptions,
+    after_kill: &dyn Fn() -> Outcome,
+    say: &mut dyn FnMut(&str),
+) -> Outcome<CrashReport> {
     let mut rng = fastrand::Rng::with_seed(options.seed);
     let watchers = Watchers::start(&cluster, WATCHERS, &mut rng)?;
     let mut this = Loop {
         options,
         cluster,
+        after_kill,
         rng,
         report: CrashReport::default(),
         ledger: Ledger::default(),
         watchers,
     };
-    this.cluster.start_all()?;
     for round in 1..=options.rounds {
         this.round(round, say)
             .map_err(|failure| Failure::new(format!("round {round}: {failure}")))?;
@@ -149,8 +167,9 @@ impl Loop<'_> {
         let sharers = self.options.writers.div_ceil(2);
         let sharers = Sharers::start(&self.cluster, sharers, round, false, &mut self.rng);
         let churn = Churn::start(&self.cluster, &mut self.rng);
+        writers.wait_for(1, START_TIMEOUT)?; // so that each round has a write to lose
         thread::sleep(delay); // the random instant
-        self.kill(&victims);
+        self.kill(&victims)?;
         if !all_at_once {
             thread::sleep(Duration::from_millis(self.rng.u64(0..1500))); // the others go on, or elect
         }
@@ -159,7 +178,7 @@ impl Loop<'_> {
         if again {
             self.spawn(&victims)?;
             thread::sleep(Duration::from_micros(self.rng.u64(0..300_000)));
-            self.kill(&victims);
+            self.kill(&victims)?;
         }
         if all_at_once {
             writers.stop(); // nobody is there to answer
@@ -177,8 +196,11 @@ impl Loop<'_> {
         let (judged, wrong) = sharers.judge(&self.cluster.client(reader)?)?;
         self.report.judged += judged;
         self.report.wrong.extend(wrong.map(|wrong| format!("round {round}: {wrong}")));
-        let missed = self.watchers.compare(&self.cluster.client(reader)?)?;
-        self.report.missed.extend(missed.iter().map(|missed| format!("round {round}: {missed}")));
+        // After a loss the watchers are ahead of the store, and their timeout would hide the list of lost writes.
+        if self.report.lost.is_empty() {
+            let missed = self.watchers.compare(&self.cluster.client(reader)?)?;
+            self.report.missed.extend(missed.iter().map(|line| format!("round {round}: {line}")));
+        }
         self.report.watched = self.watchers.told();
         self.report.rounds = round;
         let who: Vec<_> = victims.iter().map(|victim| format!("m{}", victim + 1)).collect();
@@ -204,10 +226,11 @@ impl Loop<'_> {
         Ok(())
     }
 
-    fn kill(&mut self, members: &[usize]) {
+    fn kill(&mut self, members: &[usize]) -> Outcome {
         for &member in members {
             self.cluster.members[member].kill();
         }
+        (self.after_kill)()
     }
 
     /// Reads all keys below `prefix`, linearizably, and records those that differ from their acknowledged writes.

@@ -38,6 +38,9 @@ pub use cluster::{Cluster, Member};
 mod crash;
 pub use crash::{CrashOptions, CrashReport, crash_loop, short_crash_loop};
 
+mod disks;
+pub use disks::power_cuts;
+
 mod failure;
 pub use failure::{Failure, Outcome};
 

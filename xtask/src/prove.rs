@@ -5,6 +5,7 @@ mod delays;
 
 use crate::steps::{FULL, Steps};
 use crate::{RELEASES, crash, matrix, planted, projects, sh, states, upgrade};
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -24,6 +25,7 @@ const PARTS: &[Part] = &[
     ("states", crash_states),
     ("crashes", crash_rounds),
     ("upgrade", upgrade_from_each_release),
+    ("disks", power_cuts),
     ("programs", long_programs),
     ("requests", random_requests),
     ("etcd", beside_etcd),
@@ -57,6 +59,9 @@ const KEYS: &str = "100000";
 
 /// Members, and rounds of `kill -9` under load. The tests do 6 rounds with one member and 4 with three.
 const ROUNDS: [(&str, &str); 2] = [("1", "60"), ("3", "30")];
+
+/// Rounds of power cuts on each file system.
+const POWER_CUTS: &str = "20";
 
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if let [part, options @ ..] = args
@@ -217,6 +222,31 @@ fn crash_rounds(_: &Path, steps: &mut Steps) {
         let args = ["--members", members, "--rounds", rounds].map(str::to_owned);
         steps.count(&format!("kill -9, members: {members}"), || crash::run(&args));
     }
+}
+
+fn power_cuts(root: &Path, steps: &mut Steps) {
+    for file_system in ["ext4", "xfs", "btrfs"] {
+        let (name, mkfs) = (format!("power cuts on {file_system}"), format!("mkfs.{file_system}"));
+        if !can_mount_images() {
+            steps.skip("root with loop devices", &name);
+        } else if sh::find(&mkfs).is_none() {
+            steps.skip(&mkfs, &name);
+        } else {
+            steps.count(&name, || {
+                sh::run(sh::cargo(root).args(["build", "--workspace", "--bin=prove"]))?;
+                // In a namespace of their own, the mounts and their loop devices go even after Ctrl-C.
+                let mut unshare = Command::new("unshare");
+                unshare.arg("--mount").arg(sh::target_dir(root).join("debug/prove"));
+                sh::run(unshare.args(["disks", file_system, POWER_CUTS]))
+            });
+        }
+    }
+}
+
+/// The user id does not tell, since root in a container usually has neither loop devices nor the right to mount.
+fn can_mount_images() -> bool {
+    File::options().write(true).open("/dev/loop-control").is_ok()
+        && sh::capture(Command::new("unshare").args(["--mount", "true"])).is_ok()
 }
 
 fn upgrade_from_each_release(_: &Path, steps: &mut Steps) {

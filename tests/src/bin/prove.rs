@@ -1,4 +1,4 @@
-//! The parts of `cargo xtask prove` in which programs of other projects run against `oarlock`.
+//! The parts of `cargo xtask prove` in which `oarlock` meets programs of other projects, or real file systems.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::print_stdout,
@@ -8,12 +8,13 @@
 
 use oarlock_tests::{
     Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, Version, kubernetes,
-    patroni, procedures, prometheus, server_binary,
+    patroni, power_cuts, procedures, prometheus, server_binary,
 };
 use std::process::ExitCode;
 use std::time::Instant;
 
 const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
+    | disks ext4|xfs|btrfs ROUNDS [SEED]
     | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";
 
 /// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
@@ -23,6 +24,7 @@ const EARLIER: &str = "--max-levels=1.1";
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args().skip(1).collect();
     let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["disks", ref args @ ..] => disks(args),
         ["kubernetes"] => in_scratch("kubernetes", kubernetes),
         ["prometheus"] => in_scratch("prometheus", prometheus),
         ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
@@ -37,6 +39,15 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn disks(args: &[&str]) -> Outcome {
+    let (file_system, rounds, seed) = match args {
+        [file_system, rounds] => (file_system, rounds.parse()?, fastrand::u64(..)),
+        [file_system, rounds, seed] => (file_system, rounds.parse()?, seed.parse()?),
+        _ => return Err(Failure::new(USAGE)),
+    };
+    in_scratch("disks", |scratch, say| power_cuts(scratch, file_system, rounds, seed, say))
 }
 
 fn databases(connections: Connections, args: &[&str]) -> Outcome {
