@@ -43,7 +43,8 @@
 //! ```
 //!
 //! [`SimDisk::record`] records a workload once. [`SimDisk::crash_points`] then cuts it after each of its operations,
-//! and [`SimDisk::outcomes`] lists the results of each cut that are worth testing.
+//! and [`SimDisk::outcomes`] lists the results of each cut that are worth testing. [`SimDisk::interleave`] runs one
+//! call in the middle of another.
 
 mod disk;
 pub use disk::{HeldSyncs, SimDisk};
@@ -52,6 +53,8 @@ mod fault;
 pub use fault::Fault;
 
 mod handle;
+
+mod hook;
 
 mod machine;
 

@@ -8,6 +8,7 @@ mod groups;
 mod kill;
 mod model;
 mod nodes;
+mod pairs;
 mod repair;
 mod space;
 mod threads;

@@ -11,7 +11,7 @@ use super::machine::Machine;
 use super::outcome::{Unsynced, count, count_by_kind, every_combination};
 use super::record::{CrashPoints, Recording, Step};
 use super::rot::Rot;
-use super::state::{Inode, State, digest};
+use super::state::{Change, Inode, SECTOR, State, digest};
 use super::trace::{Event, Op};
 
 /// A simulated disk, and the machine that uses it. A clone is the same disk.
@@ -139,11 +139,18 @@ impl SimDisk {
         });
     }
 
-    /// Removes planned faults, and the limits on power and space.
+    /// Removes planned faults and actions, and the limits on power and space.
     pub fn heal(&self) {
         let mut machine = self.machine();
         machine.faults.clear();
+        machine.hook = None;
         (machine.changes_left, machine.bytes_left, machine.capacity) = (None, None, None);
+    }
+
+    /// Drops the sectors of failed syncs from the page cache, as Linux may at any time. Reads then show what those
+    /// sectors held before.
+    pub fn evict(&self) {
+        let _ = self.machine().change(Change::Evict); // without power there is no cache
     }
 
     /// Keeps file syncs from ending until the returned guard is dropped. A waiting sync covers only what was written
@@ -270,6 +277,16 @@ impl SimDisk {
             return false;
         };
         machine.state.files.insert(id, Inode::settled(bytes));
+        true
+    }
+
+    /// Simulates a bad sector: reads of the 512 bytes around `offset` fail with EIO until they are overwritten, also
+    /// after a reboot. A view fails too, where a real map would raise `SIGBUS`. Returns whether the file exists.
+    pub fn make_unreadable(&self, path: impl AsRef<Path>, offset: usize) -> bool {
+        let (path, state) = (path.as_ref(), &mut self.machine().state);
+        let id = path.parent().zip(path.file_name()).and_then(|(dir, name)| state.file(dir, name));
+        let Some(file) = id.and_then(|id| state.files.get_mut(&id)) else { return false };
+        file.unreadable.insert(offset / SECTOR);
         true
     }
 

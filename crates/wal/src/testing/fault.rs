@@ -24,12 +24,15 @@ pub enum Fault {
     FileSize,
     /// A write stores the first so many bytes and fails with ENOSPC. Any other operation fails with ENOSPC.
     Short(usize),
+    /// EIO. A write that fails like this reports the failure of the file's earlier unsynced writes, as on NFS: they may
+    /// be lost although later syncs succeed. For other operations it equals [`Io`](Self::Io).
+    Writeback,
 }
 
 impl Fault {
     pub(super) fn error(self) -> io::Error {
         io::Error::from_raw_os_error(match self {
-            Self::Io => EIO,
+            Self::Io | Self::Writeback => EIO,
             Self::Quota => EDQUOT,
             Self::FileSize => EFBIG,
             Self::NoSpace | Self::Short(_) => ENOSPC,

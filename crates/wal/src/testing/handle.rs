@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::disk::SimDisk;
 use super::fault::Fault;
+use super::hook::run_hook;
 use super::machine::Machine;
 use super::state::{Change, FileId};
 use super::trace::Op;
@@ -26,7 +27,9 @@ impl SimDisk {
     ) -> io::Result<T> {
         let mut machine = self.machine();
         let done = machine.begin(op).and_then(|()| run(&mut machine));
-        machine.end((op, path), NO_RANGE, done)
+        let done = machine.end((op, path), NO_RANGE, done);
+        run_hook(machine, op);
+        done
     }
 
     fn file(&self, path: &Path, id: FileId, access: Access) -> SimFile {
@@ -168,7 +171,9 @@ impl SimFile {
     ) -> io::Result<T> {
         let mut machine = self.disk.machine();
         let done = machine.begin_faulty(op).and_then(|fault| run(&mut machine, fault));
-        machine.end((op, &self.path), range, done)
+        let done = machine.end((op, &self.path), range, done);
+        run_hook(machine, op);
+        done
     }
 
     fn read<T>(&self, offset: u64, len: usize, take: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
@@ -177,6 +182,9 @@ impl SimFile {
             let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
             let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
             let file = machine.state.files.get(&self.id).ok_or(io::ErrorKind::NotFound)?;
+            if file.is_unreadable(start..end) {
+                return Err(Fault::Io.error());
+            }
             let bytes = if len == 0 { Some(&[][..]) } else { file.live.get(start..end) };
             Ok(take(bytes.ok_or(io::ErrorKind::UnexpectedEof)?))
         })
@@ -205,7 +213,9 @@ impl SimFile {
             }
             machine.change(Change::Sync { file: self.id, upto })
         });
-        machine.end((Op::Sync, &self.path), NO_RANGE, done)
+        let done = machine.end((Op::Sync, &self.path), NO_RANGE, done);
+        run_hook(machine, Op::Sync);
+        done
     }
 }
 
@@ -237,6 +247,9 @@ impl File for SimFile {
             if let Some(fault) = fault {
                 fits = if let Fault::Short(n) = fault { fits.min(n) } else { 0 };
                 error = Some(fault.error());
+            }
+            if fault == Some(Fault::Writeback) {
+                machine.change(Change::SyncFailed { file, upto: machine.state.now })?;
             }
             let len = machine.state.files.get(&file).map_or(0, |f| f.live.len());
             let grows = end.saturating_sub(len);

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::fault::{Fault, Planned, due};
+use super::hook::Hook;
 use super::record::{Recording, Step};
 use super::state::{Change, FileId, State};
 use super::trace::{Event, Op};
@@ -20,6 +21,7 @@ pub(super) struct Machine {
     /// How often each file is open.
     pub(super) open: BTreeMap<FileId, usize>,
     pub(super) faults: Vec<Planned>,
+    pub(super) hook: Option<Hook>,
     pub(super) counts: BTreeMap<Op, u64>,
     pub(super) trace: Vec<Event>,
     pub(super) record: Option<Recording>,
@@ -41,7 +43,8 @@ impl Machine {
     pub(super) fn begin_faulty(&mut self, op: Op) -> io::Result<Option<Fault>> {
         self.powered()?;
         *self.counts.entry(op).or_default() += 1;
-        Ok(due(&mut self.faults, op))
+        let hooked = self.hook.as_mut().and_then(Hook::due_fault);
+        Ok(due(&mut self.faults, op).or(hooked))
     }
 
     /// The size of all files in bytes.

@@ -47,7 +47,7 @@ impl Unsynced {
         let mut files = BTreeMap::new();
         for (id, inode) in &state.files {
             // Removed files too, so that the random numbers are drawn in a fixed order.
-            let settled = chooser.inode(inode);
+            let settled = Inode { unreadable: inode.unreadable.clone(), ..chooser.inode(inode) };
             if named.contains(id) {
                 files.insert(*id, settled);
             }

@@ -61,6 +61,8 @@ pub(super) enum Change {
         upto: u64,
     },
     SyncDir(PathBuf),
+    /// The page cache drops the sectors whose sync has failed.
+    Evict,
 }
 
 /// A directory. It is durable as soon as it exists, as `Vfs::create_dir_all` promises.
@@ -109,6 +111,8 @@ pub(super) struct Inode {
     /// Lengths that are not synced, as `(time, length)`, oldest first.
     pub(super) lens: Vec<(u64, usize)>,
     pub(super) dirty: BTreeMap<usize, Dirty>,
+    /// The sectors that cannot be read until they are overwritten whole.
+    pub(super) unreadable: BTreeSet<usize>,
 }
 
 /// A sector that was written and is not synced.
@@ -160,6 +164,11 @@ impl State {
             Change::SetLen { file, len } => self.with(*file, |f| f.set_len(now, *len)),
             Change::Sync { file, upto } => self.with(*file, |f| f.sync(*upto)),
             Change::SyncFailed { file, upto } => self.with(*file, |f| f.forget(*upto)),
+            Change::Evict => {
+                for file in self.files.values_mut() {
+                    file.evict();
+                }
+            }
         }
     }
 
@@ -212,6 +221,7 @@ impl Inode {
         }
         live[offset..end].copy_from_slice(data);
         self.touch(now, offset..end);
+        self.unreadable.retain(|sector| sector * SECTOR < offset || (sector + 1) * SECTOR > end);
     }
 
     fn set_len(&mut self, now: u64, len: usize) {
@@ -242,6 +252,21 @@ impl Inode {
         for dirty in self.dirty.values_mut() {
             dirty.forgotten = dirty.versions.iter().all(|v| v.at <= upto);
         }
+    }
+
+    fn evict(&mut self) {
+        for (sector, _) in self.dirty.iter().filter(|(_, dirty)| dirty.forgotten) {
+            let cached = Arc::make_mut(&mut self.live).iter_mut().enumerate();
+            for (at, byte) in cached.skip(sector * SECTOR).take(SECTOR) {
+                *byte = self.durable.get(at).copied().unwrap_or(0);
+            }
+        }
+        self.dirty.retain(|_, dirty| !dirty.forgotten);
+    }
+
+    pub(super) fn is_unreadable(&self, bytes: std::ops::Range<usize>) -> bool {
+        let sectors = bytes.start / SECTOR..bytes.end.div_ceil(SECTOR);
+        !bytes.is_empty() && self.unreadable.range(sectors).next().is_some()
     }
 
     fn touch(&mut self, now: u64, range: std::ops::Range<usize>) {
