@@ -1,14 +1,14 @@
-//! Group commit: callers that wait together share one sync, and no lock is held during the sync.
+//! Group commit: callers that wait together share one sync, and appends and reads continue meanwhile.
 //!
 //! This module knows positions and segments, but not the records in them.
 
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::error::copy_io_error;
 use crate::format::Position;
 use crate::segment::{DirLock, Segment};
 use crate::stats::{Counters, Observer};
@@ -86,6 +86,11 @@ impl Commit {
         self.progress.lock().written
     }
 
+    /// Whether a sync runs, or a caller waits for one.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.progress.lock().queue.is_busy()
+    }
+
     /// Fails every later call (O13) with [`Error::Poisoned`], whose cause is the first failure. Returns the error for
     /// the caller that met this failure.
     pub(crate) fn poison(&self, error: Error) -> Error {
@@ -103,12 +108,7 @@ impl Commit {
         }
         match &*error {
             Error::Io { op, path, source } => {
-                // `poisoned` keeps the first error; this caller gets a copy, and `io::Error` cannot be cloned.
-                let source = source.raw_os_error().map_or_else(
-                    || io::Error::new(source.kind(), source.to_string()),
-                    io::Error::from_raw_os_error,
-                );
-                Error::Io { op, path: path.clone(), source }
+                Error::Io { op, path: path.clone(), source: copy_io_error(source) }
             }
             Error::Displaced { path } => Error::Displaced { path: path.clone() },
             Error::Poisoned { cause } => Error::Poisoned { cause: Arc::clone(cause) },
@@ -228,5 +228,33 @@ impl Commit {
             took.push(begun.elapsed());
         }
         (took, Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+    use crate::{Batch, Entry, Options};
+
+    /// Holding the lock stops the append where it announces its bytes to the next sync.
+    #[test]
+    fn a_sync_covers_every_entry_that_its_caller_has_seen() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let log = Options::new().segment_size(64 << 10).create(dir.path(), b"").expect("created");
+        thread::scope(|scope| {
+            let _stopped = log.inner.commit.progress.lock();
+            let append = scope.spawn(|| log.append(&Batch::of(&[Entry::new(1, 1, 0, "x")])));
+            while let Some(state) = log.inner.state.try_read_for(Duration::from_millis(200)) {
+                assert_eq!(
+                    state.index.last(),
+                    0,
+                    "W1: a reader sees an entry that a sync would skip"
+                );
+                assert!(!append.is_finished());
+            }
+        });
+        assert_eq!(log.last_index(), 1);
     }
 }

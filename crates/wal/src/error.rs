@@ -324,6 +324,14 @@ impl Error {
     }
 }
 
+/// A copy for a second caller, since `io::Error` cannot be cloned.
+pub(crate) fn copy_io_error(error: &io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(code) => io::Error::from_raw_os_error(code),
+        None => io::Error::new(error.kind(), error.to_string()),
+    }
+}
+
 /// Which limit keeps a file from growing. Its `Display` text says what to do about it.
 ///
 /// Get it from the `source` of [`Error::NoSpace`], or of the [`Io`](crate::snapshot::Error::Io) error of a snapshot

@@ -208,7 +208,7 @@ impl Wal {
         self.inner.wait(ticket.0)
     }
 
-    /// Makes everything appended so far durable.
+    /// Makes everything appended so far durable, including all that the caller has read of other threads' appends.
     ///
     /// # Errors
     /// As [`wait`](Self::wait).

@@ -42,7 +42,7 @@ impl Wal {
     /// Writes a mark that records how far the log is durable, if the last mark is older. Recovery can then distinguish
     /// damage to anything before the mark, including the last batch, from a torn tail. Call it when nothing has been
     /// appended for a while, at most 100 ms after the last sync, and now and then on a log that is never idle. Returns
-    /// whether it wrote a mark, which costs one sync.
+    /// whether it wrote a mark, which costs one sync. A concurrent [`wait`](Self::wait) waits for that sync.
     ///
     /// # Errors
     /// [`Error::Io`], which poisons the log.
@@ -245,12 +245,13 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
         // If no segment was begun for a while, the log may be idle.
         let Some(wal) = log.upgrade() else { return };
         let now = wal.commit.durable().lsn;
-        let idle = now == std::mem::replace(&mut last_durable, now);
+        // A slow sync does not make the log idle: the next sync would have to wait for the mark's.
+        let idle = now == std::mem::replace(&mut last_durable, now) && !wal.commit.is_busy();
         if idle || due {
-            marked = Instant::now();
             if must_stop(wal.idle()) {
                 return;
             }
+            marked = Instant::now();
         }
     }
 }

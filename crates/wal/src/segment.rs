@@ -5,11 +5,11 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::error::copy_io_error;
 use crate::format::{
     ChecksumKey, FRAMES_START, Footer, Position, SegmentHeader, Slot, SlotState, Trailer,
 };
@@ -49,11 +49,20 @@ pub(crate) struct Segment {
     pub(crate) recycled: bool,
     pub(crate) key: ChecksumKey,
     file: SegmentFile,
+    /// Locked during each sync, and while a slot or the footer is written. Appends and reads never take it.
+    sync_state: Mutex<SyncState>,
+}
+
+/// What the threads that sync a segment share.
+#[derive(Debug, Default)]
+struct SyncState {
     /// The last mark slot written.
-    slot: Mutex<Option<Slot>>,
-    /// Whether this process has written the footer. It is written only once, because readers then look entries up in
-    /// it.
-    finished: AtomicBool,
+    slot: Option<Slot>,
+    /// Whether this process has made the footer durable. It is written only once, because readers then look entries up
+    /// in it.
+    has_footer: bool,
+    /// The first operation under this lock that has failed.
+    failure: Option<(&'static str, io::Error)>,
 }
 
 impl Segment {
@@ -66,9 +75,9 @@ impl Segment {
         slot: Option<Slot>,
     ) -> Self {
         let SegmentHeader { log_id, id, size, recycled } = header;
-        let (key, slot, finished) = (ChecksumKey(log_id), Mutex::new(slot), AtomicBool::new(false));
+        let sync_state = Mutex::new(SyncState { slot, ..SyncState::default() });
         let file = SegmentFile::new(files, path, file);
-        Self { id, size, recycled, key, file, slot, finished }
+        Self { id, size, recycled, key: ChecksumKey(log_id), file, sync_state }
     }
 
     /// Creates a segment with what `fill` writes, durably and in one step.
@@ -117,7 +126,7 @@ impl Segment {
     ) -> Result<(), Error> {
         let (log_id, id, size) = (self.key.0, self.id, self.size);
         let header = SegmentHeader { log_id, id, size, recycled: false };
-        let before = *self.slot.lock();
+        let before = self.sync_state.lock().slot;
         let counter = before.map_or(0, |slot| slot.counter) + 1;
         let before = before.map(|slot| Slot { clean: false, ..slot });
         let slot = durable.map(|durable| Slot { counter, durable, clean: false }).or(before);
@@ -205,7 +214,32 @@ impl Segment {
         read.map_err(|source| self.failed("read", source))
     }
 
+    /// Makes all earlier writes durable. It waits for a slot or a footer that another thread is writing.
     pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.unless_failed(|_| self.sync_file())
+    }
+
+    /// Runs `work`, which may sync, under the lock. Once any such work has failed, all later work fails (W15).
+    ///
+    /// Linux reports a failed writeback once for each open file: to one sync, or on NFS to a write. Another thread's
+    /// sync then succeeds, perhaps before the first thread has poisoned the log.
+    fn unless_failed<T>(
+        &self,
+        work: impl FnOnce(&mut SyncState) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut state = self.sync_state.lock();
+        if let Some((op, source)) = &state.failure {
+            return Err(self.failed(op, copy_io_error(source)));
+        }
+        let done = work(&mut state);
+        if let Err(Error::Io { op, source, .. }) = &done {
+            state.failure = Some((op, copy_io_error(source)));
+        }
+        done
+    }
+
+    /// The caller runs within [`unless_failed`](Self::unless_failed).
+    fn sync_file(&self) -> Result<(), Error> {
         self.open_file()?.sync_data().map_err(|source| self.failed("sync", source))
     }
 
@@ -217,7 +251,7 @@ impl Segment {
 
     /// The durable position in the newest slot of this segment.
     pub(crate) fn slot_mark(&self) -> Lsn {
-        self.slot.lock().map_or(Lsn::default(), |slot| slot.durable.lsn)
+        self.sync_state.lock().slot.map_or(Lsn::default(), |slot| slot.durable.lsn)
     }
 
     /// Writes and syncs a mark slot, unless the newest one already covers `durable`. `clean` says that no frame follows
@@ -229,12 +263,13 @@ impl Segment {
         clean: bool,
         sync: bool,
     ) -> Result<bool, Error> {
-        let mut slot = self.slot.lock();
-        let wrote = self.put_slot(&mut slot, durable, clean)?;
-        if wrote && sync {
-            self.sync()?;
-        }
-        Ok(wrote)
+        self.unless_failed(|SyncState { slot, .. }| {
+            let wrote = self.put_slot(slot, durable, clean)?;
+            if wrote && sync {
+                self.sync_file()?;
+            }
+            Ok(wrote)
+        })
     }
 
     /// Marks the log as open from `durable` on. First writes and syncs the newest slot again, and then the new one.
@@ -243,15 +278,16 @@ impl Segment {
     /// written before that one is durable, a crash could tear both.
     pub(crate) fn reopen(&self, durable: Position, sync: bool) -> Result<(), Error> {
         let _open = self.open_file()?;
-        let mut slot = self.slot.lock();
-        if sync && let Some(newest) = &*slot {
-            self.rewrite_slot(newest)?;
-            self.sync()?;
-        }
-        if self.put_slot(&mut slot, durable, false)? && sync {
-            self.sync()?;
-        }
-        Ok(())
+        self.unless_failed(|SyncState { slot, .. }| {
+            if sync && let Some(newest) = &*slot {
+                self.rewrite_slot(newest)?;
+                self.sync_file()?;
+            }
+            if self.put_slot(slot, durable, false)? && sync {
+                self.sync_file()?;
+            }
+            Ok(())
+        })
     }
 
     /// Writes the newest slot again in its place, unless the other slot is damaged. A damaged slot was being written
@@ -270,14 +306,15 @@ impl Segment {
     /// may have left them in the page cache only.
     pub(crate) fn rewrite_footer(&self, trailer: &Trailer) -> Result<(), Error> {
         let _open = self.open_file()?;
-        let slot = self.slot.lock();
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
-        self.write(&footer, trailer.table())?;
-        if let Some(newest) = &*slot {
-            self.rewrite_slot(newest)?;
-        }
-        self.sync()
+        self.unless_failed(|SyncState { slot, .. }| {
+            self.write(&footer, trailer.table())?;
+            if let Some(newest) = &*slot {
+                self.rewrite_slot(newest)?;
+            }
+            self.sync_file()
+        })
     }
 
     /// Writes the next slot without a sync, unless `slot` already says the same. Returns whether it wrote.
@@ -302,22 +339,24 @@ impl Segment {
     /// All entries in the footer must be durable, and so must the head of the next segment. The caller holds the
     /// [open file](Self::open_file).
     pub(crate) fn finish(&self, footer: Option<&Footer>, durable: Position) -> Result<bool, Error> {
-        let mut slot = self.slot.lock();
-        let footer = footer.filter(|_| !self.finished.swap(true, Ordering::AcqRel));
-        let footer = footer.and_then(|footer| footer.encode(self.key, self.id, self.size));
-        if let Some((at, bytes)) = &footer {
-            self.write(bytes, *at)?;
-        }
-        let wrote = self.put_slot(&mut slot, durable, false)? || footer.is_some();
-        if wrote {
-            self.sync()?;
-        }
-        Ok(wrote)
+        self.unless_failed(|SyncState { slot, has_footer, .. }| {
+            let footer = footer.filter(|_| !*has_footer);
+            let footer = footer.and_then(|footer| footer.encode(self.key, self.id, self.size));
+            if let Some((at, bytes)) = &footer {
+                self.write(bytes, *at)?;
+            }
+            let wrote = self.put_slot(slot, durable, false)? || footer.is_some();
+            if wrote {
+                self.sync_file()?;
+            }
+            *has_footer |= footer.is_some();
+            Ok(wrote)
+        })
     }
 
     /// Whether the newest slot says that the log was closed here.
     pub(crate) fn closed(&self) -> bool {
-        self.slot.lock().is_some_and(|slot| slot.clean)
+        self.sync_state.lock().slot.is_some_and(|slot| slot.clean)
     }
 
     /// The bytes from `start` to `end` in the segment's map, or `None` if they have to be [copied](Self::copy). They

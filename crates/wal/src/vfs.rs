@@ -4,7 +4,8 @@
 //! # What a disk promises, and what it does not
 //!
 //! * Once [`File::sync_data`] or [`File::sync_all`] returned `Ok`, every earlier write to that file survives power
-//!   loss, and so does its length.
+//!   loss, and so does its length, **unless another call has reported that write's failure**. Linux reports it once
+//!   for each open file: to one of several concurrent syncs, or to a write on NFS and under `chattr +S`.
 //! * Once [`Vfs::sync_dir`] returned `Ok`, every earlier creation, rename and removal of a name in that directory
 //!   survives power loss.
 //! * **Nothing else survives reliably.** Each 512-byte sector of an unsynced write may be there or not, in any order. A
@@ -102,7 +103,9 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// An open file. All access is positioned, so `&self` is enough and threads need no lock between them.
+/// An open file. All access is positioned, so `&self` is enough, and threads can read and write side by side.
+///
+/// Threads that sync it need a common lock, under which they remember a failure: only one of them gets the error.
 pub trait File: std::fmt::Debug + Send + Sync {
     /// Writes all of `bytes` at `offset`, beyond the end if need be. After an error any part may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;

@@ -64,7 +64,9 @@ impl Caller {
         match self.call {
             Call::Remove if log.tombstone(group).is_some() => return,
             Call::Remove => assert!(!self.has_succeeded, "{case}: a removal is lost"),
-            Call::Create if self.has_succeeded => drop(log.open_group(self.new_group()).expect(case)),
+            Call::Create if self.has_succeeded => {
+                drop(log.open_group(self.new_group()).expect(case))
+            }
             _ => {}
         }
         let entries = all(&log.open_group(group).expect(case)).expect(case);
@@ -105,7 +107,8 @@ fn no_pair_of_calls_loses_what_a_group_has_synced() {
     for first in calls {
         for second in calls {
             for fault in [None, Some(Fault::Io)] {
-                let schedules = (1..).take_while(|nth| check_schedule([first, second], *nth, fault));
+                let schedules =
+                    (1..).take_while(|nth| check_schedule([first, second], *nth, fault));
                 assert!(schedules.count() > 0, "{first:?} does not reach the disk");
             }
         }

@@ -142,6 +142,10 @@ impl SyncQueue {
         }
     }
 
+    pub(super) fn is_busy(&self) -> bool {
+        self.syncing || !self.waiting.is_empty()
+    }
+
     pub(super) fn join(&mut self, waiter: Arc<Waiter>) {
         self.waiting.push(waiter);
     }

@@ -106,8 +106,9 @@ impl Writer {
         let mut state = inner.state.write();
         apply(&mut state, self.staging.offsets(), lsn.offset());
         let last = state.index.last_id();
-        drop(state);
+        // Before readers see the batch, so that their next sync covers it (W1).
         inner.commit.wrote(&self.active, Position { lsn, chain, last });
+        drop(state);
         let bytes = self.staging.len() as u64;
         self.staging.shrink_to(MAX_KEPT_STAGING);
         Ok((bytes, lsn))

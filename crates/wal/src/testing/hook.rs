@@ -77,7 +77,8 @@ impl SimDisk {
             let _ = progress.recv(); // the other thread has begun
             loop {
                 let before = disk.machine().trace.len();
-                let has_ended = progress.recv_timeout(BLOCKED_AFTER) != Err(RecvTimeoutError::Timeout);
+                let has_ended =
+                    progress.recv_timeout(BLOCKED_AFTER) != Err(RecvTimeoutError::Timeout);
                 if has_ended || disk.machine().trace.len() == before {
                     return;
                 }

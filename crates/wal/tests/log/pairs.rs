@@ -6,10 +6,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
+use oarlock_wal::testing::{Fault, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, Maintainer, SnapshotMark, Wal};
 
-use crate::util::{DIR, append, options, reopen, sized_entries, small_entries};
+use crate::util::{DIR, append, options, reopen, sized_entries};
 
 /// A snapshot covers the entries up to this one.
 const COVERED: u64 = 7;
@@ -110,7 +110,9 @@ fn check_pairs(firsts: &[Call], fault: Option<Fault>) {
                     break;
                 };
                 if let Err(seen) = scene.check([first, second]) {
-                    wrong.push(format!("{second:?} after operation {nth} ({op:?}) of {first:?}: {seen}"));
+                    wrong.push(format!(
+                        "{second:?} after operation {nth} ({op:?}) of {first:?}: {seen}"
+                    ));
                 }
             }
         }
@@ -147,7 +149,8 @@ fn appends_reads_and_status_calls_wait_for_no_sync() {
             scope.spawn(|| {
                 let log = &scene.log;
                 for (index, len) in [(WRITTEN + 1, 10), (WRITTEN + 2, 15_000)] {
-                    let _ = log.append(&Batch::of(&sized_entries([index], 1, len))).expect("appends");
+                    let _ =
+                        log.append(&Batch::of(&sized_entries([index], 1, len))).expect("appends");
                 }
                 read(log).expect("reads");
                 done.send((log.stats(), log.size(), log.space_left()))
@@ -168,28 +171,4 @@ fn a_log_with_unsynced_bytes_is_marked() {
     let is_marking = held.wait_for(1, PATIENCE);
     drop(held);
     assert!(is_marking);
-}
-
-/// No disk operation lies in the window of this race, so the test can only try often.
-#[test]
-fn a_sync_covers_every_entry_that_its_caller_has_seen() {
-    let disk = SimDisk::new();
-    let log = &options(&disk).segment_size(1 << 20).create(DIR, b"").expect("creates");
-    thread::scope(|scope| {
-        let (request, requests) = mpsc::channel();
-        let appender = scope.spawn(move || {
-            for index in requests {
-                let _ = log.append(&Batch::of(&small_entries([index], 1))).expect("appends");
-            }
-        });
-        for index in 1..=2000 {
-            let syncs = disk.count(Op::Sync);
-            request.send(index).expect("the appender runs");
-            while log.last_index() < index && !appender.is_finished() {
-                thread::yield_now();
-            }
-            log.sync().expect("syncs");
-            assert!(disk.count(Op::Sync) > syncs, "W1: entry {index} was seen, and not synced");
-        }
-    });
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use oarlock_wal::snapshot::{Options, SnapshotStore};
-use oarlock_wal::testing::{Fault, SimDisk, Unsynced};
+use oarlock_wal::testing::{Fault, SimDisk};
 use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug)]
