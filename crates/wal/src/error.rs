@@ -302,6 +302,10 @@ pub enum Damage {
     /// The most likely causes are two writers, or a defect of this crate.
     #[error("the contents contradict what was written before")]
     Contradiction,
+    /// The disk fails to read the 4 KiB at this offset each time, while it reads other blocks. The cause is a bad
+    /// sector, or a mismatch of the file system's own checksum.
+    #[error("the disk cannot read this block (input/output error)")]
+    Unreadable,
 }
 
 impl Error {

@@ -244,10 +244,13 @@ impl Index {
         lo: u64,
         hi: u64,
         entry_offsets: &mut [u32],
+        may_map: bool,
     ) -> Result<Option<Piece>, Error> {
         let after = self.runs.partition_point(|run| run.first <= lo);
         let run = after.checked_sub(1).and_then(|at| self.runs.get(at));
-        run.filter(|run| lo < run.next()).map(|run| run.piece(lo, hi, entry_offsets)).transpose()
+        run.filter(|run| lo < run.next())
+            .map(|run| run.piece(lo, hi, entry_offsets, may_map))
+            .transpose()
     }
 
     /// The segments on disk, oldest first.

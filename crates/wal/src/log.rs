@@ -52,6 +52,7 @@ const READ_ATTEMPTS: usize = 4;
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub(crate) inner: Arc<Inner>,
+    may_map: bool,
     _closer: Arc<Closer>,
 }
 
@@ -130,7 +131,7 @@ impl Wal {
             maintenance: RwLock::new(()),
         };
         let inner = Arc::new(inner);
-        Self { _closer: Arc::new(Closer(inner.clone())), inner }
+        Self { _closer: Arc::new(Closer(inner.clone())), inner, may_map: true }
     }
 
     /// Writes a batch at the end of the log. The batch can be read as soon as this returns, and is durable once
@@ -261,7 +262,7 @@ impl Wal {
     /// # Errors
     /// [`Error::OutOfRange`], [`Error::Corrupt`], [`Error::Io`].
     pub fn entry(&self, index: u64) -> Result<Entry, Error> {
-        read::entry(index, self.inner.finder())
+        read::entry(index, self.inner.finder(self.may_map))
     }
 
     /// The entries of `range`, in order, up to `max_bytes` of payload: at least one, if the range is not empty. All of
@@ -273,7 +274,7 @@ impl Wal {
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
         let read = || {
             self.inner.state.read().check_range(&range)?;
-            read::entries(range.clone(), max_bytes, self.inner.finder())
+            read::entries(range.clone(), max_bytes, self.inner.finder(self.may_map))
         };
         for _ in 1..READ_ATTEMPTS {
             match read() {
@@ -313,7 +314,14 @@ impl Wal {
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, Error> {
         self.inner.state.read().check_range(&range)?;
-        read::visit(range, self.inner.finder(), visit)
+        read::visit(range, self.inner.finder(self.may_map), visit)
+    }
+
+    /// A handle to the same log that reads by calls, whatever [`Options::mmap`](crate::Options::mmap) says. Replay the
+    /// log through it at a start: an unreadable block is then an error, where a map would end each start with `SIGBUS`.
+    #[must_use]
+    pub fn without_maps(&self) -> Self {
+        Self { may_map: false, ..self.clone() }
     }
 
     /// Removes the oldest segments that hold only entries before `before`. It removes whole files, so some entries
@@ -494,7 +502,7 @@ impl Inner {
 
     /// Looks up the pieces of one read. It fails if entries before a piece were removed since the previous one (W12).
     #[inline]
-    fn finder(&self) -> impl read::Find {
+    fn finder(&self, may_map: bool) -> impl read::Find {
         let mut seen = None;
         move |range: Range<u64>, entry_offsets: &mut [u32]| {
             let state = self.state.read();
@@ -502,7 +510,7 @@ impl Inner {
             if since.is_some_and(|count| state.rewrites.reach_before(range.start, count)) {
                 return Err(Error::Overwritten { index: range.start });
             }
-            let piece = state.index.piece(range.start, range.end, entry_offsets)?;
+            let piece = state.index.piece(range.start, range.end, entry_offsets, may_map)?;
             piece.ok_or_else(|| state.out_of_range(range.start))
         }
     }

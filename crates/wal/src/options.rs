@@ -116,8 +116,8 @@ impl Options {
     /// Whether entries are read through memory maps, without a copy. On by default.
     ///
     /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads by calls,
-    /// which is slower, and such a block is an [`Error::Io`]. Where the file system refuses maps, the log reads by
-    /// calls whatever this option says.
+    /// which is slower, and such a block is an [`Error::Corrupt`]; a disk that fails as a whole gives [`Error::Io`].
+    /// Opening, verifying and repairing always use calls, and so does a log on a file system that refuses maps.
     ///
     /// Under a limit on address space (`ulimit -v`), the maps of all logs take at most a quarter of what the rest of
     /// the process leaves. A log that needs more gives up its maps, and reads by calls for a while.
@@ -282,7 +282,7 @@ impl Options {
             (scan, _, _, surveyed) = read()?;
         }
         if self.sync && !closed {
-            resync_newest_footer(&surveyed)?;
+            resync_newest_footer(&surveyed, &scan)?;
         }
         drop(surveyed);
         recovery.log(dir);

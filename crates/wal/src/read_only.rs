@@ -79,7 +79,7 @@ impl ReadOnly {
     /// Reads the log that consists of the segments in `listing`.
     pub(crate) fn read(options: &Options, dir: &Path, listing: &Listing) -> Result<Self, Error> {
         let surveyed = survey(&options.segment_files(Access::Read), dir, &listing.segments)?;
-        let scan = scan(&surveyed, ScanMode::ReadOnly)?;
+        let scan = scan(&surveyed, ScanMode::Everything)?;
         let recovery = Recovery::of(&surveyed, listing, &scan);
         let Scan { state, end, proven, ends, ready, .. } = scan;
         let log_id = surveyed.first().map_or(0, |one| one.segment.key.0);
@@ -150,7 +150,8 @@ impl ReadOnly {
     }
 
     fn piece(&self, range: Range<u64>, entry_offsets: &mut [u32]) -> Result<Piece, Error> {
-        let piece = self.state.index.piece(range.start, range.end, entry_offsets)?;
+        let may_map = true;
+        let piece = self.state.index.piece(range.start, range.end, entry_offsets, may_map)?;
         piece.ok_or_else(|| self.state.out_of_range(range.start))
     }
 

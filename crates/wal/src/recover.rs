@@ -131,7 +131,7 @@ pub(crate) fn repair(
     sync: bool,
     report: &mut Recovery,
 ) -> Result<bool, Error> {
-    let Scan { torn_bytes, ready, ends, end, proven, .. } = scan;
+    let Scan { torn_bytes, ready, ends, end, proven, state, .. } = scan;
     let torn_ids: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
     let is_torn = |segment: &Segment| torn_ids.contains(&segment.id);
     let first = ready.iter().position(|segment| is_torn(segment)).unwrap_or(ready.len());
@@ -166,7 +166,10 @@ pub(crate) fn repair(
         let unproven = if sync { at.saturating_sub(from) } else { 0 };
         if unproven > 0 || is_torn(segment) {
             let durable = Some(*end).filter(|all| sync && all.lsn.segment() == segment.id);
-            reclaimable.retry_with_space(|| segment.replace(dir, *at, durable, sync))?;
+            // A footer is written only for durable frames, and the scan may have skipped them.
+            let from =
+                if state.index.footer_len(segment.id).is_some() { *at } else { from.min(*at) };
+            reclaimable.retry_with_space(|| segment.replace(dir, from..*at, durable, sync))?;
             report.rewritten += u64::from(unproven);
             active = active.filter(|active| active.id != segment.id);
         }
@@ -284,10 +287,13 @@ fn create_copy_file(
 
 /// Makes the newest footer durable, and its mark slot. Older footers are durable, because each is synced before the
 /// next one is written.
-pub(crate) fn resync_newest_footer(segments: &[Surveyed]) -> Result<(), Error> {
+pub(crate) fn resync_newest_footer(segments: &[Surveyed], scan: &Scan) -> Result<(), Error> {
     let newest = segments.iter().rev().find(|one| one.footer != FooterState::Missing);
     match newest.map(|one| (&one.segment, one.footer)) {
-        Some((segment, FooterState::Valid(trailer))) => segment.rewrite_footer(&trailer),
+        Some((segment, FooterState::Valid(trailer))) => {
+            let is_used = scan.state.index.footer_len(segment.id).is_some();
+            segment.rewrite_footer(&trailer, is_used)
+        }
         _ => Ok(()), // a footer that does not read back is written again later
     }
 }

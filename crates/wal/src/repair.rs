@@ -220,8 +220,8 @@ pub struct Lost {
     pub hard_state: Option<HardState>,
     /// How far the log is proven to have been durable.
     pub proven: Lsn,
-    /// Whether some of that part cannot be read: a segment is missing or has no header, a file is truncated, or both
-    /// mark slots are damaged. Marks may have been lost with it, so their absence proves nothing.
+    /// Whether some of that part cannot be read: a segment is missing or has no header, a file is truncated, a block is
+    /// unreadable, or both mark slots are damaged. Marks may have been lost with it, so their absence proves nothing.
     pub unseen: bool,
     /// The consequence of the loss.
     pub weight: Weight,

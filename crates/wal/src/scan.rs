@@ -11,18 +11,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::format::{Checkpoint, FRAMES_START, Fault, FooterState, Frame, Kind, Position};
-use crate::format::{SlotState, first_frame, read_frame};
+use crate::format::{SlotState, first_frame, read_frame_from};
 use crate::index::Sealed;
-use crate::segment::{Segment, Surveyed};
+use crate::segment::{Segment, Surveyed, Window};
 use crate::state::State;
 use crate::{Damage, EntryId, Error, Lsn, SegmentId};
 
 mod tail;
 use tail::TailSearch;
 pub(crate) use tail::TornBytes;
-
-mod source;
-use source::Source;
 
 /// The contents of a log.
 #[derive(Debug)]
@@ -49,25 +46,23 @@ pub(crate) struct Scan {
 pub(crate) enum ScanMode {
     /// The caller holds the log's lock. Reads valid footers instead of frames.
     Footers,
-    /// The caller holds the log's lock. Reads every byte.
+    /// Reads every byte. If the caller holds no lock, a writer may be at work.
     Everything,
-    /// The caller holds no lock, and a writer may be at work. Reads every byte.
-    ReadOnly,
 }
 
 /// Reads a log; `segments` must be all of its segments.
 pub(crate) fn scan(segments: &[Surveyed], mode: ScanMode) -> Result<Scan, Error> {
-    let mut source = Source::new(mode != ScanMode::ReadOnly);
+    let mut window = Window::default();
     let mut walk = Walk::new(segments, mode);
     let mut rest = segments;
     while let [surveyed, later @ ..] = rest
         && walk.may_continue
     {
-        walk.segment(surveyed, later.first(), &mut source)?;
+        walk.segment(surveyed, later.first(), &mut window)?;
         rest = later;
     }
     walk.check_footers(segments)?;
-    walk.search_tail(segments, &mut source)?;
+    walk.search_tail(segments, &mut window)?;
     walk.verdict(segments)
 }
 
@@ -94,7 +89,7 @@ struct Head {
 
 impl Head {
     fn of(segment: &Segment, bytes: &[u8]) -> Option<Self> {
-        let frame = read_frame(bytes, segment.key, segment.id, FRAMES_START).ok()?;
+        let frame = read_frame_from(bytes, segment.key, first_frame(segment.id)).ok()?;
         let whole = frame.known() == Some(Kind::Checkpoint) && !frame.more();
         let checkpoint = frame.checkpoint().filter(|_| whole)?;
         Some(Self { prev: frame.prev, checkpoint })
@@ -124,22 +119,22 @@ impl Walk {
         &mut self,
         surveyed: &Surveyed,
         next: Option<&Surveyed>,
-        source: &mut Source,
+        window: &mut Window,
     ) -> Result<(), Error> {
         let footer =
             self.mode == ScanMode::Footers && matches!(surveyed.footer, FooterState::Valid(_));
         let head = match next.filter(|_| footer) {
-            Some(next) => Head::of(&next.segment, source.head(&next.segment)?),
+            Some(next) => Head::of(&next.segment, window.head(&next.segment)?),
             None => None,
         };
         let mut is_skipped = false;
         if let Some(head) = head {
-            self.read_frames(surveyed, source.head(&surveyed.segment)?)?;
-            is_skipped = self.skip_by_footer(surveyed, source, &head)?;
+            self.read_frames(surveyed, window.head(&surveyed.segment)?)?;
+            is_skipped = self.skip_by_footer(surveyed, window, &head)?;
         }
         let (fault, inside_batch) = match is_skipped {
             true => (None, false),
-            false => self.read_frames(surveyed, source.read(&surveyed.segment)?)?,
+            false => self.read_all_frames(surveyed, window)?,
         };
         let extends_log = self.scan.end.lsn.segment() == surveyed.segment.id;
         if extends_log {
@@ -151,8 +146,31 @@ impl Walk {
         Ok(())
     }
 
-    /// Follows the frames of a segment, and takes over the complete batches. Returns where and why the frames end, and
-    /// whether that is inside a batch. It goes on behind the batches that an earlier call took over.
+    /// The offset in `segment` at which the next batch is expected.
+    fn next_offset(&self, segment: &Segment) -> u32 {
+        let end = self.scan.end.lsn;
+        if end.segment() == segment.id { end.offset() } else { FRAMES_START }
+    }
+
+    /// Calls [`read_frames`](Self::read_frames) for one piece after the other, until the frames end.
+    fn read_all_frames(
+        &mut self,
+        surveyed: &Surveyed,
+        window: &mut Window,
+    ) -> Result<(Option<Fault>, bool), Error> {
+        let segment = &surveyed.segment;
+        loop {
+            let start = self.next_offset(segment);
+            let bytes = window.batches(segment, start..segment.size)?;
+            let ended = self.read_frames(surveyed, bytes)?;
+            if bytes.is_empty() || self.next_offset(segment) < start + bytes.len() as u32 {
+                return Ok(ended);
+            }
+        }
+    }
+
+    /// Follows the frames in `bytes`, which begin at the [next offset](Self::next_offset), and takes over the complete
+    /// batches. Returns where and why the frames end, and whether that is inside a batch.
     fn read_frames(
         &mut self,
         surveyed: &Surveyed,
@@ -160,11 +178,12 @@ impl Walk {
     ) -> Result<(Option<Fault>, bool), Error> {
         let segment = &surveyed.segment;
         let oldest = self.scan.ends.is_empty();
-        let Position { lsn, mut chain, .. } = self.scan.end;
-        let mut at = if lsn.segment() == segment.id { lsn.offset() } else { FRAMES_START };
+        let start = self.next_offset(segment);
+        let (mut at, mut chain) = (start, self.scan.end.chain);
         let mut batch: Vec<(Kind, Frame<'_>)> = Vec::new();
         loop {
-            let frame = match read_frame(bytes, segment.key, segment.id, at) {
+            let rest = &bytes[(at - start) as usize..];
+            let frame = match read_frame_from(rest, segment.key, Lsn::new(segment.id, at)) {
                 Ok(frame) => frame,
                 Err(fault) if oldest && at == FRAMES_START => {
                     // The first frame was durable before the segment got its name.
@@ -218,7 +237,7 @@ impl Walk {
     fn skip_by_footer(
         &mut self,
         surveyed: &Surveyed,
-        source: &mut Source,
+        window: &mut Window,
         head: &Head,
     ) -> Result<bool, Error> {
         let (segment, state) = (&surveyed.segment, &mut self.scan.state);
@@ -226,7 +245,7 @@ impl Walk {
         if self.scan.end.lsn.segment() != segment.id {
             return Ok(false); // the segment's checkpoint does not continue the log
         }
-        let footer = source.range(segment, trailer.table(), segment.size)?;
+        let footer = window.all(segment, trailer.table()..segment.size)?;
         let Some(terms) = trailer.terms(footer, segment.key, segment.id) else { return Ok(false) };
         let end = Lsn::new(segment.id, trailer.end);
         // Marks that name the end of the frames are compared with the footer. Marks inside the segment cannot be
@@ -288,7 +307,7 @@ impl Walk {
 
     /// Searches behind P for marks and for the torn tail. If the log was closed at P, and the caller excludes writers,
     /// there is nothing to search.
-    fn search_tail(&mut self, segments: &[Surveyed], source: &mut Source) -> Result<(), Error> {
+    fn search_tail(&mut self, segments: &[Surveyed], window: &mut Window) -> Result<(), Error> {
         let end = self.scan.end;
         let beyond = segments.iter().filter(|surveyed| surveyed.segment.id > end.lsn.segment());
         self.scan.ready = beyond.map(|surveyed| surveyed.segment.clone()).collect();
@@ -301,15 +320,16 @@ impl Walk {
         }
         let mut tail = TailSearch::new(self.faults.first().map_or(end.lsn, |fault| fault.at));
         for surveyed in rest {
-            let (id, bytes) = (surveyed.segment.id, source.read(&surveyed.segment)?);
-            match &surveyed.footer {
-                _ if id > end.lsn.segment() => tail.search(&surveyed.segment, bytes, FRAMES_START),
+            let segment = &surveyed.segment;
+            let range = match &surveyed.footer {
+                _ if segment.id > end.lsn.segment() => FRAMES_START..segment.size,
                 // The next segment is lost; skip the footer of this one.
                 FooterState::Valid(t) if (t.end, t.chain) == (end.lsn.offset(), end.chain) => {
-                    tail.search(&surveyed.segment, &bytes[..t.table() as usize], t.end);
+                    t.end..t.table()
                 }
-                _ => tail.search(&surveyed.segment, bytes, end.lsn.offset()),
-            }
+                _ => end.lsn.offset()..segment.size,
+            };
+            tail.search(segment, range, window)?;
         }
         self.scan.proven = self.scan.proven.max(tail.mark);
         (self.scan.torn_bytes, self.first_after) = (tail.torn_bytes, tail.first_after);

@@ -3,6 +3,7 @@
 //! A segment knows its header, mark slots and footer, but not which of its entries are live.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,9 +12,10 @@ use parking_lot::Mutex;
 
 use crate::error::copy_io_error;
 use crate::format::{
-    ChecksumKey, FRAMES_START, Footer, Position, SegmentHeader, Slot, SlotState, Trailer,
+    ChecksumKey, FRAMES_START, Footer, FooterState, Position, SegmentHeader, Slot, SlotState,
+    Trailer, read_frame_from,
 };
-use crate::vfs::{File, Vfs, is_name_lost};
+use crate::vfs::{BlockReader, File, Vfs, is_name_lost};
 use crate::{Damage, Error, Lsn, SegmentId};
 
 mod files;
@@ -31,6 +33,9 @@ pub(crate) use salvaged::Salvaged;
 
 mod pool;
 pub(crate) use pool::{Layout, MAX_READY, Pool};
+
+mod window;
+pub(crate) use window::Window;
 
 mod survey;
 pub(crate) use survey::{LOCK, Listing, SPARE, Surveyed, open, survey};
@@ -111,8 +116,8 @@ impl Segment {
         is_name_lost(has_name).then(|| self.path())
     }
 
-    /// Replaces the segment with a copy that has the frames before `end`, zeros behind them, and a mark slot for
-    /// `durable`, or else the newest slot. The slot never says that the log was closed.
+    /// Replaces the segment with a copy that has the frames up to the end of `unproven`, zeros behind them, and a mark
+    /// slot for `durable`, or else the newest slot. The slot never says that the log was closed.
     ///
     /// Frames are never overwritten in place. A power cut during the write could destroy acknowledged frames, even if
     /// the same bytes are written. Nor are torn frames zeroed in place: if this process died before its sync, or the
@@ -120,7 +125,7 @@ impl Segment {
     pub(crate) fn replace(
         &self,
         dir: &Path,
-        end: u32,
+        unproven: Range<u32>,
         durable: Option<Position>,
         sync: bool,
     ) -> Result<(), Error> {
@@ -130,20 +135,55 @@ impl Segment {
         let counter = before.map_or(0, |slot| slot.counter) + 1;
         let before = before.map(|slot| Slot { clean: false, ..slot });
         let slot = durable.map(|durable| Slot { counter, durable, clean: false }).or(before);
-        let old = self.open_file()?;
+        let _open = self.open_file()?;
         let fill = |file: &dyn File| {
-            let mut piece = vec![0; ZEROS.len().min((end - FRAMES_START) as usize)];
-            for offset in (FRAMES_START..end).step_by(ZEROS.len()) {
-                piece.truncate((end - offset) as usize);
-                old.read_exact_at(&mut piece, u64::from(offset))?;
-                file.write_all_at(&piece, u64::from(offset))?;
-            }
+            self.copy_frames(unproven, file)?;
             slot.map_or(Ok(()), |slot| {
                 file.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
             })
         };
         let target = Target { files: &self.file.files, dir, header, sync, replaces: true };
-        target.make(|| Urgency::Awaited, fill).map(drop)
+        target.make(|| Urgency::Awaited, fill).map(drop).map_err(|error| match error {
+            // A failed read of this segment is reported as such.
+            Error::NotPrepared { path, source } => {
+                source.downcast().unwrap_or_else(|source| Error::NotPrepared { path, source })
+            }
+            error => error,
+        })
+    }
+
+    /// Copies the frames up to the end of `unproven`, and checks those in that range. After a failed sync they may have
+    /// been only in the page cache, which may have dropped them since the scan (W15).
+    fn copy_frames(&self, unproven: Range<u32>, to: &dyn File) -> io::Result<()> {
+        let (mut window, mut at) = (Window::default(), FRAMES_START);
+        while at < unproven.end {
+            let bytes = match at < unproven.start {
+                true => window.piece(self, at..unproven.start),
+                false => window.batches(self, at..unproven.end).and_then(|it| self.intact(it, at)),
+            };
+            for piece in bytes.map_err(io::Error::other)?.chunks(ZEROS.len()) {
+                to.write_all_at(piece, at.into())?;
+                at += piece.len() as u32;
+            }
+        }
+        Ok(())
+    }
+
+    /// The intact frames with which `bytes`, read at `offset`, begin. There must be one.
+    fn intact<'a>(&self, bytes: &'a [u8], offset: u32) -> Result<&'a [u8], Error> {
+        let (start, mut len) = (Lsn::new(self.id, offset), 0);
+        while let Ok(frame) = read_frame_from(&bytes[len..], self.key, start.plus(len)) {
+            len += frame.len();
+        }
+        if len > 0 { Ok(&bytes[..len]) } else { Err(self.changed(offset)) }
+    }
+
+    fn changed(&self, offset: u32) -> Error {
+        let cause = format!(
+            "the bytes at offset {offset} have changed since they were checked, as happens to a write that the disk \
+             has failed: try again"
+        );
+        self.failed("recover", io::Error::new(io::ErrorKind::InvalidData, cause))
     }
 
     /// Removes the file, durably. Existing readers can continue.
@@ -210,8 +250,8 @@ impl Segment {
     }
 
     pub(crate) fn read(&self, buf: &mut [u8], offset: u32) -> Result<(), Error> {
-        let read = self.open_file()?.read_exact_at(buf, u64::from(offset));
-        read.map_err(|source| self.failed("read", source))
+        let (vfs, file) = (&*self.file.files.vfs, &*self.open_file()?);
+        read(BlockReader { vfs: Some(vfs), path: self.path(), file }, self.id, buf, offset)
     }
 
     /// Makes all earlier writes durable. It waits for a slot or a footer that another thread is writing.
@@ -303,11 +343,18 @@ impl Segment {
     }
 
     /// Writes the existing footer and the newest slot again, and syncs them. A process that died while it wrote them
-    /// may have left them in the page cache only.
-    pub(crate) fn rewrite_footer(&self, trailer: &Trailer) -> Result<(), Error> {
+    /// may have left them in the page cache only. A footer that the index uses must still be intact (W15).
+    pub(crate) fn rewrite_footer(&self, trailer: &Trailer, is_used: bool) -> Result<(), Error> {
         let _open = self.open_file()?;
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
+        let end = &footer[footer.len().saturating_sub(Trailer::LEN)..];
+        let is_intact = Trailer::decode(end, self.key, self.id, self.size)
+            == FooterState::Valid(*trailer)
+            && trailer.terms(&footer, self.key, self.id).is_some();
+        if is_used && !is_intact {
+            return Err(self.changed(trailer.table()));
+        }
         self.unless_failed(|SyncState { slot, .. }| {
             self.write(&footer, trailer.table())?;
             if let Some(newest) = &*slot {
@@ -363,13 +410,7 @@ impl Segment {
     /// must have been written completely. It does not wait for the disk.
     #[inline]
     pub(crate) fn view(&self, start: u32, end: u32) -> Result<Option<Bytes>, Error> {
-        let view = self.file.lasting_view(start, self.len_of(start, end)?);
-        view.map_err(|source| self.failed("map", source))
-    }
-
-    /// As [`view`](Self::view), also of an old segment, for a caller that drops the bytes before it takes others.
-    pub(crate) fn brief_view(&self, start: u32, end: u32) -> Result<Option<Bytes>, Error> {
-        let view = self.file.brief_view(start, self.len_of(start, end)?);
+        let view = self.file.view(start, self.len_of(start, end)?);
         view.map_err(|source| self.failed("map", source))
     }
 
@@ -397,5 +438,14 @@ impl Segment {
             let damage = Damage::Length { expected, found };
             Err(Error::corrupt(self.id, expected.min(found), damage))
         }
+    }
+}
+
+/// Reads from the file of the segment `id`. An unreadable block is damage (W16).
+fn read(from: BlockReader<'_>, id: SegmentId, buf: &mut [u8], offset: u32) -> Result<(), Error> {
+    match from.read(buf, offset.into()) {
+        Ok(None) => Ok(()),
+        Ok(Some(block)) => Err(Error::corrupt(id, block, Damage::Unreadable)),
+        Err(source) => Err(Error::io("read", from.path)(source)),
     }
 }

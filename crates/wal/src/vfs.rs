@@ -28,7 +28,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 mod anchor;
+#[cfg(target_os = "linux")]
+mod direct;
 mod rename;
+
+mod bad_blocks;
+pub(crate) use bad_blocks::{BlockReader, is_eio};
 
 mod paced;
 pub use paced::PacedVfs;
@@ -123,6 +128,15 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// Fills `buf` from `offset` with a read call. A bad disk causes an error here, where a [`view`](Self::view) would
     /// cause a signal. Fails with `UnexpectedEof` if the file ends before.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
+
+    /// As [`read_exact_at`](Self::read_exact_at), but from the disk itself. After an `EIO`, this crate reads single
+    /// blocks this way, to tell a bad block from a failed disk. [`RealVfs`] can do that only on Linux with `/proc`, and
+    /// on file systems with `O_DIRECT`.
+    ///
+    /// The default calls `read_exact_at`, which suits a file without a cache. A wrapper should pass the call on.
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buf, offset)
+    }
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one
     /// read-only map per open file. They stay valid after the file is closed and removed. Fails with `UnexpectedEof`

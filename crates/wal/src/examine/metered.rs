@@ -120,6 +120,10 @@ impl File for MeteredFile {
         Ok(())
     }
 
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_uncached_at(buf, offset)
+    }
+
     fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let view = self.file.view(offset, len)?;
         self.meter.add(len);

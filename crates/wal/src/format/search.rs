@@ -17,11 +17,11 @@ pub(crate) struct FoundHeader {
 }
 
 impl FoundHeader {
-    /// The first entry, if it reads back.
-    pub(crate) fn first_entry(&self, bytes: &[u8], key: ChecksumKey) -> Option<EntryId> {
+    /// The first entry in the bytes of this `frame`, if it reads back.
+    pub(crate) fn first_entry(&self, frame: &[u8], key: ChecksumKey) -> Option<EntryId> {
         let lsn = self.lsn.plus(FRAME_HEADER);
         let index = self.entries_from?;
-        let (term, ..) = read_entry(bytes.get(lsn.offset() as usize..)?, key, lsn, index).ok()?;
+        let (term, ..) = read_entry(frame.get(FRAME_HEADER..)?, key, lsn, index).ok()?;
         Some(EntryId { term, index })
     }
 }
@@ -31,14 +31,20 @@ impl FoundHeader {
 pub(crate) struct HeaderSearch<'a> {
     bytes: &'a [u8],
     key: ChecksumKey,
-    segment: SegmentId,
+    /// The position of `bytes`.
+    start: Lsn,
     at: usize,
 }
 
 impl<'a> HeaderSearch<'a> {
     /// Searches the segment whose first bytes are `bytes`, from `offset` on.
     pub(crate) fn new(bytes: &'a [u8], key: ChecksumKey, segment: SegmentId, offset: u32) -> Self {
-        Self { bytes, key, segment, at: padded(offset as usize) }
+        Self { bytes, key, start: Lsn::new(segment, 0), at: padded(offset as usize) }
+    }
+
+    /// Searches the `bytes` at `start`, which is a multiple of eight.
+    pub(crate) fn within(bytes: &'a [u8], key: ChecksumKey, start: Lsn) -> Self {
+        Self { bytes, key, start, at: 0 }
     }
 
     /// Goes to the next offset that may hold a header: in every version, the kind is not zero and the reserved field is
@@ -55,7 +61,7 @@ impl<'a> HeaderSearch<'a> {
     }
 
     fn header_at(&self, at: usize) -> Option<FoundHeader> {
-        let lsn = Lsn::new(self.segment, at as u32);
+        let lsn = self.start.plus(at);
         let header: &[u8; FRAME_HEADER] = self.bytes.get(at..)?.first_chunk()?;
         // A mark always lies before its frame. A recycled file has millions of old bytes to search, so a checksum may
         // match by chance; this check keeps such a header from proving anything, because a mark beyond the end would

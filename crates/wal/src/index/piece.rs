@@ -1,4 +1,4 @@
-//! The bytes of consecutive entries: a part of a segment's map, or a copy that was read by calls.
+//! The bytes of consecutive entries: a part of a segment's map, or a buffer filled by `pread`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,13 +37,15 @@ impl Piece {
         first: u64,
         entry_offsets: &[u32],
         table: Option<(u32, usize)>,
+        may_map: bool,
     ) -> Result<Self, Error> {
         let len = entry_offsets.len() - 1;
         let (start, end) = match table {
             Some(_) => (FRAMES_START, segment.size), // frames and footer: a sealed segment is never written again
             None => (entry_offsets[0], entry_offsets[len]),
         };
-        let (bytes, unread) = match segment.view(start, end)? {
+        let view = if may_map { segment.view(start, end)? } else { None };
+        let (bytes, unread) = match view {
             Some(bytes) => (bytes, None),
             None => (Bytes::new(), Some(segment.clone())),
         };

@@ -151,6 +151,7 @@ impl Run {
         lo: u64,
         hi: u64,
         entry_offsets: &mut [u32],
+        may_map: bool,
     ) -> Result<Piece, Error> {
         let len = hi.min(self.next()).saturating_sub(lo) as usize;
         let len = len.min(entry_offsets.len().saturating_sub(1));
@@ -167,7 +168,7 @@ impl Run {
                 Some((at + 4 * from as u32, len + usize::from(lo + (len as u64) < self.next())))
             }
         };
-        Piece::new(&self.segment, lo, &entry_offsets[..=len], table)
+        Piece::new(&self.segment, lo, &entry_offsets[..=len], table, may_map)
     }
 
     /// Fills `entry_offsets` with the offset of each entry, followed by an upper bound for the end of the last one.

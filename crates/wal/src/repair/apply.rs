@@ -12,8 +12,9 @@ use serde::Serialize;
 
 use super::remains::Remains;
 use super::{Cut, DropFront, Plan, Rebuild, Remedy, Weight};
+use crate::format::FRAMES_START;
 use crate::segment::{Listing, Salvaged};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, BlockReader, Vfs};
 use crate::{Damage, EntryId, Error, NoRoom, Options, ReadOnly, SegmentId};
 
 /// How a plan is carried out.
@@ -56,8 +57,8 @@ impl ApplyOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Repaired {
-    /// The copy of the files that were replaced or removed, with the plan in `PLAN.txt`. `None` if there was nothing to
-    /// repair.
+    /// The copy of the files that were replaced or removed, with the plan in `PLAN.txt`, which also lists the blocks
+    /// that were unreadable. `None` if there was nothing to repair.
     pub copy: Option<PathBuf>,
     /// The last entry of the repaired log.
     pub last: EntryId,
@@ -188,17 +189,21 @@ impl Plan {
     fn copy(&self, segments: &[SegmentId], to: &Path) -> Result<(), Error> {
         let vfs = &**self.options.files();
         vfs.create_dir_all(to).map_err(Error::io("create directory", to))?;
-        let mut piece = vec![0; COPY_CHUNK];
+        let (mut piece, mut manifest) = (vec![0; COPY_CHUNK], self.to_string());
         for id in segments {
             let from = self.dir.join(id.to_string());
             let source = vfs.open(&from, Access::Read).map_err(Error::io("open", &from))?;
             let len = source.len().map_err(Error::io("read the length of", &from))?;
             let path = to.join(id.to_string());
+            let reader = BlockReader { vfs: Some(vfs), path: &from, file: &*source };
             write(vfs, &path, |write| {
                 let mut at = 0;
                 while at < len {
                     piece.truncate((len - at).min(COPY_CHUNK as u64) as usize);
-                    source.read_exact_at(&mut piece, at)?;
+                    for block in reader.salvage(&mut piece, at)? {
+                        manifest +=
+                            &format!("unreadable, and not copied: {id}, 4 KiB at offset {block}\n");
+                    }
                     write(&piece, at)?;
                     at += piece.len() as u64;
                 }
@@ -206,7 +211,7 @@ impl Plan {
                 Ok(())
             })?;
         }
-        write(vfs, &to.join(MANIFEST), |write| write(self.to_string().as_bytes(), 0))?;
+        write(vfs, &to.join(MANIFEST), |write| write(manifest.as_bytes(), 0))?;
         vfs.sync_dir(to).map_err(Error::io("sync", to))
     }
 }
@@ -244,7 +249,7 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
         if cut.rewritten.contains(id) {
             let unreadable = || Error::corrupt(*id, 0_u64, Damage::Header);
             let salvaged = Salvaged::open(&files, dir, *id)?.ok_or_else(unreadable)?;
-            salvaged.segment.replace(dir, *end, Some(cut.end), true)?;
+            salvaged.segment.replace(dir, FRAMES_START..*end, Some(cut.end), true)?;
         }
     }
     Ok(())

@@ -107,14 +107,17 @@ impl Walk {
         }
         let mut expected = remains.ids.first().copied();
         for (&id, salvaged) in &remains.found {
-            let bytes = salvaged.bytes()?;
+            let (start, size) = (Lsn::new(id, 0), salvaged.segment.size);
+            let mut bytes = remains.read(start, size)?;
+            bytes.resize(size as usize, 0);
+            let damaged = salvaged.damaged || remains.has_unreadable(start);
             let mut from = FRAMES_START;
             if expected == Some(id) {
                 let continues = walk.frames(&salvaged.segment, &bytes, &slots);
                 expected = id.next().filter(|_| continues);
                 if walk.end.lsn.segment() == id {
                     from = walk.end.lsn.offset();
-                    walk.kept.push((salvaged.segment.clone(), from, salvaged.damaged));
+                    walk.kept.push((salvaged.segment.clone(), from, damaged));
                 }
             }
             walk.search_tail(&salvaged.segment, &bytes, from);

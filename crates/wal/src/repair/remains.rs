@@ -1,11 +1,12 @@
 //! The files of a damaged log.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::format::{ChecksumKey, Position};
+use crate::format::{BLOCK, ChecksumKey, FRAMES_START, Position};
 use crate::segment::Salvaged;
-use crate::vfs::Access;
+use crate::vfs::{Access, BlockReader};
 use crate::{Error, Lsn, Options, SegmentId};
 
 /// The length of the largest segment that a repair reads or writes. Offsets have 32 bits.
@@ -20,6 +21,8 @@ pub(super) struct Remains<'a> {
     /// Those that have a valid header of this log.
     pub(super) found: BTreeMap<SegmentId, Salvaged>,
     pub(super) key: ChecksumKey,
+    /// For each segment in which a read has met unreadable blocks, the end of the last one.
+    unreadable: RefCell<BTreeMap<SegmentId, u32>>,
 }
 
 impl<'a> Remains<'a> {
@@ -40,7 +43,8 @@ impl<'a> Remains<'a> {
         }
         let log_id = logs.into_iter().max_by_key(|(_, segments)| *segments).map(|(id, _)| id);
         found.retain(|_, salvaged| Some(salvaged.segment.key.0) == log_id);
-        Ok(log_id.map(|log_id| Self { options, dir, ids, found, key: ChecksumKey(log_id) }))
+        let unreadable = RefCell::default();
+        Ok(log_id.map(ChecksumKey).map(|key| Self { options, dir, ids, found, key, unreadable }))
     }
 
     /// The positions that the valid mark slots name.
@@ -49,22 +53,39 @@ impl<'a> Remains<'a> {
     }
 
     /// The bytes from `from` to the offset `end`, or to the end of the file. The segment need not have a header.
+    /// Unreadable blocks are filled with bytes that are neither zeros nor records.
     pub(super) fn read(&self, from: Lsn, end: u32) -> Result<Vec<u8>, Error> {
         let path = self.dir.join(from.segment().to_string());
         let read = self.options.files().open(&path, Access::Read).and_then(|file| {
             let end = file.len()?.min(end.into()).min(MAX_SEGMENT_LEN);
             let start = end.min(from.offset().into());
             let mut bytes = vec![0; (end - start) as usize];
-            file.read_exact_at(&mut bytes, start).map(|()| bytes)
+            let reader =
+                BlockReader { vfs: Some(&**self.options.files()), path: &path, file: &*file };
+            if let Some(last) = reader.salvage(&mut bytes, start)?.pop() {
+                let mut unreadable = self.unreadable.borrow_mut();
+                let end = unreadable.entry(from.segment()).or_default();
+                *end = (last as u32 + BLOCK).max(*end);
+            }
+            Ok(bytes)
         });
         read.map_err(Error::io("read", &path))
     }
 
+    /// Whether a read has met an unreadable block in the segment of `from`, there or later.
+    pub(super) fn has_unreadable(&self, from: Lsn) -> bool {
+        self.unreadable.borrow().get(&from.segment()).is_some_and(|end| *end > from.offset())
+    }
+
     /// Whether something at `end` or behind it cannot be read, so that marks may be missing: a segment that is missing,
-    /// belongs to another log or has no header, a truncated file, or two damaged mark slots.
+    /// belongs to another log or has no header, a truncated file, an unreadable block, or two damaged mark slots. The
+    /// caller has read all segments.
     pub(super) fn may_lack_marks(&self, end: Lsn, proven: Lsn) -> bool {
         let Self { ids, found, .. } = self;
-        let lacks = |id: &SegmentId| found.get(id).is_none_or(Salvaged::may_lack_marks);
+        let lacks = |id: &SegmentId| {
+            found.get(id).is_none_or(Salvaged::may_lack_marks)
+                || self.has_unreadable(end.max(Lsn::new(*id, FRAMES_START)))
+        };
         let behind = ids.iter().filter(|id| **id >= end.segment());
         let missing = behind.clone().zip(behind.clone().skip(1)).any(|(a, b)| a.next() != Some(*b));
         let beyond = ids.last().is_some_and(|last| *last < proven.segment());

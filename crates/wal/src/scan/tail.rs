@@ -1,13 +1,17 @@
 //! Searches the bytes behind the end of the log, for a torn tail or for proof of damage.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use crate::format::{HeaderSearch, is_zero};
-use crate::segment::Segment;
-use crate::{EntryId, Lsn};
+use crate::format::{FRAME_HEADER, HeaderSearch, is_zero};
+use crate::segment::{Segment, Window};
+use crate::{EntryId, Error, Lsn};
 
 /// The frames that are tried in one segment to find `first_after`. Only the report needs that entry.
-const FIRST_AFTER_TRIES: u32 = 8;
+const FIRST_AFTER_TRIES: usize = 8;
+
+/// Consecutive pieces share so many bytes that each frame header, at a multiple of eight, is whole in exactly one.
+const OVERLAP: u32 = FRAME_HEADER as u32 - 8;
 
 /// The torn bytes in one segment: from the first invalid byte to the last that is not zero. In a recycled segment, to
 /// the end of the last frame whose header reads back.
@@ -35,31 +39,49 @@ impl TailSearch {
         Self { failed, mark: Lsn::default(), first_after: None, torn_bytes: Vec::new() }
     }
 
-    /// Searches a segment from `start` on.
-    pub(super) fn search(&mut self, segment: &Arc<Segment>, bytes: &[u8], start: u32) {
-        let from = &bytes[(start as usize).min(bytes.len())..];
-        if is_zero(from) {
-            return;
-        }
-        let zeros = from.iter().rev().take_while(|byte| **byte == 0).count();
-        let (mut end, whole) = ((bytes.len() - zeros) as u32, bytes.len() as u32);
-        if segment.recycled {
-            end = start; // the old contents of a recycled file are not zero, and mean nothing
-        }
-        let mut tries = FIRST_AFTER_TRIES;
-        for header in HeaderSearch::new(bytes, segment.key, segment.id, start) {
-            self.mark = self.mark.max(header.mark);
-            if segment.recycled {
-                let last = Lsn::new(segment.id, whole);
-                end = end.max(header.end.min(last).offset());
+    /// Searches a range of a segment.
+    pub(super) fn search(
+        &mut self,
+        segment: &Arc<Segment>,
+        range: Range<u32>,
+        window: &mut Window,
+    ) -> Result<(), Error> {
+        let (start, last) = (range.start, Lsn::new(segment.id, range.end));
+        let (mut at, mut end, mut later_frames) = (start, start, Vec::new());
+        loop {
+            let bytes = window.piece(segment, at..range.end)?;
+            let piece_end = at + bytes.len() as u32;
+            if !is_zero(bytes) {
+                // The old contents of a recycled file are not zero, and mean nothing.
+                if !segment.recycled {
+                    end = piece_end
+                        - bytes.iter().rev().take_while(|byte| **byte == 0).count() as u32;
+                }
+                for header in HeaderSearch::within(bytes, segment.key, Lsn::new(segment.id, at)) {
+                    self.mark = self.mark.max(header.mark);
+                    if segment.recycled {
+                        end = end.max(header.end.min(last).offset());
+                    }
+                    if header.lsn > self.failed && later_frames.len() < FIRST_AFTER_TRIES {
+                        later_frames.push(header);
+                    }
+                }
             }
-            if self.first_after.is_none() && header.lsn > self.failed && tries > 0 {
-                self.first_after = header.first_entry(bytes, segment.key);
-                tries -= 1;
+            if piece_end >= range.end {
+                break;
+            }
+            at = piece_end - OVERLAP;
+        }
+        for header in later_frames {
+            if self.first_after.is_none() {
+                let frame =
+                    window.all(segment, header.lsn.offset()..header.end.min(last).offset())?;
+                self.first_after = header.first_entry(frame, segment.key);
             }
         }
         if end > start {
             self.torn_bytes.push(TornBytes { segment: segment.clone(), start, end });
         }
+        Ok(())
     }
 }

@@ -177,22 +177,13 @@ impl SegmentFile {
 
     /// A view for a reader to keep, or `None` if the bytes have to be read by calls. It opens no file.
     #[inline]
-    pub(super) fn lasting_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
+    pub(super) fn view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
         let view = match &*self.slot.read() {
             Some(Handle { file, is_newest: true }) if self.files.may_map() => {
                 file.view(offset.into(), len as usize)
             }
             _ => return Ok(None),
         };
-        view.map(Some).or_else(|error| self.files.failed(error))
-    }
-
-    /// A view that the caller drops soon, or `None` if the bytes have to be read by calls.
-    pub(super) fn brief_view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
-        if !self.files.may_map() {
-            return Ok(None);
-        }
-        let view = self.get()?.view(offset.into(), len as usize);
         view.map(Some).or_else(|error| self.files.failed(error))
     }
 
@@ -216,7 +207,7 @@ mod tests {
         let path = PathBuf::from("/sys/devices/system/cpu/online");
         let file = RealVfs.open(&path, Access::Read).expect("opens");
         let file = SegmentFile::new(&files, path, file);
-        assert_eq!(file.lasting_view(0, 1).expect("W11"), None);
+        assert_eq!(file.view(0, 1).expect("W11"), None);
         assert!(!files.has_maps.load(Ordering::Relaxed));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{Files, Segment};
 use crate::format::{ChecksumKey, FRAMES_START, HEADER_COPIES, SLOT_OFFSETS};
 use crate::format::{SegmentHeader, Slot, SlotState};
+use crate::vfs::BlockReader;
 use crate::{Error, Lsn, SegmentId};
 
 /// A segment that may be damaged.
@@ -33,7 +34,8 @@ impl Salvaged {
         let len = file.len().map_err(Error::io("read the length of", &path))?;
         let mut head = vec![0; FRAMES_START as usize];
         let available = len.min(head.len() as u64) as usize;
-        file.read_exact_at(&mut head[..available], 0).map_err(Error::io("read", &path))?;
+        let reader = BlockReader { vfs: Some(&*files.vfs), path: &path, file: &*file };
+        reader.salvage(&mut head[..available], 0).map_err(Error::io("read", &path))?;
         let copies = HEADER_COPIES.map(|at| SegmentHeader::decode(&head[at as usize..]).ok());
         let mut valid = copies.iter().flatten();
         let Some(header) = valid.next().copied() else { return Ok(None) };
@@ -65,12 +67,5 @@ impl Salvaged {
     pub(crate) fn closed_at(&self, end: Lsn) -> bool {
         let newest = self.slots.iter().max_by_key(|slot| slot.counter);
         self.slots_lost == 0 && newest.is_some_and(|slot| slot.clean && slot.durable.lsn == end)
-    }
-
-    /// The whole segment, with zeros for the missing part of the file.
-    pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        let mut bytes = vec![0; self.segment.size as usize];
-        self.segment.read(&mut bytes[..self.len as usize], 0)?;
-        Ok(bytes)
     }
 }

@@ -105,6 +105,10 @@ pub enum Damage {
     /// Every chunk is valid, but together they are not the content that the footer describes.
     #[error("the chunks are valid, but do not match the footer")]
     Content,
+    /// The disk fails to read the 4 KiB at this offset each time, while it reads other blocks. The cause is a bad
+    /// sector, or a mismatch of the file system's own checksum.
+    #[error("the disk cannot read this block (input/output error)")]
+    Unreadable,
 }
 
 impl Error {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, ChecksumKey, FOOTER, HEADER};
 use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, BlockReader, File, Vfs};
 
 /// Streams the content of a snapshot file. Each chunk is verified before its first byte is returned, and the last one
 /// only after the whole content was compared with the footer. Errors of `Read` have kind `InvalidData` and an [`Error`]
@@ -49,14 +49,15 @@ impl SnapshotReader {
             return Err(corrupt(0, Damage::Length { found: len }));
         };
         let mut header = [0; HEADER];
-        file.read_exact_at(&mut header, 0).map_err(Error::io("read", path))?;
+        let blocks = BlockReader { vfs: Some(vfs), path, file: &*file };
+        read(blocks, &mut header, 0)?;
         let (id, key) = format::parse_header(&header).map_err(|bad| match bad {
             BadHeader::Magic => corrupt(0, Damage::Magic),
             BadHeader::Checksum => corrupt(0, Damage::Header),
             BadHeader::Version(version) => Error::UnknownVersion { path: path.to_owned(), version },
         })?;
         let mut footer = [0; FOOTER];
-        file.read_exact_at(&mut footer, end).map_err(Error::io("read", path))?;
+        read(blocks, &mut footer, end)?;
         let (content, crc) =
             key.parse_footer(end, &footer).ok_or_else(|| corrupt(end, Damage::Footer))?;
         if format::file_len(content) != Some(len) {
@@ -171,7 +172,7 @@ impl SnapshotReader {
     ) -> Result<crc32fast::Hasher, Error> {
         let len = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
         chunk.resize(CHUNK_HEAD + len, 0);
-        self.file.read_exact_at(chunk, offset).map_err(Error::io("read", &self.path))?;
+        read(BlockReader { vfs: None, path: &self.path, file: &*self.file }, chunk, offset)?;
         let (head, data) = chunk.split_at(CHUNK_HEAD);
         let mut data_crc = crc32fast::Hasher::new();
         data_crc.update(data);
@@ -210,6 +211,16 @@ impl SnapshotReader {
 
     fn corrupt(&self, offset: u64, damage: Damage) -> Error {
         Error::Corrupt { path: self.path.clone(), offset, damage }
+    }
+}
+
+/// Reads from a snapshot file. An unreadable block is damage (W16).
+fn read(from: BlockReader<'_>, buf: &mut [u8], offset: u64) -> Result<(), Error> {
+    match from.read(buf, offset).map_err(Error::io("read", from.path))? {
+        None => Ok(()),
+        Some(offset) => {
+            Err(Error::Corrupt { path: from.path.into(), offset, damage: Damage::Unreadable })
+        }
     }
 }
 

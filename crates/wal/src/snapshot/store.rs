@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::format::CHUNK;
 use super::name::{self, Kind};
 use super::{Error, SnapshotFile, SnapshotId, SnapshotReader, SnapshotWriter};
-use crate::vfs::{RealVfs, Vfs};
+use crate::vfs::{RealVfs, Vfs, is_eio};
 
 /// How to open a [`SnapshotStore`].
 #[derive(Clone, Debug)]
@@ -94,7 +95,10 @@ impl Options {
                 // Hidden files are the owner's own, such as a lock.
                 None if file.as_encoded_bytes().starts_with(b".") => unknown.push(file),
                 None => {
-                    log::warn!("{} is no snapshot file, and is ignored", dir.join(&file).display());
+                    log::warn!(
+                        "{} is not a snapshot file, and is ignored",
+                        dir.join(&file).display()
+                    );
                     unknown.push(file);
                 }
             }
@@ -216,14 +220,14 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// [`Error::UnknownVersion`] if a snapshot with a mark was written by a newer version, and [`Error::Io`] if one
-    /// cannot be read. Neither proves damage, so nothing is renamed.
+    /// cannot be opened, or the disk fails as a whole. Neither proves damage, so nothing is renamed.
     pub fn newest(&self, has_mark: impl Fn(u64, u64) -> bool) -> Result<Option<SnapshotId>, Error> {
         for id in self.list() {
             if !has_mark(id.index, id.term) {
                 log::info!("skipped the snapshot {id}, which has no mark in the log");
                 continue;
             }
-            match self.open_file(id.index, id.term).and_then(SnapshotReader::verify) {
+            match self.verify(id) {
                 Ok(SnapshotFile { id, .. }) => return Ok(Some(id)),
                 Err(Error::NotFound { .. }) => {} // purged meanwhile
                 Err(damage @ Error::Corrupt { .. }) if self.directory.read_only => {
@@ -279,6 +283,19 @@ impl SnapshotStore {
             self.directory.sync_dir()?;
         }
         result.map(|()| removed)
+    }
+
+    fn verify(&self, id: SnapshotId) -> Result<SnapshotFile, Error> {
+        let verify = || self.open_file(id.index, id.term)?.verify();
+        let verified = verify();
+        // A small file alone has no other block to show that the disk works, so a temporary file provides one (W16).
+        if matches!(&verified, Err(Error::Io { source, .. }) if is_eio(source))
+            && let Ok(mut neighbour) = self.create(id.index, id.term)
+            && neighbour.write_all(&vec![1; CHUNK + 1]).is_ok()
+        {
+            return verify();
+        }
+        verified
     }
 
     fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {

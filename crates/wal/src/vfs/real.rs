@@ -251,6 +251,16 @@ impl File for RealFile {
         FileExt::read_exact_at(&*self.file, buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        super::direct::read_exact_at(&self.file, buf, offset)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn read_uncached_at(&self, _: &mut [u8], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         if len == 0 {
             return Ok(Bytes::new());

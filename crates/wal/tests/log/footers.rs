@@ -332,7 +332,8 @@ fn opening_a_closed_log_skips_its_unused_space() {
         let before = disk.trace().len();
         reopen(disk).expect("opens").close().expect("closes");
         let whole = |event: &Event| {
-            event.is(Op::Read, segment(3)) && matches!(event, Event::Done { len: SEGMENT_SIZE, .. })
+            event.is(Op::Read, segment(3))
+                && matches!(event, Event::Done { len, .. } if *len > SEGMENT_SIZE / 2)
         };
         disk.trace()[before..].iter().filter(|event| whole(event)).count()
     };

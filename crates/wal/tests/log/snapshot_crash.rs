@@ -207,9 +207,12 @@ fn a_file_that_cannot_be_read_is_not_set_aside() {
     let store = open(&disk).expect("no fault yet");
     put(&store, INDEX, &content(1)).expect("no fault yet");
     for nth in 1..=4 {
-        disk.fail_nth(Op::Read, nth, Fault::Io);
+        disk.fail_from(Op::Read, nth, Fault::Io);
         assert!(matches!(store.newest(|_, _| true), Err(Error::Io { .. })), "read {nth}");
         assert_eq!(store.list().len(), 1);
+        disk.heal();
+        disk.fail_nth(Op::Read, nth, Fault::Io);
+        assert!(store.newest(|_, _| true).expect("one failure is no damage").is_some());
     }
     assert!(store.newest(|_, _| true).expect("reads").is_some());
 }

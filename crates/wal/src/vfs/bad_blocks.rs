@@ -1,0 +1,119 @@
+//! Reads by calls, and tells an unreadable block from a disk that fails as a whole, or only once (W16).
+
+use std::io;
+use std::path::Path;
+
+use rustix::io::Errno;
+
+use super::{Access, File, Vfs};
+
+/// The unit in which file systems and current disks fail.
+const BLOCK: u64 = 4096;
+
+/// The most bytes of one call. After a failure, these are read again block by block.
+const MAX_READ: usize = 1 << 20;
+
+/// How often a block must fail, each time followed by a successful read of another block.
+const CONFIRMATIONS: usize = 3;
+
+/// How many other files of the directory are searched for a readable block.
+const MAX_NEIGHBOURS: usize = 8;
+
+/// The bytes that stand for an unreadable block in a repair. Zeros would pass for space that was never written.
+const FILLER: &[u8] = b"UNREADABLE BLOCK";
+
+/// An open file, with what is needed to find its neighbours.
+#[derive(Clone, Copy)]
+pub(crate) struct BlockReader<'a> {
+    /// `None` if the file is known to have a readable block.
+    pub(crate) vfs: Option<&'a dyn Vfs>,
+    pub(crate) path: &'a Path,
+    pub(crate) file: &'a dyn File,
+}
+
+pub(crate) fn is_eio(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+impl BlockReader<'_> {
+    /// Fills `buf` from `offset`, up to the first unreadable block. Returns the offset of that block, if there is one.
+    /// An error proves no damage.
+    pub(crate) fn read(self, buf: &mut [u8], offset: u64) -> io::Result<Option<u64>> {
+        for (piece, at) in buf.chunks_mut(MAX_READ).zip((offset..).step_by(MAX_READ)) {
+            match self.file.read_exact_at(piece, at) {
+                Err(error) if is_eio(&error) => match self.read_blocks(piece, at) {
+                    Ok(None) => {}
+                    found => return found.map_err(|_| error),
+                },
+                read => read?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fills `buf` from `offset`, with [`FILLER`] for the unreadable blocks. Returns their offsets.
+    pub(crate) fn salvage(self, buf: &mut [u8], offset: u64) -> io::Result<Vec<u64>> {
+        let (mut unreadable, mut done) = (Vec::new(), 0);
+        while let Some(block) = self.read(&mut buf[done..], offset + done as u64)? {
+            let start = block.saturating_sub(offset) as usize;
+            done = buf.len().min((block + BLOCK - offset) as usize);
+            for (byte, filler) in buf[start..done].iter_mut().zip(FILLER.iter().cycle()) {
+                *byte = *filler;
+            }
+            unreadable.push(block);
+        }
+        Ok(unreadable)
+    }
+
+    /// Bypasses the page cache, whose folios can span megabytes, and fail as a whole.
+    fn read_blocks(self, mut buf: &mut [u8], mut at: u64) -> io::Result<Option<u64>> {
+        while !buf.is_empty() {
+            let len = buf.len().min((BLOCK - at % BLOCK) as usize);
+            let (block, rest) = buf.split_at_mut(len);
+            if !self.read_block(block, at)? {
+                return Ok(Some(at - at % BLOCK));
+            }
+            (buf, at) = (rest, at + len as u64);
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the block is readable. Fails if no other block is.
+    fn read_block(self, block: &mut [u8], at: u64) -> io::Result<bool> {
+        for _ in 0..CONFIRMATIONS {
+            match self.file.read_uncached_at(block, at) {
+                Ok(()) => return Ok(true),
+                Err(error) if is_eio(&error) && self.disk_works() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the disk delivers any data of this file, or of one beside it.
+    fn disk_works(self) -> bool {
+        if has_readable_data(self.file) {
+            return true;
+        }
+        let Some((vfs, dir)) = self.vfs.zip(self.path.parent()) else { return false };
+        let paths = vfs.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name));
+        paths
+            .filter(|path| path != self.path)
+            .flat_map(|path| vfs.open(&path, Access::Read))
+            // btrfs and ext4 can keep a short file in their metadata, which is cached.
+            .filter(|file| file.len().is_ok_and(|len| len >= BLOCK))
+            .take(MAX_NEIGHBOURS)
+            .any(|file| has_readable_data(&*file))
+    }
+}
+
+/// Tries the blocks 0, 1, 2, 4, 8 and so on. Zeros prove nothing, because a file system returns them for holes and
+/// reserved space without asking the disk.
+fn has_readable_data(file: &dyn File) -> bool {
+    let len = file.len().unwrap_or(0);
+    let offsets = std::iter::successors(Some(0_u64), |at| Some(at.checked_mul(2)?.max(BLOCK)));
+    offsets.take_while(|at| *at < len).any(|at| {
+        let mut block = vec![0; BLOCK.min(len - at) as usize];
+        file.read_uncached_at(&mut block, at).is_ok() && block.iter().any(|byte| *byte != 0)
+    })
+}

@@ -1,0 +1,174 @@
+//! Blocks that the disk cannot read, and disks that only look so (W16).
+
+use std::io::Write;
+use std::sync::Arc;
+
+use oarlock_wal::repair::{ApplyOptions, Remedy, Weight};
+use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
+use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SegmentId, SnapshotMark, snapshot};
+
+use crate::util::{BLOCK, DIR, FRAMES_START, SEGMENT_LEN, append, end_of, options, segment};
+
+const COVERED: u64 = 5;
+const LAST: u64 = 8;
+
+/// Zeros, so that a block which is taken for zeros would pass its checksum.
+fn entry(index: u64) -> Entry {
+    Entry::new(index, 1, 0, vec![0; 5000])
+}
+
+/// Three segments in use and two prepared ones. Returns the positions of the snapshot mark and of the end too.
+fn written(is_closed: bool) -> (SimDisk, [(u32, usize); 2]) {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"me").expect("creates");
+    let end = || (end_of(&log).segment().0, end_of(&log).offset() as usize);
+    let mut mark = end();
+    for index in 1..=LAST {
+        append(&log, &Batch::of(&[entry(index)]));
+        if index == COVERED {
+            mark = end();
+            let hard_state = Some(HardState { term: 1, vote: 1, commit: COVERED });
+            let compact = Batch::compact(SnapshotMark::new(COVERED, 1, ""));
+            append(&log, &Batch { metadata: Some("me".into()), hard_state, ..compact });
+        }
+    }
+    log.finish_segment().and_then(|_| log.prepare()).expect("maintains");
+    let end = end();
+    if is_closed {
+        log.clone().close().expect("closes");
+    }
+    (disk.reboot(Unsynced::Lost), [mark, end])
+}
+
+#[test]
+fn any_unreadable_block_is_named_and_repaired_without_a_silent_loss() {
+    for is_closed in [false, true] {
+        let (whole, [mark, end]) = written(is_closed);
+        for number in 1..=end.0 + 2 {
+            for block in (0..SEGMENT_LEN).step_by(BLOCK) {
+                let case = format!("W16: segment {number}, offset {block}, closed: {is_closed}");
+                let disk = whole.fork();
+                assert!(disk.make_unreadable(segment(number), block + 700));
+                let options = options(&disk).verify(true);
+                for refused in [options.open(DIR).err(), options.open_read_only(DIR).err()] {
+                    let Some(Error::Corrupt { segment, offset, damage, .. }) = refused else {
+                        panic!("{case}: {refused:?}");
+                    };
+                    assert_eq!(
+                        (segment, offset, damage),
+                        (SegmentId(number), block as u64, Damage::Unreadable)
+                    );
+                }
+
+                let plan = options.plan_repair(DIR).expect(&case);
+                let is_lossless = plan.weight() == Weight::Nothing;
+                let is_unused = is_closed && (number, block) >= end;
+                if block < FRAMES_START || (number, block + BLOCK) <= mark || is_unused {
+                    assert!(is_lossless, "{case}: {plan}");
+                } else if (number, block + BLOCK) > end {
+                    assert!(!is_lossless, "{case}: it may hide the newest frames: {plan}");
+                }
+                let repaired = plan.apply(&ApplyOptions::new().accept_loss(true)).expect(&case);
+                let list = disk.contents(repaired.copy.expect("a copy").join("PLAN.txt"));
+                let line = format!("{}, 4 KiB at offset {block}\n", SegmentId(number));
+                assert!(list.expect("there").ends_with(line.as_bytes()), "{case}");
+
+                let log = options.open(DIR).expect(&case);
+                assert!(log.last_index() == LAST || !is_lossless, "{case}: {plan}");
+                for index in log.first_index()..=log.last_index() {
+                    assert!(log.entry(index).expect(&case) == entry(index), "{case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_segment_without_any_readable_block_is_damage() {
+    let (disk, _) = written(true);
+    for offset in (0..SEGMENT_LEN).step_by(BLOCK) {
+        disk.make_unreadable(segment(1), offset);
+    }
+    let plan = options(&disk).plan_repair(DIR).expect("the other files are readable");
+    assert_eq!(plan.apply(&ApplyOptions::new()).expect("the snapshot covers it").last.index, LAST);
+}
+
+#[test]
+fn an_outage_of_any_length_is_not_damage() {
+    let (whole, _) = written(false);
+    options(&whole).plan_repair(DIR).expect("reads");
+    for first in 1..=whole.count(Op::Read) {
+        for failures in [1, 2, 3, 4, 7, 20, 1000] {
+            let disk = whole.fork();
+            for nth in first..first + failures {
+                disk.fail_nth(Op::Read, nth, Fault::Io);
+            }
+            match options(&disk).plan_repair(DIR) {
+                Ok(plan) => {
+                    assert_eq!(plan.remedy, Remedy::Nothing, "W16: reads fail from {first}")
+                }
+                Err(error) => {
+                    assert!(matches!(error, Error::Io { .. }) && failures > 1, "W16: {error}")
+                }
+            }
+        }
+    }
+}
+
+/// A file system reads reserved space without the disk.
+#[test]
+fn readable_zeros_do_not_show_that_the_disk_works() {
+    let disk = SimDisk::new();
+    options(&disk).create(DIR, b"").and_then(|log| log.close()).expect("creates");
+    for offset in (0..=FRAMES_START).step_by(BLOCK) {
+        disk.make_unreadable(segment(1), offset);
+    }
+    assert!(matches!(options(&disk).open(DIR), Err(Error::Io { .. })), "W16");
+}
+
+#[test]
+fn a_read_without_maps_names_the_unreadable_block() {
+    for has_maps in [false, true] {
+        let (disk, _) = written(true);
+        let log = options(&disk).mmap(has_maps).open(DIR).expect("opens");
+        let log = if has_maps { log.without_maps() } else { log };
+        disk.make_unreadable(segment(1), FRAMES_START);
+        let error = log.entry(1).expect_err("unreadable").to_string();
+        assert!(error.starts_with("00000001.wal, offset 12288: the disk cannot read"), "{error}");
+        assert!(log.entry(2).expect("readable") == entry(2));
+    }
+}
+
+#[test]
+fn a_snapshot_with_an_unreadable_block_is_set_aside() {
+    for (len, offset) in [(10, 0), (20_000, 0), (20_000, 10_000), (20_000, 20_000)] {
+        let disk = SimDisk::new();
+        let store =
+            snapshot::Options::new().vfs(Arc::new(disk.clone())).open("/snap").expect("opens");
+        let mut writer = store.create(7, 1).expect("creates");
+        writer.write_all(&vec![1; len]).expect("writes");
+        let path = format!("/snap/{}.snap", writer.commit().expect("commits").id);
+        assert!(disk.make_unreadable(&path, offset));
+        assert_eq!(store.newest(|_, _| true).expect("W16"), None);
+        assert!(disk.contents(format!("{path}.broken")).is_some());
+        assert!(disk.contents(format!("{path}.tmp")).is_none());
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_uncached_read_of_a_real_file_needs_no_alignment() {
+    use oarlock_wal::{RealVfs, Vfs};
+
+    // An older tmpfs, as in `/tmp`, has no `O_DIRECT`.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let file = RealVfs.create_new(&dir.path().join("file")).expect("creates");
+    let bytes: Vec<u8> = (0..10_000).map(|at| (at % 251) as u8).collect();
+    file.write_all_at(&bytes, 0).expect("writes");
+    for range in [0..4096, 5..9, 4000..8200, 9000..10_000] {
+        let mut read = vec![0; range.len()];
+        file.read_uncached_at(&mut read, range.start as u64).expect("reads");
+        assert!(read == bytes[range]);
+    }
+    file.read_uncached_at(&mut [0; 2], 9999).expect_err("beyond the end");
+}
