@@ -17,8 +17,9 @@ use crate::{Error, Lsn, Wal};
 
 impl Wal {
     /// Prepares segments until two are ready, so that appends need not create one. It recycles released segments, or
-    /// writes new ones full of zeros; unless an append is waiting, it syncs the zeros in pieces, so that other syncs
-    /// are not delayed. Returns how many it prepared.
+    /// writes new ones full of zeros, which it syncs [in pieces](crate::vfs::SyncPacer). If appends have used up the
+    /// prepared segments, or another thread waits for this one, the rest of a segment is only
+    /// [reserved](crate::vfs::File::allocate). Returns how many it prepared.
     ///
     /// # Errors
     /// [`Error::NoSpace`] and [`Error::NotPrepared`]: appends succeed until the prepared segments are full

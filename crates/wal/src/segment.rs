@@ -1,4 +1,4 @@
-//! A segment: one file of the log, of fixed length, every block of it written before its first use.
+//! A segment: one file of the log, of fixed length, every block of it written or reserved before its first use.
 //!
 //! A segment knows its header, mark slots and footer, but not which of its entries are live.
 
@@ -15,7 +15,7 @@ use crate::format::{
     ChecksumKey, FRAMES_START, Footer, FooterState, Position, SegmentHeader, Slot, SlotState,
     Trailer, read_frame_from,
 };
-use crate::vfs::{BlockReader, File, Vfs, is_name_lost};
+use crate::vfs::{BlockReader, File, Vfs, ZEROS, is_name_lost};
 use crate::{Damage, Error, Lsn, SegmentId};
 
 mod files;
@@ -39,10 +39,6 @@ pub(crate) use window::Window;
 
 mod survey;
 pub(crate) use survey::{LOCK, Listing, SPARE, Surveyed, open, survey};
-
-/// The unit in which zeros are written. Larger writes create larger folios in the page cache, and every later small
-/// write to such a folio costs several times as much.
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// A segment file. The index knows its entries.
 #[derive(Debug)]
@@ -93,7 +89,7 @@ impl Segment {
         fill: impl FnOnce(&dyn File) -> io::Result<()>,
     ) -> Result<(), Error> {
         let target = Target { files, dir, header, sync: true, replaces: false };
-        target.make(|| Urgency::Awaited, fill).map(drop)
+        target.make(|| Urgency::Offline, fill).map(drop)
     }
 
     fn path(&self) -> &Path {
@@ -143,7 +139,7 @@ impl Segment {
             })
         };
         let target = Target { files: &self.file.files, dir, header, sync, replaces: true };
-        target.make(|| Urgency::Awaited, fill).map(drop).map_err(|error| match error {
+        target.make(|| Urgency::Offline, fill).map(drop).map_err(|error| match error {
             // A failed read of this segment is reported as such.
             Error::NotPrepared { path, source } => {
                 source.downcast().unwrap_or_else(|source| Error::NotPrepared { path, source })

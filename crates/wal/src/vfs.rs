@@ -24,6 +24,7 @@
 use std::ffi::OsString;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -37,6 +38,10 @@ pub(crate) use bad_blocks::{BlockReader, is_eio};
 
 mod paced;
 pub use paced::PacedVfs;
+
+mod pacer;
+pub(crate) use pacer::MIN_PIECE;
+pub use pacer::SyncPacer;
 
 mod real;
 pub use real::RealVfs;
@@ -177,11 +182,39 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// Truncates the file to `len`, or extends it with zeros. Durable after a sync.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
+    /// Reserves the space for `len` bytes at `offset`, which is the end of the file. The file grows, and the new bytes
+    /// read as zeros. Durable after a sync. After an error any part may have been reserved.
+    ///
+    /// The default writes the zeros. [`RealVfs`] calls `fallocate` with mode 0 where Linux supports that. This is much
+    /// faster, but later syncs of those blocks also have metadata to write.
+    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        write_zeros(self, offset, len)
+    }
+
     /// Makes the contents durable, and the metadata needed to read them (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
 
     /// Makes the contents and all metadata durable (`fsync`).
     fn sync_all(&self) -> io::Result<()>;
+
+    /// Calls [`sync_data`](Self::sync_data), and returns how long that took, for a [`SyncPacer`]. The default reads the
+    /// clock. A simulated disk returns its own time, so that a run can be repeated.
+    fn timed_sync(&self) -> io::Result<Duration> {
+        let begun = Instant::now();
+        self.sync_data().map(|()| begun.elapsed())
+    }
+}
+
+/// The unit in which zeros are written. Larger writes create larger folios in the page cache, and every later small
+/// write to such a folio costs several times as much.
+pub(crate) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+
+pub(crate) fn write_zeros(file: &(impl File + ?Sized), offset: u64, len: u64) -> io::Result<()> {
+    let end = offset.checked_add(len).ok_or(io::ErrorKind::FileTooLarge)?;
+    for at in (offset..end).step_by(ZEROS.len()) {
+        file.write_all_at(&ZEROS[..(end - at).min(ZEROS.len() as u64) as usize], at)?;
+    }
+    Ok(())
 }
 
 /// A lock that is held until it is dropped. See [`Vfs::lock`].

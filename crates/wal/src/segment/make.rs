@@ -1,24 +1,22 @@
-//! Creates segments: new files full of zeros, or recycled ones.
+//! Creates segments: new files, whose space is zeroed or only reserved, or recycled ones.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Files, Segment, ZEROS};
+use super::{Files, Segment};
 use crate::format::{FRAMES_START, HEADER_COPIES, SegmentHeader, Trailer};
-use crate::vfs::{Access, File, is_name_lost};
+use crate::vfs::{Access, File, SyncPacer, ZEROS, is_name_lost};
 use crate::{Error, NoRoom};
-
-/// While no append is waiting, zeros are synced in units of this many bytes. The sync of an append then waits for one
-/// unit at most, and not for a whole segment.
-const SYNC_ZEROS_EVERY: u32 = 1 << 20;
 
 /// How much a segment that is being made is needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// An append may be waiting for it.
+    /// The log is being created, recovered or repaired, so it has no append to delay.
+    Offline,
+    /// An append is waiting for it, or soon will be. The rest of its space is only reserved.
     Awaited,
-    /// It is made ahead.
+    /// It is made ahead. Its zeros are synced in pieces, so that the sync of an append waits for one piece at most.
     Ahead,
     /// The log is being closed, which waits for this work to end.
     Unwanted,
@@ -36,7 +34,7 @@ pub(super) struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Creates a durable segment under its final name, with every block written. `fill` writes behind the headers. A
+    /// Creates a durable segment under its final name, with all of its space. `fill` writes behind the headers. A
     /// crash in between leaves only a temporary file, so a segment under its own name is always complete.
     ///
     /// After a failure the log is unchanged, and the call can be retried. The exception is a failed sync of the
@@ -46,7 +44,7 @@ impl Target<'_> {
         urgency: impl Fn() -> Urgency,
         fill: impl FnOnce(&dyn File) -> io::Result<()>,
     ) -> Result<Segment, Error> {
-        let Self { files, dir, header, sync, .. } = self;
+        let Self { files, dir, header, .. } = self;
         let vfs = &*files.vfs;
         let temporary = dir.join(header.id.to_string()).with_extension("tmp");
         let make = || {
@@ -55,17 +53,7 @@ impl Target<'_> {
                 _ => {}
             }
             let file = vfs.create_new(&temporary)?;
-            for offset in (0..header.size).step_by(ZEROS.len()) {
-                let piece = ZEROS.len().min((header.size - offset) as usize);
-                file.write_all_at(&ZEROS[..piece], u64::from(offset))?;
-                if (offset + ZEROS.len() as u32).is_multiple_of(SYNC_ZEROS_EVERY) {
-                    match urgency() {
-                        Urgency::Unwanted => return Err(io::ErrorKind::Interrupted.into()),
-                        Urgency::Ahead if sync => file.sync_data()?,
-                        _ => {}
-                    }
-                }
-            }
+            self.reserve(&*file, urgency)?;
             for offset in HEADER_COPIES {
                 file.write_all_at(&header.encode(), u64::from(offset))?;
             }
@@ -73,6 +61,25 @@ impl Target<'_> {
             Ok(file)
         };
         self.publish(&temporary, make)
+    }
+
+    /// Gives a new file its space. Zeros are preferred, because an append's sync then has no metadata to write.
+    fn reserve(self, file: &dyn File, urgency: impl Fn() -> Urgency) -> io::Result<()> {
+        let (size, mut pacer, mut end) = (u64::from(self.header.size), SyncPacer::new(), 0);
+        loop {
+            let len = (size - end).min(ZEROS.len() as u64);
+            file.write_all_at(&ZEROS[..len as usize], end)?;
+            end += len;
+            if end == size {
+                return Ok(());
+            }
+            match urgency() {
+                Urgency::Unwanted => return Err(io::ErrorKind::Interrupted.into()),
+                Urgency::Awaited => return file.allocate(end, size - end),
+                Urgency::Ahead if self.sync => pacer.wrote(len, || file.timed_sync())?,
+                Urgency::Ahead | Urgency::Offline => {}
+            }
+        }
     }
 
     /// Creates a segment from a spare, as durably as [`make`](Self::make) does. The file's blocks exist already, so

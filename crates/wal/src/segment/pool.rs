@@ -54,7 +54,7 @@ impl Layout {
 
     /// Creates the first segment of a log, with `frames` at its head.
     pub(crate) fn make_first(&self, id: SegmentId, frames: &[u8]) -> Result<Segment, Error> {
-        self.make(id, frames, || Urgency::Awaited)
+        self.make(id, frames, || Urgency::Offline)
     }
 
     fn make(
@@ -86,6 +86,10 @@ pub(crate) struct Pool {
     ready: Mutex<VecDeque<Arc<Segment>>>,
     /// The number of the segment to be prepared next. Locked while one is being prepared.
     next: Mutex<Option<SegmentId>>,
+    /// How many threads wait for that lock.
+    waiting: AtomicU64,
+    /// Whether appends have filled a segment since the log was opened.
+    has_rolled: AtomicBool,
     /// Files of the full size that were segments before.
     spares: Mutex<Vec<PathBuf>>,
     /// How many segments were recycled.
@@ -106,9 +110,21 @@ impl Pool {
     ) -> Self {
         let next = ready.last().map_or(last, |segment| segment.id).next();
         let (ready, next) = (Mutex::new(ready.into()), Mutex::new(next));
-        let (is_closing, spares, recycled, is_disk_full) = Default::default();
+        let (is_closing, waiting, has_rolled, spares, recycled, is_disk_full) = Default::default();
         let active_free = AtomicU64::new(layout.size(last).into());
-        Self { layout, lock, is_closing, ready, next, spares, recycled, is_disk_full, active_free }
+        Self {
+            layout,
+            lock,
+            is_closing,
+            ready,
+            next,
+            waiting,
+            has_rolled,
+            spares,
+            recycled,
+            is_disk_full,
+            active_free,
+        }
     }
 
     /// Takes over the spares of an earlier process that have the right length, up to the limit. Removes the others.
@@ -150,10 +166,11 @@ impl Pool {
 
     /// The next segment, and whether it was prepared; if not, this call created it.
     pub(crate) fn take(&self) -> Result<(Arc<Segment>, bool), Error> {
+        self.has_rolled.store(true, Ordering::Relaxed);
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
-        let mut next = self.next.lock(); // waits for a preparation that is under way
+        let mut next = self.lock_next();
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
@@ -164,7 +181,7 @@ impl Pool {
     pub(crate) fn fill(&self) -> Result<usize, Error> {
         let mut made = 0;
         loop {
-            let mut next = self.next.lock();
+            let mut next = self.lock_next();
             if self.ready.lock().len() >= READY {
                 self.is_disk_full.store(false, Ordering::Relaxed);
                 return Ok(made);
@@ -189,10 +206,20 @@ impl Pool {
         self.is_closing.store(true, Ordering::Relaxed);
     }
 
+    /// Waits for a preparation that is under way, which then writes no more zeros.
+    fn lock_next(&self) -> MutexGuard<'_, Option<SegmentId>> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let next = self.next.lock();
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        next
+    }
+
     fn urgency(&self) -> Urgency {
+        // A new log has no segment ready either, but nothing shows yet that its appends outrun the zeros.
+        let is_behind = self.has_rolled.load(Ordering::Relaxed) && self.ready.lock().is_empty();
         if self.is_closing.load(Ordering::Relaxed) {
             Urgency::Unwanted
-        } else if self.ready.lock().is_empty() {
+        } else if is_behind || self.waiting.load(Ordering::Relaxed) > 0 {
             Urgency::Awaited
         } else {
             Urgency::Ahead

@@ -6,15 +6,7 @@ use std::path::{Path, PathBuf};
 use super::format::{self, CHUNK, CHUNK_HEAD, ChecksumKey};
 use super::store::Claim;
 use super::{Error, SnapshotId};
-use crate::vfs::{File, Vfs};
-
-/// Bytes between two syncs. A sync of the log waits for the snapshot's bytes that are being written to the disk.
-/// Measured: one in ten syncs of the log took 1.8 ms with 1 MiB here, 0.7 ms with 256 KiB, and 0.2 ms without a
-/// snapshot. Below 256 KiB, snapshots take longer and the log gains nothing.
-const SYNC_EVERY: u64 = 256 << 10;
-
-/// Bytes between two syncs after [`SnapshotWriter::hurry`]: few enough for a disk to write in some milliseconds.
-const HURRIED_SYNC_EVERY: u64 = 4 << 20;
+use crate::vfs::{File, MIN_PIECE, SyncPacer, Vfs};
 
 /// Identifies a snapshot and its content, so that both ends of a transfer can compare it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -51,8 +43,9 @@ pub struct SnapshotWriter {
     /// The offset of that chunk in the file, and the length that is synced.
     offset: u64,
     synced: u64,
-    /// Bytes between two syncs.
-    sync_every: u64,
+    /// Sizes the pieces between syncs after [`hurry`](Self::hurry). Until then they have the smallest size, because a
+    /// sync of the log waits for the piece that is being written.
+    pacer: Option<SyncPacer>,
     len: u64,
     crc: crc32fast::Hasher,
 }
@@ -78,7 +71,7 @@ impl SnapshotWriter {
             chunk: vec![0; CHUNK_HEAD],
             offset: 0,
             synced: 0,
-            sync_every: SYNC_EVERY,
+            pacer: None,
             len: 0,
             crc: crc32fast::Hasher::new(),
         };
@@ -104,10 +97,13 @@ impl SnapshotWriter {
         self.len == 0
     }
 
-    /// Syncs the rest of the content every 4 MiB instead of every 256 KiB. The snapshot is complete sooner, and syncs
-    /// of a log on the same disk take longer meanwhile. [`commit`](Self::commit) makes it just as durable.
+    /// Syncs the rest of the content in pieces that [suit the disk](SyncPacer), instead of every 256 KiB. The snapshot
+    /// is complete sooner, and syncs of a log on the same disk take longer meanwhile. [`commit`](Self::commit) makes it
+    /// just as durable.
     pub fn hurry(&mut self) {
-        self.sync_every = HURRIED_SYNC_EVERY;
+        if self.claim.syncs() {
+            self.pacer.get_or_insert_default();
+        }
     }
 
     /// Makes the snapshot durable under its name, and replaces one of the same index and term. After `Ok` it survives
@@ -161,11 +157,14 @@ impl SnapshotWriter {
         let head = self.key.chunk_head(self.offset, data.len(), data_crc.finalize());
         let mut chunk = std::mem::take(&mut self.chunk);
         chunk[..CHUNK_HEAD].copy_from_slice(&head);
-        let written = self.append(&chunk);
+        let (written, len) = (self.append(&chunk), chunk.len() as u64);
         chunk.truncate(CHUNK_HEAD);
         self.chunk = chunk;
         written?;
-        if self.offset - self.synced >= self.sync_every {
+        if let Some(mut pacer) = self.pacer.take() {
+            self.with_file("sync", |file| pacer.wrote(len, || file.timed_sync()))?;
+            self.pacer = Some(pacer);
+        } else if self.offset - self.synced >= MIN_PIECE {
             self.sync()?;
         }
         Ok(())

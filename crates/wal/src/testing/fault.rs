@@ -27,12 +27,15 @@ pub enum Fault {
     /// EIO. A write that fails like this reports the failure of the file's earlier unsynced writes, as on NFS: they may
     /// be lost although later syncs succeed. For other operations it equals [`Io`](Self::Io).
     Writeback,
+    /// EOPNOTSUPP; nothing was done. `File::allocate` then writes zeros, as on a real file system.
+    Unsupported,
 }
 
 impl Fault {
     pub(super) fn error(self) -> io::Error {
         io::Error::from_raw_os_error(match self {
             Self::Io | Self::Writeback => EIO,
+            Self::Unsupported => rustix::io::Errno::OPNOTSUPP.raw_os_error(),
             Self::Quota => EDQUOT,
             Self::FileSize => EFBIG,
             Self::NoSpace | Self::Short(_) => ENOSPC,

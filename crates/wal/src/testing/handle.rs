@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -13,7 +14,7 @@ use super::hook::run_hook;
 use super::machine::Machine;
 use super::state::{Change, FileId};
 use super::trace::Op;
-use crate::vfs::{Access, File, Lock, Vfs};
+use crate::vfs::{Access, File, Lock, Vfs, write_zeros};
 
 const NO_RANGE: (u64, u64) = (0, 0);
 
@@ -197,6 +198,17 @@ impl SimFile {
         }
     }
 
+    fn resize(&self, machine: &mut Machine, len: u64) -> io::Result<()> {
+        self.writable()?;
+        let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        let grows =
+            len.saturating_sub(machine.state.files.get(&self.id).map_or(0, |f| f.live.len()));
+        if machine.capacity.is_some_and(|c| machine.used().saturating_add(grows) > c) {
+            return Err(Fault::NoSpace.error());
+        }
+        machine.change(Change::SetLen { file: self.id, len })
+    }
+
     fn sync(&self) -> io::Result<()> {
         let mut machine = self.disk.machine();
         let done = machine.begin_faulty(Op::Sync).and_then(|fault| {
@@ -301,15 +313,23 @@ impl File for SimFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.run(Op::SetLen, (0, len), |machine, fault| {
             no_fault(fault)?;
-            self.writable()?;
-            let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
-            let grows =
-                len.saturating_sub(machine.state.files.get(&self.id).map_or(0, |f| f.live.len()));
-            if machine.capacity.is_some_and(|c| machine.used() + grows > c) {
-                return Err(Fault::NoSpace.error());
-            }
-            machine.change(Change::SetLen { file: self.id, len })
+            self.resize(machine, len)
         })
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        let end = offset.saturating_add(len).max(self.len()?);
+        let mut is_supported = true;
+        let reserved = self.run(Op::Allocate, (offset, len), |machine, fault| {
+            is_supported = fault != Some(Fault::Unsupported);
+            no_fault(fault)?;
+            self.resize(machine, end)
+        });
+        if is_supported { reserved } else { write_zeros(self, offset, len) }
+    }
+
+    fn timed_sync(&self) -> io::Result<Duration> {
+        self.sync().map(|()| Duration::ZERO)
     }
 
     fn sync_data(&self) -> io::Result<()> {

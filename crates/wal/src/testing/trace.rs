@@ -30,6 +30,8 @@ pub enum Op {
     List,
     /// `Vfs::lock`.
     Lock,
+    /// `File::allocate`.
+    Allocate,
 }
 
 /// An entry of [`SimDisk::trace`](super::SimDisk::trace), made when the operation ended.

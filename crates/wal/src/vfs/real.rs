@@ -323,6 +323,20 @@ impl File for RealFile {
         self.file.set_len(len)
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::{Errno, retry_on_intr};
+
+        match retry_on_intr(|| fallocate(&*self.file, FallocateFlags::empty(), offset, len)) {
+            // Sandboxes answer with ENOSYS or EPERM, and an empty range gets EINVAL.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::INVAL) => {
+                super::write_zeros(self, offset, len)
+            }
+            reserved => Ok(reserved?),
+        }
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }

@@ -17,6 +17,7 @@ mod pieces;
 mod rebuild;
 mod recycle;
 mod repair;
+mod reserve;
 mod rot;
 mod simdisk;
 mod simdisk_log;
