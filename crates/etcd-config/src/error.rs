@@ -1,6 +1,6 @@
 //! Why flags cannot be used.
 
-use std::{fmt, path::PathBuf};
+use std::{error::Error, fmt, io, iter, path::PathBuf};
 
 /// Flags that contradict each other, or name a file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,41 @@ impl ConfigError {
     }
 }
 
+/// What to do if a disk fails.
+pub const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start again: nothing acknowledged is lost \
+     as long as what was synced can be read";
+
+/// The advice after a failed file operation: `usual`, unless the disk or the file system has failed.
+#[must_use]
+pub fn file_advice(error: &(dyn Error + 'static), usual: &'static str) -> &'static str {
+    const EIO: i32 = 5; // on every Unix system
+    let causes = iter::successors(Some(error), |&cause| cause.source());
+    match causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last() {
+        Some(cause) if cause.raw_os_error() == Some(EIO) => LOOK_AT_DISK,
+        Some(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            "use a volume that is mounted for writing (ReadWritePaths= in a systemd unit). If this one was, it has \
+             turned read-only after an error: look at the disk and the kernel's log"
+        }
+        _ => usual,
+    }
+}
+
 /// An error of the kind [`ErrorKind::Invalid`].
 pub(crate) fn invalid(message: impl fmt::Display) -> ConfigError {
     ConfigError::new(ErrorKind::Invalid, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_disk_gets_no_advice_on_permissions() {
+        for (code, advice) in [(5, "look at the disk"), (30, "read-only"), (13, "permissions")] {
+            let source = io::Error::from_raw_os_error(code);
+            assert!(file_advice(&source, "permissions").contains(advice));
+            let of_log = oarlock_wal::Error::Io { op: "list", path: "wal".into(), source };
+            assert!(file_advice(&of_log, "permissions").contains(advice));
+        }
+    }
 }

@@ -30,7 +30,7 @@ pub use config::{
 mod data_dir;
 
 mod error;
-pub use error::{ConfigError, ErrorKind};
+pub use error::{ConfigError, ErrorKind, LOOK_AT_DISK, file_advice};
 
 pub mod etcd_data;
 

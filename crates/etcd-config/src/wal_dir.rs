@@ -225,7 +225,7 @@ fn sync(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// It cannot be listed.
 pub fn has_log(dir: &Path) -> Result<bool, ConfigError> {
-    Options::new().exists(dir).map_err(|error| failed(dir, &format_args!("{error:?}")))
+    Options::new().exists(dir).map_err(|error| failed(dir, &error))
 }
 
 fn is_same(one: &Path, other: &Path) -> bool {
@@ -237,8 +237,10 @@ fn shown(dir: &Path) -> String {
     dir.read_link().as_deref().unwrap_or(dir).display().to_string()
 }
 
-fn failed(dir: &Path, error: &dyn std::fmt::Display) -> ConfigError {
-    ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}", dir.display()))
+fn failed(dir: &Path, error: &(dyn std::error::Error + 'static)) -> ConfigError {
+    let usual = "--data-dir and --wal-dir must be directories of this member alone, which its user may write to";
+    let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+    ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}{cause}", dir.display()))
         .at(dir)
-        .help("--data-dir and --wal-dir must be directories of this member alone, which its user may write to")
+        .help(crate::file_advice(error, usual))
 }

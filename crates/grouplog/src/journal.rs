@@ -29,6 +29,8 @@ const RECORD_BYTES: u64 = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) wal: Wal,
+    /// The first record that opening has read.
+    replayed_from: u64,
     /// The limit for records that are written together.
     pub(crate) unit_limit: u64,
     round_bytes: u64,
@@ -102,6 +104,7 @@ impl Journal {
         let staged =
             Staged { next: wal.last_index() + 1, space: wal.space_left(), ..Staged::default() };
         Self {
+            replayed_from: replay_start(&wal),
             unit_limit,
             round_bytes: ROUND_BYTES.min(unit_limit / 4),
             record_bytes: RECORD_BYTES.min(unit_limit / 8) as usize,
@@ -295,6 +298,10 @@ impl Journal {
             return Ok(entry);
         }
         drop(staged);
+        if number < self.replayed_from {
+            // Through a map, an unreadable block that opening has skipped would end every start (W16).
+            return self.wal.without_maps().entry(number);
+        }
         self.wal.entry(number)
     }
 

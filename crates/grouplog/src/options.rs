@@ -36,6 +36,13 @@ impl Options {
         self
     }
 
+    /// Sets [`oarlock_wal::Options::mmap`] in the options that [`wal`](Self::wal) has set before.
+    #[must_use]
+    pub fn mmap(mut self, on: bool) -> Self {
+        self.wal = self.wal.mmap(on);
+        self
+    }
+
     /// Starts a sweep (garbage collection) after this many bytes were appended or released, or after 16 times the size
     /// of the last sweep's tables if that is more. Defaults to 256 MiB, and is at least two segments. A lower value
     /// keeps the files smaller, and shortens the replay at a start. Removing many groups starts a sweep too.

@@ -40,7 +40,7 @@ pub(crate) struct Replayed {
 pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
     let (start, end) = (replay_start(wal), wal.last_index() + 1);
     let (mut groups, mut tombstones, mut bytes) = (HashMap::new(), BTreeMap::new(), 0);
-    let flow = wal.visit(start..end, |record| {
+    let flow = wal.without_maps().visit(start..end, |record| {
         bytes += cost(record.data);
         match apply(&mut groups, &mut tombstones, record) {
             Ok(()) => ControlFlow::Continue(()),

@@ -50,6 +50,7 @@ pub struct HostBuilder {
     config: Config,
     transport: TcpOptions,
     log: oarlock_grouplog::Options,
+    mmap: Option<bool>,
     snapshot_vfs: Arc<dyn Vfs>,
     workers: usize,
     memory: Memory,
@@ -71,6 +72,7 @@ impl HostBuilder {
             config: group_config(),
             transport: TcpOptions::new(),
             log: oarlock_grouplog::Options::new(),
+            mmap: None,
             snapshot_vfs: Arc::new(RealVfs),
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             memory: Memory::new(256 << 20, 512 << 20),
@@ -121,6 +123,13 @@ impl HostBuilder {
     /// The settings of the log.
     pub fn log(mut self, options: oarlock_grouplog::Options) -> Self {
         self.log = options;
+        self
+    }
+
+    /// Whether the log's entries are read through memory maps, as they are by default. A block that becomes unreadable
+    /// then ends the process with `SIGBUS`. Without maps, only the read fails. This overrides [`log`](Self::log).
+    pub const fn mmap(mut self, on: bool) -> Self {
+        self.mmap = Some(on);
         self
     }
 
@@ -265,6 +274,7 @@ impl HostBuilder {
             token,
             config,
             log,
+            mmap,
             snapshot_vfs,
             workers,
             memory,
@@ -290,6 +300,10 @@ impl HostBuilder {
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };
+        let log = match mmap {
+            Some(on) => log.mmap(on),
+            None => log,
+        };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
         config.validate_log(log.max_batch())?;
         let restore = restore.as_deref();

@@ -174,7 +174,7 @@ fn own_metadata(log: &wal::Wal, dir: &Path, member: u64) -> Result<Metadata, Err
 fn conf_changes(log: &wal::Wal) -> Result<BTreeSet<u64>, Error> {
     let mut indexes = BTreeSet::new();
     let first = log.snapshot().map_or(0, |mark| mark.index) + 1;
-    let _ = log.visit(first..log.last_index() + 1, |entry| {
+    let _ = log.without_maps().visit(first..log.last_index() + 1, |entry| {
         indexes.extend(entry::is_conf_change(entry.kind).then_some(entry.index));
         ControlFlow::<()>::Continue(())
     })?;

@@ -3,7 +3,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use oarlock_admission::setup::{DataFault, SetupError};
-use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, etcd_data};
+use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, LOOK_AT_DISK, etcd_data};
 use oarlock_grpc::TooFewFiles;
 use oarlock_membership::JoinError;
 use oarlock_raftnode::{
@@ -17,10 +17,6 @@ use crate::exit::{Failure, Kind};
 /// What to do before a member whose data is not reliable is replaced.
 pub(crate) const KEEP: &str = "keep the directory for inspection. If it is the only copy there is, restore a \
     backup, or let `oarlock wal repair` show what can be kept. Otherwise the others have the data";
-
-/// What to do if a disk fails.
-const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then start again: nothing acknowledged is lost as \
-     long as what was synced can be read";
 
 impl From<CliError> for Failure {
     fn from(error: CliError) -> Self {

@@ -21,7 +21,7 @@ use oarlock_kv::{
     ReadError, Shared,
     backup::{Origin, SaveError},
 };
-use oarlock_wal::NoRoom;
+use oarlock_wal::{NoRoom, vfs::SyncPacer};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
@@ -38,11 +38,10 @@ const MAX_MARGIN_BYTES: u64 = 128 << 20;
 /// The free space is checked whenever this many bytes were written.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// The file is synced whenever this many bytes were written. Left to itself, the system would write gigabytes at once,
-/// and a sync of the log would wait for them.
-const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
+/// The most bytes of one write, so that a large value does not exceed the piece between two syncs.
+const MAX_WRITE_BYTES: usize = 256 << 10;
 
-/// The file is freed in steps of this size, with at least this pause, for the same reason (W9).
+/// The file is freed in steps of this size, with at least this pause (W9).
 const FREE_STEP: (u64, Duration) = (2 << 20, Duration::from_millis(2));
 
 /// The file's name between its creation and its unlinking. A crash in between leaves an empty file, which the next
@@ -133,10 +132,8 @@ impl Backups {
         origin: Origin,
         is_wanted: impl Fn() -> bool,
     ) -> Result<u64, BackupFailure> {
-        let file = self.file().map_err(BackupFailure::from)?;
-        let mut file = GuardedFile { file, written: 0, next_check: 0, is_wanted };
-        let len = store.backup(origin).write_database(&mut file)?;
-        *slot.0.lock() = State::Sending { file: Arc::new(file.file), since: Instant::now() };
+        let (file, len) = fill(self.file()?, store, origin, is_wanted)?;
+        *slot.0.lock() = State::Sending { file: Arc::new(file), since: Instant::now() };
         Ok(len)
     }
 
@@ -153,6 +150,21 @@ impl Backups {
         fs::remove_file(&path)?;
         Ok(Unnamed(file))
     }
+}
+
+/// Writes the database to `file`, and returns its length.
+fn fill(
+    file: Unnamed,
+    store: &Shared,
+    origin: Origin,
+    is_wanted: impl Fn() -> bool,
+) -> Result<(Unnamed, u64), BackupFailure> {
+    let mut file =
+        GuardedFile { file, written: 0, next_check: 0, pacer: SyncPacer::new(), is_wanted };
+    let len = store.backup(origin).write_database(&mut file)?;
+    // The checksum is computed from what is read back, and only a sync reports a failed writeback (W15).
+    file.file.0.sync_data()?;
+    Ok((file.file, len))
 }
 
 impl BackupSlot {
@@ -212,6 +224,7 @@ struct GuardedFile<W> {
     written: u64,
     /// The value of `written` from which the free space is checked again.
     next_check: u64,
+    pacer: SyncPacer,
     is_wanted: W,
 }
 
@@ -229,11 +242,12 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
             }
             self.next_check = end + CHECK_INTERVAL_BYTES;
         }
-        if end / SYNC_INTERVAL_BYTES > self.written / SYNC_INTERVAL_BYTES {
-            self.file.0.sync_data()?;
-        }
-        let written = self.file.0.write(bytes)?;
+        let written = self.file.0.write(&bytes[..bytes.len().min(MAX_WRITE_BYTES)])?;
         self.written += written as u64;
+        self.pacer.wrote(written as u64, || {
+            let begun = Instant::now();
+            self.file.0.sync_data().map(|()| begun.elapsed())
+        })?;
         Ok(written)
     }
 
@@ -283,7 +297,21 @@ impl From<BackupFailure> for Status {
 
 #[cfg(test)]
 mod tests {
-    use super::free_bytes;
+    use super::*;
+
+    /// Like a disk that has failed a writeback, `/dev/zero` takes writes, reads back zeros, and fails a sync.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn no_backup_is_sent_from_a_file_whose_end_cannot_be_synced() {
+        let file = OpenOptions::new().read(true).write(true).open("/dev/zero").expect("there");
+        let filled = fill(
+            Unnamed(file),
+            &Shared::new(oarlock_kv::Store::default(), 0),
+            Origin::default(),
+            || true,
+        );
+        assert!(matches!(filled, Err(BackupFailure::Io(_))), "W15: {filled:?}");
+    }
 
     #[test]
     fn a_file_system_without_a_size_is_not_full() {

@@ -178,5 +178,8 @@ fn is_segment_of_etcd(name: &str) -> bool {
 fn unusable(path: &Path, error: &io::Error) -> ConfigError {
     ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}", path.display()))
         .at(path)
-        .help("let the user that runs oarlock own all that the restore has written (chown -R)")
+        .help(crate::file_advice(
+            error,
+            "let the user that runs oarlock own all that the restore has written (chown -R)",
+        ))
 }

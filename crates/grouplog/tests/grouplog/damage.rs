@@ -32,6 +32,17 @@ fn spoil(disk: &SimDisk, text: &str) {
     assert_eq!(found, 1, "{text}");
 }
 
+/// Makes the sector with `text` unreadable.
+fn make_unreadable(disk: &SimDisk, text: &str) {
+    for name in disk.list(Path::new(DIR)).expect("a directory") {
+        let path = Path::new(DIR).join(name);
+        let bytes = disk.contents(&path).expect("listed");
+        if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
+            disk.make_unreadable(path, at);
+        }
+    }
+}
+
 /// Appends to group 3 and releases, until `done`.
 fn churn(log: &GroupLog, done: impl Fn() -> bool) {
     let mut busy = log.open_group(3).expect("created");
@@ -64,6 +75,27 @@ fn damage_to_a_record_that_is_replayed_refuses_all_groups() {
     spoil(&disk, "<1/2@1>");
     let error = options(&disk).open(DIR).expect_err("G4");
     assert!(matches!(error, Error::Wal(wal::Error::Corrupt { .. })), "{error:?}");
+}
+
+/// The block is in a sealed segment, which the log below opens by its footer.
+#[test]
+fn an_unreadable_block_is_damage_whether_it_is_replayed_or_older() {
+    for sweeps in [0, 1] {
+        let disk = SimDisk::new();
+        let log = filled(&disk);
+        let mut store = log.open_group(1).expect("there");
+        push(&mut store, 5000).and_then(|()| push(&mut store, 0)).expect("no fault");
+        churn(&log, || log.wal().stats().rolls > 0 && log.stats().sweeps == sweeps);
+        log.close().expect("no fault");
+        make_unreadable(&disk, "<1/5@1>");
+        let opened = options(&disk).open(DIR);
+        assert_eq!(opened.is_ok(), sweeps == 1, "G4");
+        let error = match opened {
+            Ok(log) => format!("{:?}", all(&log.open_group(1).expect("there")).expect_err("G4")),
+            Err(error) => format!("{error:?}"),
+        };
+        assert!(error.contains("00000001.wal, offset 16384: the disk cannot read"), "W16: {error}");
+    }
 }
 
 #[test]

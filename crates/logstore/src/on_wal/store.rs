@@ -104,6 +104,14 @@ impl WalOptions {
         self
     }
 
+    /// Whether entries are read through memory maps; see [`oarlock_wal::Options::mmap`]. On by default. Without maps, a
+    /// block that becomes unreadable gives [`LogError::Corrupt`] instead of `SIGBUS`.
+    #[must_use]
+    pub fn mmap(mut self, on: bool) -> Self {
+        self.log = self.log.mmap(on);
+        self
+    }
+
     /// Skips every sync. A crash can then lose everything. For throw-away data.
     #[must_use]
     pub fn unsafe_no_fsync(mut self, on: bool) -> Self {

@@ -181,13 +181,23 @@ impl LazyContent {
     }
 }
 
+/// Whether a failure to open a snapshot is the fault of its file. A lack of descriptors or memory passes by itself.
+fn is_unreadable(error: &SnapshotError) -> bool {
+    const EIO: i32 = 5; // on every Unix system
+    let first: &(dyn std::error::Error + 'static) = error;
+    let causes = std::iter::successors(Some(first), |cause| cause.source());
+    let mut codes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
+    matches!(error, SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_))
+        || codes.any(|code| code == EIO)
+}
+
 impl Read for LazyContent {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let content = match &mut self.opened {
             Some(content) => content,
             None => {
                 let source = self.shared.snapshots.open(self.id).inspect_err(|error| {
-                    if matches!(error, SnapshotError::Corrupt { .. } | SnapshotError::NotFound(_)) {
+                    if is_unreadable(error) {
                         self.report_damage(error);
                     }
                 });
@@ -225,6 +235,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn an_io_error_at_the_opening_replaces_a_snapshot_and_a_lack_of_descriptors_does_not() {
+        for (code, is_replaced) in [(5, true), (24, false)] {
+            let of_file =
+                SnapshotError::Io { op: "open", source: io::Error::from_raw_os_error(code) };
+            assert_eq!(is_unreadable(&of_file), is_replaced, "O48");
+            let of_store = SnapshotError::Io { op: "open", source: io::Error::other(of_file) };
+            assert_eq!(is_unreadable(&of_store), is_replaced, "O48");
+        }
+    }
 
     #[test]
     fn so_many_snapshots_are_sent_at_once_and_no_more() {

@@ -323,8 +323,10 @@ pub(super) fn sync(dir: &Path) -> Result<(), Failure> {
 }
 
 pub(super) fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
+    let usual = "choose a --data-dir that has room and that you may write to";
+    let help = oarlock_etcd_config::file_advice(&error, usual);
     Failure::new(Kind::Io, error)
         .context(format_args!("cannot {what} {}", path.display()))
         .at(path, None)
-        .help("choose a --data-dir that has room and that you may write to")
+        .help(help)
 }

@@ -230,10 +230,12 @@ fn is_at(file: &File, path: &Path) -> bool {
 }
 
 fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
+    let usual = "give a file in a directory that has room and that you may write to";
+    let help = oarlock_etcd_config::file_advice(&error, usual);
     Failure::new(Kind::Io, error)
         .context(format_args!("cannot {what} {}", path.display()))
         .at(path, None)
-        .help("give a file in a directory that has room and that you may write to")
+        .help(help)
 }
 
 /// A progress bar, shown only on a terminal.
