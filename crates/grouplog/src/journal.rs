@@ -161,7 +161,7 @@ impl Journal {
         if let Some(admitted) = take(staged, false) {
             return Ok(admitted);
         }
-        let prepared = self.prepare();
+        let prepared = self.after_preparing(self.wal.reserve_space());
         self.check()?;
         take(self.staged.lock(), prepared.is_ok())
             .ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
@@ -169,10 +169,14 @@ impl Journal {
 
     /// Prepares segments, unless they are ready. Only this shows whether the disk is full.
     pub(crate) fn prepare(&self) -> Result<(), Error> {
-        let prepared = self.noted(self.wal.prepare());
+        self.after_preparing(self.wal.prepare().map(drop))
+    }
+
+    fn after_preparing(&self, prepared: Result<(), Error>) -> Result<(), Error> {
+        let prepared = self.noted(prepared);
         let _writing = self.writing.lock();
         self.measure();
-        prepared.map(|_| self.may_be_full.store(false, Relaxed))
+        prepared.map(|()| self.may_be_full.store(false, Relaxed))
     }
 
     /// The prepared space that no record has yet.

@@ -10,10 +10,11 @@ use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
 use oarlock_raftnode::membership::UncommittedTail;
-use oarlock_raftnode::wal::{RealVfs, Vfs};
+use oarlock_raftnode::wal::vfs::{RealVfs, SyncPacer, Vfs};
 use oarlock_raftnode::{
     Backup, Bytes, Levels, NodeError, SnapshotView, StateMachine, WalOptions, WalView,
 };
@@ -21,6 +22,8 @@ use oarlock_raftnode::{
 use crate::{Error, Service, machine, migration};
 
 const MAGIC: [u8; 8] = *b"OARLSVC1";
+
+const MAX_WRITE: usize = 64 << 10;
 
 /// The content of a backup. Founders must write the same bytes, which another encoding of a `HashMap` would not be.
 pub(crate) struct Content {
@@ -156,25 +159,38 @@ fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::
 }
 
 fn stream(file: File, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
-    let mut to = BufWriter::with_capacity(1 << 16, Summed { file, crc: crc32fast::Hasher::new() });
+    let summed =
+        Summed { file, crc: crc32fast::Hasher::new(), pacer: SyncPacer::new(), synced: Ok(()) };
+    let mut to = BufWriter::with_capacity(MAX_WRITE, summed);
     to.write_all(&MAGIC)?;
     to.write_all(&version.to_le_bytes())?;
     content.write_to(&mut to)?;
-    let Summed { mut file, crc } = to.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let Summed { mut file, crc, synced, .. } =
+        to.into_inner().map_err(io::IntoInnerError::into_error)?;
+    synced?;
     file.write_all(&crc.finalize().to_le_bytes())?;
     file.sync_all()
 }
 
-/// A file, and the CRC of what was written to it.
+/// A file, and the CRC of what was written to it. It is synced in pieces, which a log on the same disk waits for.
 struct Summed {
     file: File,
     crc: crc32fast::Hasher,
+    pacer: SyncPacer,
+    /// The first failed sync. It is kept here, because a view may drop an error, and no later sync repeats it (W15).
+    synced: io::Result<()>,
 }
 
 impl Write for Summed {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
+        let written = self.file.write(&bytes[..bytes.len().min(MAX_WRITE)])?;
         self.crc.update(&bytes[..written]);
+        if self.synced.is_ok() {
+            self.synced = self.pacer.wrote(written as u64, || {
+                let begun = Instant::now();
+                self.file.sync_data().map(|()| begun.elapsed())
+            });
+        }
         Ok(written)
     }
 

@@ -52,7 +52,8 @@ impl Counter {
         // This log has no peers, so every entry in it counts. With peers, only committed entries do.
         let mut applied = snapshot;
         while applied < log.last_index() {
-            for entry in log.entries(applied + 1..log.last_index() + 1, 1 << 20)? {
+            // Through a map, an unreadable block would end each start with a signal.
+            for entry in log.without_maps().entries(applied + 1..log.last_index() + 1, 1 << 20)? {
                 sum += u64::from_be_bytes(entry.data[..].try_into()?);
                 applied = entry.index;
             }

@@ -18,8 +18,8 @@ use crate::{Error, Lsn, Wal};
 impl Wal {
     /// Prepares segments until two are ready, so that appends need not create one. It recycles released segments, or
     /// writes new ones full of zeros, which it syncs [in pieces](crate::vfs::SyncPacer). If appends have used up the
-    /// prepared segments, or another thread waits for this one, the rest of a segment is only
-    /// [reserved](crate::vfs::File::allocate). Returns how many it prepared.
+    /// prepared segments, the rest of the next one is only [reserved](crate::vfs::File::allocate). Returns how many it
+    /// prepared.
     ///
     /// # Errors
     /// [`Error::NoSpace`] and [`Error::NotPrepared`]: appends succeed until the prepared segments are full
@@ -27,6 +27,15 @@ impl Wal {
     /// poisons the log.
     pub fn prepare(&self) -> Result<usize, Error> {
         self.inner.prepare()
+    }
+
+    /// Makes sure that two segments are ready, as fast as the disk allows: no thread writes zeros meanwhile. Call it on
+    /// the path of an append that needs more than [`space_left`](Self::space_left) promises.
+    ///
+    /// # Errors
+    /// As [`prepare`](Self::prepare).
+    pub fn reserve_space(&self) -> Result<(), Error> {
+        self.inner.pool.urgently(|| self.inner.prepare()).map(drop)
     }
 
     /// Writes a footer and a last mark to every sealed segment whose successor holds durable frames. Afterwards the log

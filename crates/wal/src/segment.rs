@@ -15,7 +15,7 @@ use crate::format::{
     ChecksumKey, FRAMES_START, Footer, FooterState, Position, SegmentHeader, Slot, SlotState,
     Trailer, read_frame_from,
 };
-use crate::vfs::{BlockReader, File, Vfs, ZEROS, is_name_lost};
+use crate::vfs::{File, Vfs, ZEROS, is_name_lost};
 use crate::{Damage, Error, Lsn, SegmentId};
 
 mod files;
@@ -246,8 +246,7 @@ impl Segment {
     }
 
     pub(crate) fn read(&self, buf: &mut [u8], offset: u32) -> Result<(), Error> {
-        let (vfs, file) = (&*self.file.files.vfs, &*self.open_file()?);
-        read(BlockReader { vfs: Some(vfs), path: self.path(), file }, self.id, buf, offset)
+        self.file.files.read(&*self.open_file()?, self.path(), Lsn::new(self.id, offset), buf)
     }
 
     /// Makes all earlier writes durable. It waits for a slot or a footer that another thread is writing.
@@ -434,14 +433,5 @@ impl Segment {
             let damage = Damage::Length { expected, found };
             Err(Error::corrupt(self.id, expected.min(found), damage))
         }
-    }
-}
-
-/// Reads from the file of the segment `id`. An unreadable block is damage (W16).
-fn read(from: BlockReader<'_>, id: SegmentId, buf: &mut [u8], offset: u32) -> Result<(), Error> {
-    match from.read(buf, offset.into()) {
-        Ok(None) => Ok(()),
-        Ok(Some(block)) => Err(Error::corrupt(id, block, Damage::Unreadable)),
-        Err(source) => Err(Error::io("read", from.path)(source)),
     }
 }

@@ -34,7 +34,7 @@ mod direct;
 mod rename;
 
 mod bad_blocks;
-pub(crate) use bad_blocks::{BlockReader, is_eio};
+pub(crate) use bad_blocks::{BlockReader, Outcome, is_eio};
 
 mod paced;
 pub use paced::PacedVfs;

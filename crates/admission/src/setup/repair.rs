@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use oarlock_core::bootstrap::{has_run, inspect};
-use oarlock_logstore::{LogReader, LogStore, WalView};
+use oarlock_logstore::{LogReader, LogStore, WalStoreError, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};
 
@@ -224,7 +224,13 @@ impl Claim {
                           rescue, or is mixed";
             return Err(refusal(damage, reason));
         };
-        let log = disk.log.clone().open_read_only().ok();
+        let log = match disk.log.clone().open_read_only() {
+            // The log may be intact, and the only copy of its entries (W16).
+            Err(source @ WalStoreError::Log(oarlock_wal::Error::Io { .. })) => {
+                return Err(SetupError::Open { dir: disk.dir.clone(), source });
+            }
+            opened => opened.ok(),
+        };
         let committed =
             |log: &WalView| EntryId::at(&*log.reader(), log.state().ok()?.hard_state.commit);
         let proposal = |log: &WalView| {

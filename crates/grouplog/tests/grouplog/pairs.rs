@@ -80,7 +80,7 @@ fn check_schedule(calls: [Call; 2], nth: u64, fault: Option<Fault>) -> bool {
     let log = create(&disk);
     let quiet = Caller::new(&log, QUIET, Call::Sync);
     let mut garbage = log.create_group(QUIET + 1, 1).expect("a new group");
-    for _ in 0..28 {
+    for _ in 0..26 {
         push(&mut garbage, 4000).expect("no fault");
     }
     compact(&mut garbage).expect("no fault");

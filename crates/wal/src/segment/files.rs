@@ -6,14 +6,15 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, BlockReader, File, Outcome, Vfs};
+use crate::{Damage, Error, Lsn};
 
 /// How many of the newest segments stay open. It exceeds the sum of the unsynced and the prepared segments, so a file
 /// is always synced through the descriptor that wrote it.
@@ -30,7 +31,7 @@ const PAUSE_READS: u32 = 4096;
 pub(crate) struct Files {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) access: Access,
-    /// False if the options or the file system allow no maps.
+    /// False if the options or the file system allow no maps, or the disk has failed a read.
     has_maps: AtomicBool,
     /// How many more reads use calls, before maps are tried again.
     pause: AtomicU32,
@@ -63,6 +64,29 @@ impl Files {
     pub(crate) fn new(vfs: Arc<dyn Vfs>, access: Access, has_maps: bool) -> Arc<Self> {
         let (pause, newest, reopened) = Default::default();
         Arc::new(Self { vfs, access, has_maps: has_maps.into(), pause, newest, reopened })
+    }
+
+    /// Reads the bytes at `at` from the segment `file` by calls. An unreadable block is damage (W16).
+    pub(super) fn read(
+        &self,
+        file: &dyn File,
+        path: &Path,
+        at: Lsn,
+        buf: &mut [u8],
+    ) -> Result<(), Error> {
+        let reader = BlockReader { vfs: Some(&*self.vfs), path, file };
+        let outcome = reader.read(buf, at.offset().into());
+        if outcome.as_ref().is_ok_and(|outcome| *outcome != Outcome::Whole) {
+            // A bad block makes its whole folio raise SIGBUS.
+            self.has_maps.store(false, Ordering::Relaxed);
+        }
+        match outcome {
+            Ok(Outcome::Whole | Outcome::Retried) => Ok(()),
+            Ok(Outcome::Unreadable(block)) => {
+                Err(Error::corrupt(at.segment(), block, Damage::Unreadable))
+            }
+            Err(source) => Err(Error::io("read", path)(source)),
+        }
     }
 
     /// Whether the next read may use a map. During a pause, it counts the read.

@@ -84,14 +84,21 @@ impl Target<'_> {
 
     /// Creates a segment from a spare, as durably as [`make`](Self::make) does. The file's blocks exist already, so
     /// only the headers, the slots and the trailer are written. The old contents are never read as frames, because
-    /// their checksums belong to another segment. Removes the spare and returns `None` if its length is wrong or a
-    /// reader holds bytes of it.
-    pub(super) fn recycle(self, spare: &Path) -> Result<Option<Segment>, Error> {
+    /// their checksums belong to another segment. Removes the spare and returns `None` if its length is wrong, it
+    /// cannot be read, or a reader holds bytes of it.
+    pub(super) fn recycle(
+        self,
+        spare: &Path,
+        urgency: impl Fn() -> Urgency,
+    ) -> Result<Option<Segment>, Error> {
         let (vfs, header) = (&*self.files.vfs, self.header);
         let open = || {
             let mut file = vfs.open(spare, Access::ReadWrite)?;
             let viewed = file.is_viewed();
             let good = file.len()? == u64::from(header.size) && !viewed;
+            if good {
+                warm_up(&*file, header.size, urgency)?;
+            }
             Ok::<_, io::Error>(good.then_some(file))
         };
         let Ok(Some(file)) = open() else {
@@ -106,13 +113,6 @@ impl Target<'_> {
             }
             file.write_all_at(&head, 0)?;
             file.write_all_at(&[0; Trailer::LEN], Trailer::offset(header.size).into())?;
-            // An append that begins or ends inside a block has to read that block. Reading the file here puts it into
-            // the page cache.
-            let mut piece = vec![0; ZEROS.len()];
-            for offset in (0..header.size).step_by(ZEROS.len()) {
-                piece.truncate((header.size - offset) as usize);
-                file.read_exact_at(&mut piece, u64::from(offset))?;
-            }
             Ok(file)
         };
         self.publish(spare, make).map(Some)
@@ -159,4 +159,18 @@ impl Target<'_> {
         }
         Ok(Segment::new(files, header, path, file, None))
     }
+}
+
+/// Reads a spare into the page cache while no append waits for it. An append that begins or ends inside a block would
+/// otherwise have to read that block.
+fn warm_up(file: &dyn File, size: u32, urgency: impl Fn() -> Urgency) -> io::Result<()> {
+    let mut piece = vec![0; ZEROS.len()];
+    for offset in (0..size).step_by(ZEROS.len()) {
+        piece.truncate((size - offset) as usize);
+        file.read_exact_at(&mut piece, u64::from(offset))?;
+        if urgency() != Urgency::Ahead {
+            break;
+        }
+    }
+    Ok(())
 }

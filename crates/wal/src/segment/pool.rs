@@ -86,7 +86,7 @@ pub(crate) struct Pool {
     ready: Mutex<VecDeque<Arc<Segment>>>,
     /// The number of the segment to be prepared next. Locked while one is being prepared.
     next: Mutex<Option<SegmentId>>,
-    /// How many threads wait for that lock.
+    /// How many appends wait for a segment.
     waiting: AtomicU64,
     /// Whether appends have filled a segment since the log was opened.
     has_rolled: AtomicBool,
@@ -170,7 +170,7 @@ impl Pool {
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
-        let mut next = self.lock_next();
+        let mut next = self.urgently(|| self.next.lock()); // waits for a preparation that is under way
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
@@ -181,7 +181,7 @@ impl Pool {
     pub(crate) fn fill(&self) -> Result<usize, Error> {
         let mut made = 0;
         loop {
-            let mut next = self.lock_next();
+            let mut next = self.next.lock();
             if self.ready.lock().len() >= READY {
                 self.is_disk_full.store(false, Ordering::Relaxed);
                 return Ok(made);
@@ -206,12 +206,12 @@ impl Pool {
         self.is_closing.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for a preparation that is under way, which then writes no more zeros.
-    fn lock_next(&self) -> MutexGuard<'_, Option<SegmentId>> {
+    /// Runs `work`, for which an append waits. Meanwhile, segments get no more zeros.
+    pub(crate) fn urgently<T>(&self, work: impl FnOnce() -> T) -> T {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let next = self.next.lock();
+        let done = work();
         self.waiting.fetch_sub(1, Ordering::Relaxed);
-        next
+        done
     }
 
     fn urgency(&self) -> Urgency {
@@ -233,7 +233,7 @@ impl Pool {
     ) -> Result<Arc<Segment>, Error> {
         let id = next.ok_or(Error::Exhausted)?;
         self.lock.check()?;
-        let segment = match self.recycle(id)? {
+        let segment = match self.recycle(id, &urgency)? {
             Some(segment) => segment,
             None => self.layout.make(id, &[], urgency)?,
         };
@@ -241,13 +241,17 @@ impl Pool {
         Ok(Arc::new(segment))
     }
 
-    fn recycle(&self, id: SegmentId) -> Result<Option<Segment>, Error> {
+    fn recycle(
+        &self,
+        id: SegmentId,
+        urgency: impl Fn() -> Urgency,
+    ) -> Result<Option<Segment>, Error> {
         let target = self.layout.target(id, true);
         if target.header.size != self.layout.segment_size {
             return Ok(None);
         }
         while let Some(spare) = self.next_spare() {
-            if let Some(made) = target.recycle(&spare)? {
+            if let Some(made) = target.recycle(&spare, &urgency)? {
                 self.recycled.fetch_add(1, Ordering::Relaxed);
                 return Ok(Some(made));
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Files, Segment};
 use crate::format::{ChecksumKey, FRAMES_START, FooterState, HEADER_COPIES, HeaderError};
 use crate::format::{SLOT_OFFSETS, SegmentHeader, Slot, SlotState, Trailer};
-use crate::vfs::{BlockReader, Vfs};
+use crate::vfs::Vfs;
 use crate::{Damage, Error, Lsn, SegmentId};
 
 /// The names in a log's directory, by kind.
@@ -113,8 +113,7 @@ pub(crate) fn open(files: &Arc<Files>, dir: &Path, id: SegmentId) -> Result<Surv
     let len = file.len().map_err(Error::io("read the length of", &path))?;
     let mut head = vec![0; FRAMES_START as usize];
     let available = len.min(u64::from(FRAMES_START)) as usize;
-    let reader = BlockReader { vfs: Some(&*files.vfs), path: &path, file: &*file };
-    super::read(reader, id, &mut head[..available], 0)?;
+    files.read(&*file, &path, Lsn::new(id, 0), &mut head[..available])?;
 
     let copy = |offset: u32| SegmentHeader::decode(&head[offset as usize..]);
     let damaged_headers: Vec<u32> =

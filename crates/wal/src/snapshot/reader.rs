@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, ChecksumKey, FOOTER, HEADER};
 use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
-use crate::vfs::{Access, BlockReader, File, Vfs};
+use crate::vfs::{Access, BlockReader, File, Outcome, Vfs};
 
 /// Streams the content of a snapshot file. Each chunk is verified before its first byte is returned, and the last one
 /// only after the whole content was compared with the footer. Errors of `Read` have kind `InvalidData` and an [`Error`]
@@ -217,8 +217,8 @@ impl SnapshotReader {
 /// Reads from a snapshot file. An unreadable block is damage (W16).
 fn read(from: BlockReader<'_>, buf: &mut [u8], offset: u64) -> Result<(), Error> {
     match from.read(buf, offset).map_err(Error::io("read", from.path))? {
-        None => Ok(()),
-        Some(offset) => {
+        Outcome::Whole | Outcome::Retried => Ok(()),
+        Outcome::Unreadable(offset) => {
             Err(Error::Corrupt { path: from.path.into(), offset, damage: Damage::Unreadable })
         }
     }

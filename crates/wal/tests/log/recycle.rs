@@ -201,7 +201,7 @@ fn a_spare_that_cannot_be_recycled_is_dropped() {
         fill_and_release(&log, 4);
         disk.fail_nth(op, 1, oarlock_wal::testing::Fault::Io);
         let first = log.prepare();
-        assert_eq!(first.is_ok(), op == Op::Open, "{op:?}: {first:?}");
+        assert_eq!(first.is_ok(), matches!(op, Op::Open | Op::Read), "{op:?}: {first:?}");
         log.prepare().unwrap_or_else(|e| panic!("{op:?}: {e}"));
         assert_eq!(log.stats().recycled, 2, "{op:?}");
         append(&log, &Batch::of(&full_segment(41, 1)));

@@ -54,6 +54,13 @@ fn only_a_segment_that_appends_may_wait_for_goes_without_zeros() {
 }
 
 #[test]
+fn space_that_an_append_asks_for_gets_no_zeros() {
+    let [(disk, log), _] = both_ways();
+    log.reserve_space().expect("reserves");
+    assert_eq!((disk.count(Op::Allocate), log.prepare().expect("no fault")), (2, 0));
+}
+
+#[test]
 fn a_power_cut_around_an_awaited_segment_loses_nothing() {
     for (disk, log) in both_ways() {
         disk.record();

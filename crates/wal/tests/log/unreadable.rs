@@ -115,6 +115,20 @@ fn an_outage_of_any_length_is_not_damage() {
     }
 }
 
+#[test]
+fn reads_that_fail_at_random_are_not_damage() {
+    let (whole, _) = written(false);
+    for seed in 0..300 {
+        let (disk, mut random) = (whole.fork(), fastrand::Rng::with_seed(seed));
+        let percent = random.u8(2..70);
+        for nth in (1..1000).filter(|_| random.u8(..100) < percent) {
+            disk.fail_nth(Op::Read, nth, Fault::Io);
+        }
+        let opened = options(&disk).verify(true).open(DIR).map(drop);
+        assert!(!matches!(opened, Err(Error::Corrupt { .. })), "W16: seed {seed}: {opened:?}");
+    }
+}
+
 /// A file system reads reserved space without the disk.
 #[test]
 fn readable_zeros_do_not_show_that_the_disk_works() {
