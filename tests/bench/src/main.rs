@@ -9,7 +9,7 @@ mod work;
 use std::process::ExitCode;
 
 use oarlock_bench_harness::chart::Chart;
-use oarlock_bench_harness::{Bench, Error, Result, args, limit, machine, report, turns};
+use oarlock_bench_harness::{Bench, Error, Result, limit, report, turns};
 
 const WAL: Bench = Bench {
     name: "wal",
@@ -33,7 +33,7 @@ const WAL: Bench = Bench {
     }),
     real_time: true,
     peer_version: |_| None,
-    child: work::child,
+    child: |_| Err("the bench has no processes of its own".into()),
 };
 
 fn main() -> ExitCode {

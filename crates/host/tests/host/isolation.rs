@@ -1,4 +1,4 @@
-//! One group's trouble does not hold up the others. `cargo xtask bench groups` measures how little.
+//! One group's trouble does not hold up the others.
 
 use std::fs;
 use std::num::NonZeroU64;

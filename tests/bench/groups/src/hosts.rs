@@ -5,7 +5,7 @@ use std::{
     net::TcpListener,
     ops::RangeInclusive,
     path::Path,
-    sync::{Arc, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,10 +20,6 @@ use oarlock_raftnode::{
 use crate::callers::{
     Cluster, HOSTS, Leader, PATIENCE, Tallies, home, in_parallel, tallies, wait_for,
 };
-
-/// The command that a state machine does not finish while [`GATE`] is locked.
-pub(crate) const HANG: &[u8] = b"hang";
-pub(crate) static GATE: RwLock<()> = RwLock::new(());
 
 /// The threads that create idle groups, and share syncs.
 const CREATORS: usize = 64;
@@ -54,11 +50,7 @@ impl StateMachine for Machine {
     type Output = u64;
 
     fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
-        let output = self.tallies[self.at].add(entry.data);
-        if entry.data == HANG {
-            drop(GATE.read());
-        }
-        Ok(output)
+        Ok(self.tallies[self.at].add(entry.data))
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
@@ -90,7 +82,7 @@ impl Machines for Counters {
     }
 }
 
-pub(crate) struct View(pub(crate) Vec<u8>);
+struct View(Vec<u8>);
 
 impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
@@ -135,16 +127,10 @@ pub(crate) struct Host {
 
 impl Host {
     /// Returns when each group is led at its [`home`], so the other hosts have to start meanwhile.
-    pub(crate) fn start(
-        id: u64,
-        dir: &Path,
-        urls: &[String],
-        groups: u64,
-        configure: impl Fn(HostBuilder) -> HostBuilder,
-    ) -> Result<Self> {
+    pub(crate) fn start(id: u64, dir: &Path, urls: &[String], groups: u64) -> Result<Self> {
         let applied = tallies(groups);
         let founders = HOSTS.map(|id| id as u32);
-        let host = configure(HostBuilder::new(id as u32, dir.join(id.to_string())))
+        let host = HostBuilder::new(id as u32, dir.join(id.to_string()))
             .hosts(founders.into_iter().zip(urls))
             .start(Counters(Arc::clone(&applied)))?;
         let nodes = (1..=groups).map(|group| host.create(group, founders));
@@ -219,19 +205,10 @@ impl Drop for Host {
     }
 }
 
-/// Three hosts in this process.
-pub(crate) fn start_hosts(
-    dir: &Path,
-    groups: u64,
-    configure: impl Fn(HostBuilder) -> HostBuilder + Sync,
-) -> Result<Vec<Host>> {
-    let urls = urls()?;
-    in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups, &configure))
-}
-
 /// Three hosts at their defaults, with callers for `groups`, beside `idle` ones that sleep.
 pub(crate) fn start(dir: &Path, groups: u64, idle: u64) -> Result<Cluster<Node>> {
-    let hosts = start_hosts(dir, groups, |defaults| defaults)?;
+    let urls = urls()?;
+    let hosts = in_parallel(HOSTS, |id| Host::start(id, dir, &urls, groups))?;
     if idle > 0 {
         in_parallel(&hosts, |host| host.create_idle(groups + 1..=groups + idle))?;
         hosts.iter().try_for_each(Host::wait_asleep)?;
@@ -242,7 +219,7 @@ pub(crate) fn start(dir: &Path, groups: u64, idle: u64) -> Result<Cluster<Node>>
 }
 
 /// The rows between the hosts, their beats included, and the reads in the groups that have callers.
-pub(crate) fn traffic(hosts: &[Host]) -> Traffic {
+fn traffic(hosts: &[Host]) -> Traffic {
     Traffic {
         messages: hosts.iter().map(|it| it.host.status().rows_sent).sum(),
         log_reads: hosts.iter().flat_map(|it| &it.nodes).map(|node| node.stats().log_reads).sum(),

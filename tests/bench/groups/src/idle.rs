@@ -171,7 +171,7 @@ fn fail_in_turn(setting: &Setting<'_>, report: &mut Report, work: &str) -> Resul
 /// The process of one host. It answers each step with what it has done since its start.
 pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
     let (id, urls) = identity(task)?;
-    let host = Host::start(id, &args.dir, &urls, 0, |defaults| defaults)?;
+    let host = Host::start(id, &args.dir, &urls, 0)?;
     println!("started");
     for line in stdin().lines() {
         match line?.split_whitespace().collect::<Vec<_>>()[..] {

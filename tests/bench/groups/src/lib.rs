@@ -2,17 +2,11 @@
 
 mod callers;
 mod counts;
-mod footprint;
 mod hosts;
 mod idle;
-mod isolation;
 mod looped;
 mod open;
 mod processes;
-mod ranges;
-mod rescue;
-mod split;
-mod sweeps;
 mod writes;
 
 use std::{
@@ -30,24 +24,18 @@ const GROUPS: Bench = Bench {
     about: "Entries have 128 B unless stated. Three hosts use TCP on the loopback, and sync to one disk.",
     published: &[writes::LOOPED, counts::COUNTS, idle::IDLE, open::OPEN],
     others: &[
-        sweeps::SWEEPS,
-        footprint::FOOTPRINT,
         writes::ALONE,
         writes::COSTS,
         writes::OVERLOAD,
-        isolation::ISOLATION,
         idle::GROWTH,
         writes::AMONG_IDLE,
         idle::DEATH,
         idle::RETURN,
-        split::SPLIT,
-        rescue::RESCUE,
     ],
     chart: None,
     real_time: false,
     peer_version: |_| None,
     child: |args| match args.child.as_deref().and_then(|task| task.split_once(' ')) {
-        Some((footprint::CHILD, task)) => footprint::child(task, args),
         Some((counts::CHILD, task)) => counts::child(task, args),
         Some((idle::CHILD, task)) => idle::child(task, args),
         _ => open::child(args),

@@ -3,20 +3,17 @@
 //! Contenders take turns, operation by operation, so that all of them meet the same noise; only ratios within one run
 //! mean anything.
 
-#[path = "../../../../crates/wal/benches/floor/limit.rs"]
-pub mod limit;
-#[path = "../../../../crates/wal/benches/floor/turns.rs"]
-pub mod turns;
-
 pub mod args;
 pub mod callgrind;
 pub mod chart;
 pub mod costs;
 pub mod data;
+pub mod limit;
 pub mod machine;
 mod page;
 pub mod report;
 mod results;
+pub mod turns;
 pub mod work;
 
 use std::fs;

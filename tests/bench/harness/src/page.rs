@@ -165,9 +165,9 @@ Notes.
     }
 
     #[test]
-    fn only_a_range_that_spans_a_factor_of_two_and_includes_one_is_level() {
+    fn only_a_range_that_spans_a_factor_of_two_and_includes_one_is_inconclusive() {
         for (rounds, expected) in [
-            ([0.7, 1.3, 1.4], "level (0.70–1.40)"),
+            ([0.7, 1.3, 1.4], "inconclusive (0.70–1.40)"),
             ([0.8, 1.3, 1.4], "1.30 (0.80–1.40)"),
             ([1.1, 1.3, 4.0], "1.30 (1.10–4.00)"),
             ([0.2, 0.3, 0.9], "0.30 (0.20–0.90)"),

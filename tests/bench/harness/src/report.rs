@@ -53,8 +53,9 @@ impl fmt::Display for Figure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some([from, to]) = self.spread else { return f.write_str(&digits(self.measured)) };
         // The median of such rounds would claim a winner that they do not show.
-        let is_level = to >= 2.0 * from && (from..=to).contains(&1.0);
-        let median = if is_level { "level".to_owned() } else { digits(self.measured) };
+        let is_inconclusive = to >= 2.0 * from && (from..=to).contains(&1.0);
+        let median =
+            if is_inconclusive { "inconclusive".to_owned() } else { digits(self.measured) };
         write!(f, "{median} ({}–{})", digits(from), digits(to))
     }
 }

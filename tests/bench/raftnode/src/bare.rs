@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_bench_harness::data::Noise;
 use oarlock_raftnode::raft_logger;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Entry, Message};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode};
 
@@ -14,69 +13,17 @@ use crate::stepped::Stepped;
 pub(crate) struct Bare {
     node: RawNode<MemStorage>,
     applied: u64,
-    counted: u64,
     outbox: Vec<Message>,
 }
 
-/// How proposals are handed to raft-rs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Handed {
-    /// By `propose`, each in a message of its own.
-    OneByOne,
-    /// All that are due in one message, as oarlock-raftnode does.
-    Together,
-}
-
 impl Bare {
-    /// The leader of a group of one.
-    pub(crate) fn new() -> Result<Self> {
-        let mut bare = Self::member(1, 1)?;
-        bare.node.campaign()?;
-        bare.poll()?;
-        Ok(bare)
-    }
-
     /// The member `id` of the voters 1 to `members`.
     fn member(id: u64, members: u64) -> Result<Self> {
         let config =
             Config { id, max_size_per_msg: 1 << 20, max_inflight_msgs: 512, ..Config::default() };
         let storage = MemStorage::new_with_conf_state((1..=members, []));
         let node = RawNode::new(&config, storage, &raft_logger(slog::o!()))?;
-        Ok(Self { node, applied: 0, counted: 0, outbox: Vec::new() })
-    }
-
-    /// Keeps `in_flight` proposals under way until `n` are applied.
-    pub(crate) fn run(
-        &mut self,
-        noise: &Noise,
-        (len, in_flight, n): (usize, usize, usize),
-        handed: Handed,
-    ) -> Result<()> {
-        let (mut proposed, begun) = (0, self.counted);
-        while self.counted - begun < n as u64 {
-            let due =
-                (in_flight as u64 - (proposed - (self.counted - begun))).min(n as u64 - proposed);
-            let data = (proposed..proposed + due).map(|index| noise.payload(index, len));
-            match handed {
-                Handed::OneByOne => {
-                    for data in data {
-                        self.node.propose(Vec::new(), data.to_vec())?;
-                    }
-                }
-                Handed::Together => self.propose_together(data)?,
-            }
-            proposed += due;
-            self.poll()?;
-        }
-        Ok(())
-    }
-
-    fn propose_together(&mut self, data: impl Iterator<Item = Bytes>) -> Result<()> {
-        let entry = |data: Bytes| Entry { data: data.to_vec().into(), ..Entry::default() };
-        let mut message = Message { from: 1, ..Message::default() };
-        message.set_msg_type(MessageType::MsgPropose);
-        message.set_entries(data.map(entry).collect::<Vec<_>>().into());
-        Ok(self.node.raft.step(message)?)
+        Ok(Self { node, applied: 0, outbox: Vec::new() })
     }
 
     /// The loop of raft-rs's documentation.
@@ -108,7 +55,6 @@ impl Bare {
     fn apply(&mut self, committed: &[Entry]) {
         for entry in committed {
             self.applied = entry.index;
-            self.counted += u64::from(!entry.data.is_empty());
         }
     }
 }

@@ -1,65 +1,27 @@
-//! A disk that is slow, or stands still, when it is told to.
+//! A disk that is slow when it is told to.
 
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_wal::vfs::{Access, File, Lock, RealVfs, Vfs};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 /// The real disk, with an adjustable delay before every sync. Clones share their settings.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk(Arc<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    mood: Mutex<Mood>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct Mood {
-    delay: Duration,
-    stands_still: bool,
-    /// When a sync first met the standstill.
-    met: Option<Instant>,
-}
+pub(crate) struct Disk(Arc<Mutex<Duration>>);
 
 impl Disk {
     /// From now on every sync takes this much longer.
     pub(crate) fn delay(&self, delay: Duration) {
-        self.0.mood.lock().delay = delay;
-    }
-
-    /// From now on no sync ends, until [`go_on`](Self::go_on).
-    pub(crate) fn stand_still(&self) {
-        let mut mood = self.0.mood.lock();
-        (mood.stands_still, mood.met) = (true, None);
-    }
-
-    pub(crate) fn go_on(&self) {
-        self.0.mood.lock().stands_still = false;
-        self.0.changed.notify_all();
-    }
-
-    /// When a sync first met the standstill, if one has.
-    pub(crate) fn met(&self) -> Option<Instant> {
-        self.0.mood.lock().met
+        *self.0.lock() = delay;
     }
 
     fn pause(&self) {
-        let mut mood = self.0.mood.lock();
-        if mood.stands_still {
-            mood.met.get_or_insert_with(Instant::now);
-            while mood.stands_still {
-                self.0.changed.wait(&mut mood);
-            }
-        }
-        let delay = mood.delay;
-        drop(mood);
+        let delay = *self.0.lock();
         if !delay.is_zero() {
             std::thread::sleep(delay);
         }

@@ -17,6 +17,4 @@ mod tasks;
 mod watched;
 mod work;
 
-pub mod counting;
-
 pub use work::BENCH;

@@ -13,8 +13,8 @@ use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport};
 use oarlock_raftnode::{
-    Applied, Config, LogStore, MemSnapshots, NodeBuilder, NodeHandle, Pending, ProposeError,
-    SnapshotStore, WalOptions,
+    Applied, Config, LogStore, NodeBuilder, NodeHandle, Pending, ProposeError, SnapshotStore,
+    WalOptions,
 };
 
 use crate::disk::Disk;
@@ -83,11 +83,6 @@ pub(crate) fn alone_on_disk(config: Config, dir: &Path) -> Result<Node> {
     let log = WalOptions::new(dir).open_or_create()?;
     let snapshots = log.snapshots();
     alone(config, log, snapshots)
-}
-
-/// A lone member with its log in memory.
-pub(crate) fn alone_in_memory(config: Config) -> Result<Node> {
-    alone(config, crate::memory::MemoryLog::default(), Arc::new(MemSnapshots::new()))
 }
 
 /// Listeners on the loopback, and the cluster whose members are found there.

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::ops::Range;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,7 +16,7 @@ use oarlock_etcd_proto::etcdserverpb::{
 };
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, Endpoint};
 
 /// Keys that one transaction writes while a server is filled. etcd allows 128 operations.
 const KEYS_A_TXN: u64 = 100;
@@ -27,14 +27,6 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Runtime::new().expect("threads for the client can be started"));
-
-/// The CA of servers with TLS.
-static TRUSTED: OnceLock<Certificate> = OnceLock::new();
-
-/// From here on, connections to URLs with `https` trust the servers with a certificate of this CA.
-pub(crate) fn trust(ca: &str) -> Result<()> {
-    TRUSTED.set(Certificate::from_pem(ca)).map_err(|_| "one CA is trusted already".into())
-}
 
 static NOISE: LazyLock<Noise> = LazyLock::new(Noise::new);
 
@@ -94,13 +86,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn connect(url: &str) -> Result<Self> {
-        let mut endpoint = Endpoint::from_shared(url.to_owned())?
+        let endpoint = Endpoint::from_shared(url.to_owned())?
             .timeout(PATIENCE)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20);
-        if let Some(ca) = TRUSTED.get().filter(|_| url.starts_with("https")) {
-            endpoint = endpoint.tls_config(ClientTlsConfig::new().ca_certificate(ca.clone()))?;
-        }
         let channel = endpoint.connect().await?;
         let kv = KvClient::new(channel.clone()).max_decoding_message_size(1 << 30);
         Ok(Self { kv, channel })

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::args::Args;
 use oarlock_bench_harness::{Error, Result};
-use oarlock_tests::{ClientTls, Failure, Flags, Process};
+use oarlock_tests::{Failure, Flags, Process};
 
 use crate::client::{self, Client};
 use crate::footprint::Peaks;
@@ -77,22 +77,6 @@ impl Member {
         Ok(Self::cluster_with(contender, dir, 1, |_| {})?.remove(0))
     }
 
-    /// A new cluster of `count` members, each with a second port that has TLS, with this certificate and key. The
-    /// leader is the first.
-    pub(crate) fn secure(
-        contender: &Contender,
-        dir: &Path,
-        count: usize,
-        [cert, key]: &[PathBuf; 2],
-    ) -> Result<Vec<Self>> {
-        let ports = (0..count).map(|_| Ok(oarlock_tests::free_port()?));
-        let mut ports = ports.collect::<Result<Vec<_>>>()?;
-        Self::cluster_with(contender, dir, count, |flags| {
-            flags.client_tls =
-                ports.pop().map(|port| ClientTls { cert: cert.clone(), key: key.clone(), port });
-        })
-    }
-
     /// A cluster of one member with further flags, and a name that sets it apart from others of its program.
     pub(crate) fn with_flags(
         contender: &Contender,
@@ -153,10 +137,6 @@ impl Member {
         self.flags.client_url()
     }
 
-    pub(crate) fn secure_url(&self) -> Result<String> {
-        self.flags.secure_client_url().ok_or_else(|| "it has no certificate".into())
-    }
-
     /// Stops the member as an operator would, and starts it again. Returns how long the start took, up to the answer to
     /// a linearizable read.
     pub(crate) fn restart(&mut self) -> Result<Duration> {
@@ -215,12 +195,6 @@ impl Member {
         Ok((Self { name, program, flags, log, process }, added))
     }
 
-    /// Whether the member has a snapshot file that is not complete.
-    pub(crate) fn is_writing_snapshot(&self) -> bool {
-        let files = fs::read_dir(self.flags.data_dir.join("member/snap")).into_iter().flatten();
-        files.flatten().any(|file| file.file_name().to_string_lossy().ends_with(".snap.tmp"))
-    }
-
     /// Begins to sample the present process and the data directory.
     pub(crate) fn peaks(&self) -> Peaks {
         Peaks::watch(self.process.id(), self.flags.data_dir.clone())
@@ -243,24 +217,9 @@ impl Member {
         Err(format!("{} stays busy without calls", self.name).into())
     }
 
-    /// How many heartbeats have left late since the start.
-    pub(crate) fn late_heartbeats(&self) -> Result<f64> {
-        let page =
-            oarlock_tests::http_get(self.flags.client_port, "/metrics").map_err(failed)?.body;
-        let count = page
-            .lines()
-            .find_map(|line| line.strip_prefix("etcd_server_heartbeat_send_failures_total "));
-        Ok(count.ok_or("no metric of late heartbeats")?.parse()?)
-    }
-
     /// The processor time since the start, in nanoseconds.
     pub(crate) fn processor_time(&self) -> Result<f64> {
         oarlock_bench_harness::machine::processor_time(self.process.id())
-    }
-
-    /// The processor time of the present process in user space and in the kernel, in nanoseconds.
-    pub(crate) fn user_and_kernel_time(&self) -> Result<[f64; 2]> {
-        oarlock_bench_harness::machine::user_and_kernel_time(self.process.id())
     }
 
     /// Resident memory in bytes: `VmRSS` in `proc(5)`.

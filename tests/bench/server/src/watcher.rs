@@ -21,12 +21,6 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Watches `keys` one by one.
-    pub(crate) async fn of_keys(client: &Client, keys: Vec<Bytes>) -> Result<Self> {
-        let create = |key| WatchCreateRequest { key, ..Default::default() };
-        Self::new(client, keys.into_iter().map(create).collect()).await
-    }
-
     /// Watches all keys together.
     pub(crate) async fn of_all(client: &Client) -> Result<Self> {
         let [key, range_end] = [ALL.start, ALL.end].map(Bytes::from_static);

@@ -4,11 +4,8 @@ mod baseline;
 mod fjall;
 mod oarlock;
 mod okaywal;
-pub(crate) mod openraft;
 mod raft_engine;
 mod redb;
-#[cfg(feature = "rocksdb")]
-mod rocksdb;
 
 use std::fs;
 use std::ops::Range;
@@ -75,8 +72,6 @@ pub(crate) enum Who {
     OkayWal,
     Fjall,
     Redb,
-    #[cfg(feature = "rocksdb")]
-    RocksDb,
 }
 
 impl Who {
@@ -89,8 +84,6 @@ impl Who {
         Self::OkayWal,
         Self::Fjall,
         Self::Redb,
-        #[cfg(feature = "rocksdb")]
-        Self::RocksDb,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -102,13 +95,7 @@ impl Who {
             Self::OkayWal => "okaywal",
             Self::Fjall => "fjall",
             Self::Redb => "redb",
-            #[cfg(feature = "rocksdb")]
-            Self::RocksDb => "rocksdb",
         }
-    }
-
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|who| who.name() == name)
     }
 
     /// Whether its appends can be left unsynced. okaywal's commit always syncs.
@@ -145,15 +132,13 @@ impl Who {
     /// The log in `dir`.
     pub(crate) fn open(self, dir: &Path) -> Result<Box<dyn Log>> {
         Ok(match self {
-            Self::Baseline => return Err("the baseline is no log".into()),
+            Self::Baseline => return Err("the baseline is not a log".into()),
             Self::Oarlock => Box::new(Oarlock::open(dir)?),
             Self::RaftEngine => Box::new(raft_engine::Engine::open(dir)?),
             Self::RaftEngineTuned => Box::new(raft_engine::Engine::open_uncompressed(dir)?),
             Self::OkayWal => Box::new(okaywal::OkayWal::keeping(dir)?),
             Self::Fjall => Box::new(fjall::Fjall::open(dir)?),
             Self::Redb => Box::new(redb::Redb::open(dir)?),
-            #[cfg(feature = "rocksdb")]
-            Self::RocksDb => Box::new(rocksdb::RocksDb::open(dir)?),
         })
     }
 

@@ -2,12 +2,8 @@
 
 mod append;
 mod disk;
-mod heap;
-mod import;
 mod open;
-mod openraft;
 mod read;
-mod roll;
 mod threads;
 
 pub(crate) use oarlock_bench_harness::data::{Noise, Scratch};
@@ -19,16 +15,7 @@ use crate::peers::{Batch, Log, Who};
 pub(crate) const PUBLISHED: &[Work] =
     &[append::SMALL, append::LARGE, threads::THREADS, open::OPEN, read::RANGE, disk::SPACE];
 
-pub(crate) const OTHERS: &[Work] =
-    &[roll::ROLL, append::CPU, read::GET, heap::HEAP, openraft::WRITES, import::IMPORT];
-
-/// The part of a workload that runs in a process of its own.
-pub(crate) fn child(args: &crate::args::Args) -> Result<()> {
-    match args.child.as_deref() {
-        Some(adapter) if import::ADAPTERS.contains(&adapter) => import::child(adapter, args),
-        _ => heap::child(args),
-    }
-}
+pub(crate) const OTHERS: &[Work] = &[append::CPU, read::GET];
 
 /// Fills `log` with `n` entries, `batch` at a time, and makes them durable at the end.
 fn fill(log: &mut dyn Log, noise: &Noise, len: usize, n: usize, batch: usize) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The program that the bench starts to count allocations. It runs a workload, or prints figures separated by spaces.
+//! The same bench with an allocator that counts.
 
 use std::alloc::System;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 fn main() -> ExitCode {
     ALLOCATIONS.get_or_init(|| || COUNTED.stats().allocations + COUNTED.stats().reallocations);
-    match oarlock_bench_raftnode::counting::run(COUNTED) {
+    match oarlock_bench_raftnode::BENCH.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");

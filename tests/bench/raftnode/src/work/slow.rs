@@ -9,12 +9,14 @@ use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
 
 use super::LEN;
-use super::three::{LOOP, OURS};
 use crate::disk::Disk;
 use crate::looped::LoopedNodes;
 use crate::nodes::{Nodes, PATIENCE, without_snapshots};
 use crate::service::{Caller, Service};
 use crate::watched::Heartbeats;
+
+const LOOP: &str = "synchronous loop";
+const OURS: &str = "oarlock-raftnode";
 
 const DELAY: Duration = Duration::from_millis(100);
 /// A longer gap between two heartbeats counts as late (O11).

@@ -1,15 +1,10 @@
 //! The workloads, by name.
 
 mod calls;
-mod growth;
 mod large;
-mod leases;
-mod lists;
 mod requests;
-mod secure;
 mod size;
 mod users;
-mod watches;
 
 use std::path::Path;
 
@@ -33,14 +28,8 @@ pub(crate) const BENCH: Bench = Bench {
         calls::READS,
         calls::VALUES,
         calls::TXNS,
-        watches::WATCH,
-        watches::WATCHERS,
-        lists::LISTS,
         large::LARGE,
         size::BESIDE_ETCD,
-        growth::GROWTH,
-        leases::LEASES,
-        secure::SECURE,
         users::USERS,
     ],
     chart: Some(Chart {

@@ -169,20 +169,20 @@ fn measure(contender: &Contender, dir: &Path, load: Load) -> Result<Measured> {
 
 /// The keys of a state, and the transactions that write them.
 #[derive(Clone, Copy)]
-pub(super) struct Load {
+struct Load {
     /// How many transactions write each key once.
-    pub(super) transactions: u64,
+    transactions: u64,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Keys {
+enum Keys {
     InOrder,
     Random,
 }
 
 impl Load {
     /// The load whose state takes about `bytes` with its history.
-    pub(super) fn of(bytes: u64) -> Self {
+    fn of(bytes: u64) -> Self {
         Self { transactions: bytes * COMPACTIONS / (COMPACTIONS + 1) / Self::transaction_bytes() }
     }
 
@@ -191,7 +191,7 @@ impl Load {
     }
 
     /// The bytes of keys and values, with the history just before a compaction.
-    pub(super) fn state(self) -> f64 {
+    fn state(self) -> f64 {
         ((self.transactions + self.transactions / COMPACTIONS) * Self::transaction_bytes()) as f64
     }
 
@@ -208,7 +208,7 @@ impl Load {
         Ok(begun.elapsed())
     }
 
-    pub(super) async fn write(self, url: &str, transactions: u64, keys: Keys) -> Result<()> {
+    async fn write(self, url: &str, transactions: u64, keys: Keys) -> Result<()> {
         let (next, mut clients) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
         for _ in 0..CLIENTS {
             let (mut client, next) = (Client::connect(url).await?, Arc::clone(&next));

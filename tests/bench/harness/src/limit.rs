@@ -1,4 +1,4 @@
-//! The floor: the least that any log has to do for the same bytes on the same disk.
+//! The baseline: the least that any log has to do for the same bytes on the same disk.
 
 use std::fs::{File, OpenOptions};
 use std::io;
