@@ -39,16 +39,6 @@ pub(crate) trait Log {
 
     /// Consecutive entries: gives the sum of their lengths.
     fn range(&mut self, range: Range<u64>) -> Result<usize>;
-
-    /// The bytes of heap that the log reports, if it does.
-    fn index_bytes(&self) -> Option<u64> {
-        None
-    }
-
-    /// How many segments it has begun, if it counts them.
-    fn rolls(&self) -> u64 {
-        0
-    }
 }
 
 /// A log with many callers, each of which appends entries of its own and waits until they are durable.

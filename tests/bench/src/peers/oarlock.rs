@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use oarlock_wal::{Batch as WalBatch, Entry, Maintainer, Options, Stats, Wal};
+use oarlock_wal::{Batch as WalBatch, Entry, Maintainer, Options, Wal};
 
 use super::{Batch, Log, Shared};
 use crate::Result;
@@ -55,10 +55,6 @@ impl Oarlock {
         self.maintainer = Some(Maintainer::spawn(&self.log)?);
         Ok(self)
     }
-
-    pub(crate) fn stats(&self) -> Stats {
-        self.log.stats()
-    }
 }
 
 impl Log for Oarlock {
@@ -94,14 +90,6 @@ impl Log for Oarlock {
             ControlFlow::Continue(())
         })?;
         Ok(bytes)
-    }
-
-    fn index_bytes(&self) -> Option<u64> {
-        Some(self.log.stats().index_bytes)
-    }
-
-    fn rolls(&self) -> u64 {
-        self.log.stats().rolls
     }
 }
 
