@@ -57,3 +57,24 @@ fn a_repair_keeps_the_snapshot_however_far_the_log_was_compacted() {
         }
     }
 }
+
+/// The storage restores only the snapshot that its metadata names, so it needs the entries before any other.
+#[test]
+fn a_snapshot_whose_record_is_damaged_costs_no_earlier_entry() {
+    let entries =
+        Vec::from_iter((2..=LAST).map(|index| entry(index, 2, EntryType::EntryNormal, PAYLOAD)));
+    let disk = SimDisk::new();
+    let (storage, ..) = open(&disk, 0).expect("new");
+    storage.initialize(voters(&[1])).expect("empty");
+    storage.save(&entries, Some(&hard_state(2, 1, LAST))).expect("no fault");
+    storage.create_snapshot(SNAPSHOT, b"state").expect("applied");
+    drop(storage);
+    disk.tamper("/data/wal/00000001.wal", |bytes| {
+        let at = bytes.windows(7).rposition(|it| it == b"OARRAFT").expect("metadata");
+        bytes[at] ^= 1;
+    });
+    let options = wal::Options::new().vfs(Arc::new(disk.clone()));
+    let plan = options.plan_repair_with("/data/wal", &[wal::SnapshotMark::new(SNAPSHOT, 2, "")]);
+    plan.expect("a plan").apply(&ApplyOptions::new().accept_loss(true)).expect("repairs");
+    assert_eq!(all_entries(&open(&disk, 0).expect("W14").0), entries);
+}

@@ -90,3 +90,18 @@ fn a_snapshot_whose_mark_is_destroyed_is_found_by_its_file() {
         serves_all_keys(&mut member)
     });
 }
+
+#[test]
+fn a_log_is_not_rebuilt_without_the_metadata_of_its_member() {
+    scenario("lost metadata", |scratch| {
+        let log = scratch.path().join("disk/log");
+        let member = written(scratch, &log)?;
+        for record in Vec::from_iter(Options::new().dump(&log)?.flatten()) {
+            if matches!(record.content, Content::Metadata { .. }) {
+                erase(&log, record.lsn.offset().into(), record.len)?;
+            }
+        }
+        let args = ["wal", "repair", "--apply", "--accept-loss"];
+        run(&args, &member.flags.data_dir, EX_DATAERR, "nothing of the log can be kept")
+    });
+}

@@ -11,6 +11,12 @@ use crate::format::u64_at;
 const SNAPSHOT_OFFSET: usize = 24;
 const CONFS_OFFSET: usize = 40;
 
+/// Begins the metadata of `oarlock-openraft`, unless that is JSON.
+const OPENRAFT_MAGIC: &[u8] = b"OAROPEN\x02";
+// How a log id of openraft begins in the two encodings of `oarlock-openraft`.
+const JSON_LOG_ID: &[u8] = br#"{"leader_id":"#;
+const MESSAGE_PACK_LOG_ID: &[u8] = b"\x82\xa9leader_id";
+
 /// The crate that wrote a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Owner {
@@ -31,7 +37,7 @@ impl Owner {
             Self::Groups
         } else if metadata.starts_with(b"OARRAFT\x01") {
             Self::RaftRs
-        } else if metadata.starts_with(b"OAROPEN\x02") || metadata.starts_with(b"{\"vote\":") {
+        } else if metadata.starts_with(OPENRAFT_MAGIC) || is_json_of_openraft(metadata) {
             Self::Openraft
         } else {
             Self::Other
@@ -42,10 +48,43 @@ impl Owner {
     pub(super) fn can_spare(self, mark: &SnapshotMark, intact: Option<&[SnapshotMark]>) -> bool {
         match self {
             Self::Groups => false,
-            Self::RaftRs | Self::Openraft => true, // they never read these entries again
-            Self::Other => intact.is_none_or(|all| all.iter().any(|one| one.id() == mark.id())),
+            // The adapters never read these entries again. Each mark of openraft's log encodes the purged log id.
+            Self::RaftRs => true,
+            Self::Openraft if !mark.conf.is_empty() => true,
+            Self::Openraft | Self::Other => {
+                intact.is_none_or(|all| all.iter().any(|one| one.id() == mark.id()))
+            }
         }
     }
+}
+
+/// Whether `metadata` has the shape `{"vote":VOTE,"committed":LOG_ID}`. Both may be null, and a vote is never a number.
+fn is_json_of_openraft(metadata: &[u8]) -> bool {
+    let vote = metadata.strip_prefix(br#"{"vote":"#).and_then(<[u8]>::first);
+    let committed = after_last(metadata, br#","committed":"#);
+    vote.is_some_and(|first| !first.is_ascii_digit())
+        && committed.is_some_and(|id| id == b"null}" || id.starts_with(JSON_LOG_ID))
+}
+
+/// Whether `oarlock-openraft` would write `mark` for a purge of the log with this `metadata`. The mark then has term 1,
+/// and holds the log id whose index is one below its own.
+pub(super) fn is_purge_mark(mark: &SnapshotMark, metadata: &[u8]) -> bool {
+    let Some(index) = mark.index.checked_sub(1).filter(|_| mark.term == 1) else { return false };
+    if !metadata.starts_with(OPENRAFT_MAGIC) {
+        let end = format!(r#","index":{index}}}"#);
+        return mark.conf.starts_with(JSON_LOG_ID) && mark.conf.ends_with(end.as_bytes());
+    }
+    // MessagePack writes a small number as one byte, and any other in big-endian order after a tag.
+    let Some(bytes @ [_] | [_, bytes @ ..]) = after_last(&mark.conf, b"\xa5index") else {
+        return false;
+    };
+    let encoded = bytes.iter().fold(0, |high, byte| (high << 8) | u64::from(*byte));
+    mark.conf.starts_with(MESSAGE_PACK_LOG_ID) && encoded == index
+}
+
+fn after_last<'a>(bytes: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
+    let at = bytes.windows(key.len()).rposition(|window| window == key)?;
+    Some(&bytes[at + key.len()..])
 }
 
 /// A mark for the snapshot that the metadata of `oarlock-raft-storage` names.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::owner::named_snapshot;
+use super::owner::{Owner, is_purge_mark, named_snapshot};
 use super::remains::{MAX_SEGMENT_LEN, Remains};
 use super::replay::Replay;
 use super::salvage::{Place, Salvage};
-use super::{Cut, Doubt, Rebuild, Remedy, Weight};
+use super::{Cut, Rebuild, Remedy, Weight};
 use crate::format::{BLOCK, Checkpoint, Encoder, FRAME_HEADER, FRAMES_START, Position};
 use crate::format::{SegmentHeader, Slot, Staging, checkpoint_len, first_frame, read_entry};
 use crate::segment::Segment;
@@ -34,7 +34,11 @@ pub(super) fn instead_of(
         }
         let Some(replay) = Replay::after(mark.id(), &salvage, remains)? else { continue };
         let is_marked = salvage.marked().any(|index| index == mark.index);
-        choices.push(Rebuild::new(mark, replay, &salvage, remains));
+        let rebuild = Rebuild::new(mark, replay, &salvage, remains);
+        // A snapshot that only the caller names must not turn a possible cut into a refusal.
+        if in_cut < newest || rebuild.fits() {
+            choices.push(rebuild);
+        }
         if is_marked {
             break;
         }
@@ -42,11 +46,8 @@ pub(super) fn instead_of(
     // The newest snapshot is the best, unless the log never recorded it, and loses nothing with an older one.
     let best = choices.into_iter().min_by_key(|rebuild| rebuild.weight > Weight::Nothing);
     Ok(best.map(|rebuild| {
-        // The log of a node is created without metadata, and does not start without it.
-        let may_be_empty = intact.is_none() || !rebuild.doubts.contains(&Doubt::Metadata);
-        let has_owner = salvage.metadata().is_some_and(|bytes| may_be_empty || !bytes.is_empty());
-        let fits = rebuild.len() <= MAX_SEGMENT_LEN && rebuild.segment.next().is_some();
-        if has_owner && fits { Remedy::Rebuild(rebuild) } else { Remedy::None }
+        let has_owner = salvage.metadata().is_some();
+        if has_owner && rebuild.fits() { Remedy::Rebuild(rebuild) } else { Remedy::None }
     }))
 }
 
@@ -63,8 +64,14 @@ fn snapshots(
         reader.and_then(SnapshotReader::verify).is_ok()
     };
     let named = salvage.metadata().and_then(|bytes| named_snapshot(bytes)).filter(has_intact_file);
+    // An adapter cannot open its log at just any mark.
+    let given = intact.unwrap_or_default().iter().filter(|mark| match salvage.owner {
+        Owner::RaftRs => salvage.marked().any(|index| index == mark.index),
+        Owner::Openraft => salvage.metadata().is_some_and(|bytes| is_purge_mark(mark, bytes)),
+        Owner::Groups | Owner::Other => true,
+    });
     // The log's own marks come last, so that they replace others at their index.
-    let all = intact.unwrap_or_default().iter().chain(&named).chain(salvage.marks.values());
+    let all = given.chain(&named).chain(salvage.marks.values());
     all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact))
         .map(|mark| (mark.index, mark.clone()))
         .collect()
@@ -95,6 +102,17 @@ impl Rebuild {
             metadata: replay.metadata,
             entries: replay.entries,
         }
+    }
+
+    /// The metadata of the new log. With [`Doubt::Metadata`](super::Doubt::Metadata) it may be outdated, so check that
+    /// your program can start with it.
+    #[must_use]
+    pub fn metadata(&self) -> &[u8] {
+        &self.metadata
+    }
+
+    fn fits(&self) -> bool {
+        self.len() <= MAX_SEGMENT_LEN && self.segment.next().is_some()
     }
 
     fn checkpoint(&self) -> Checkpoint {

@@ -327,3 +327,39 @@ fn a_rebuilt_log_has_nothing_of_a_torn_batch() {
     let (plan, log) = repaired(&disk, &[mark(2, 1)]);
     assert_eq!((plan.weight(), &all_entries(&log)[..]), (Weight::Nothing, &entries[2..4]));
 }
+
+/// A log of nine entries with this metadata and the mark `(5, 1)`. The frame of the first entry is lost.
+fn damaged_below_the_mark(metadata: &str, conf: &'static str) -> SimDisk {
+    let (disk, entries) = (SimDisk::new(), small_entries(1..=9, 1));
+    let log = options(&disk).create(DIR, metadata.as_bytes()).expect("creates");
+    append(&log, &Batch::of(&entries[..1]));
+    append(&log, &Batch::of(&entries[1..]).with_compact(SnapshotMark::new(5, 1, conf)));
+    log.close().expect("closes");
+    erase(&disk, &frames(&disk)[1]);
+    disk
+}
+
+#[test]
+fn a_log_without_metadata_is_rebuilt_from_a_given_snapshot() {
+    let disk = damaged_below_the_mark("", "conf");
+    let unchecked = options(&disk).plan_repair(DIR).expect("a plan");
+    let (plan, log) = repaired(&disk, &[mark(5, 1)]);
+    assert_eq!((plan.remedy, log.last_index()), (unchecked.remedy, 9), "W14");
+}
+
+#[test]
+fn metadata_that_resembles_openrafts_does_not_vouch_for_a_snapshot() {
+    for (metadata, conf) in [
+        (r#"{"vote":1,"term":1}"#, "conf"),
+        (r#"{"vote":1,"committed":null}"#, "conf"),
+        (r#"{"vote":null,"committed":5}"#, "conf"),
+        (r#"{"vote":{"term":1,"committed":true}}"#, "conf"),
+        (r#"{"vote":{"term":1},"committed":{"term":1,"index":5}}"#, "conf"),
+        (r#"{"vote":null,"committed":null}"#, ""),
+    ] {
+        let disk = damaged_below_the_mark(metadata, conf);
+        let (plan, _) = repaired(&disk.fork(), &[]);
+        assert_eq!((plan.relies_on(), plan.weight()), (None, Weight::Committed), "W14: {metadata}");
+        assert_eq!(repaired(&disk, &[mark(5, 1)]).1.last_index(), 9, "W14: {metadata}");
+    }
+}

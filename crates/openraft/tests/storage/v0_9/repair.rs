@@ -73,3 +73,16 @@ async fn a_repair_can_begin_at_a_snapshot_that_is_not_purged_yet() -> TestResult
     assert_eq!(log.read_vote().await?, Some(Vote::new(TERM, LEADER)));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_mark_without_the_log_id_is_ignored() -> TestResult {
+    let disk = damaged(r#""key":"7""#, 0).await?;
+    let (unchecked, id) = (options(&disk).plan_repair(DIR)?, serde_json::to_vec(&log_id(1, 8))?);
+    for (index, term, conf) in
+        [(9, 1, Vec::new()), (9, 1, "conf".into()), (8, 1, id.clone()), (9, 2, id)]
+    {
+        let plan = options(&disk).plan_repair_with(DIR, &[SnapshotMark::new(index, term, conf)])?;
+        assert_eq!(plan.remedy, unchecked.remedy, "W14");
+    }
+    Ok(())
+}

@@ -87,7 +87,7 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
     if marks.is_empty() && unchecked.relies_on().is_none_or(|id| intact.contains(&id)) {
         return Ok(unchecked);
     }
-    let plan =
+    let mut plan =
         Options::new().plan_repair_with(dir, &marks).map_err(|error| fault::log(&error, dir))?;
     if let (Some(needed), None) = (unchecked.relies_on(), plan.relies_on()) {
         let missing = format!("{} has no intact snapshot of {needed}", snapshots.display());
@@ -97,6 +97,10 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
             return Err(Failure::new(Kind::Damaged, missing).at(snapshots, None).help(help));
         }
         print_stderr(&format!("warning: {missing}; with it, a repair would keep more\n"));
+    }
+    // The log of a node is created without metadata, and does not start without it.
+    if matches!(&plan.remedy, Remedy::Rebuild(rebuild) if rebuild.metadata().is_empty()) {
+        plan.remedy = Remedy::None;
     }
     Ok(plan)
 }
