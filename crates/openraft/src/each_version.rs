@@ -123,6 +123,10 @@ pub(super) async fn applied<C: RaftTypeConfig>(
 /// A snapshot that it builds or installs is durable before openraft learns of it, and so before the log is purged.
 /// Followers get the one on disk, so your own `get_current_snapshot` may return `None`. The wrapper dereferences to
 /// your state machine.
+///
+/// **Give the wrapper itself to `Raft::new`, not `machine.clone()`**, which is the bare state machine, and saves no
+/// snapshot. The log then keeps its entries, and logs an error at each purge. But it cannot skip the purge after a
+/// leader's snapshot beyond its end, so such a follower is refused at its next start.
 #[derive(Debug)]
 pub struct DiskSnapshots<M> {
     pub(super) machine: M,
@@ -134,6 +138,22 @@ pub struct DiskSnapshots<M> {
 pub struct DiskSnapshotBuilder<B> {
     pub(super) builder: B,
     pub(super) files: Arc<Files>,
+}
+
+impl<M: Clone> DiskSnapshots<M> {
+    /// A clone of the state machine inside. Its snapshots are not saved.
+    #[deprecated(
+        note = "returns the bare state machine, whose snapshots are not saved: give the wrapper itself to `Raft::new`, \
+                and use `(*machine).clone()` for a reader"
+    )]
+    #[allow(
+        clippy::should_implement_trait,
+        reason = "it warns of the call that `Deref` would allow"
+    )]
+    #[must_use]
+    pub fn clone(&self) -> M {
+        self.machine.clone()
+    }
 }
 
 impl<M> Deref for DiskSnapshots<M> {

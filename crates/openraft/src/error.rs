@@ -144,7 +144,8 @@ pub enum Error {
     #[error(
         "the snapshots in {} belong to another log, which was last opened as {owner}: correct the paths, so that \
          each log has a directory of its own. Only if this log replaces that one, for the same member of the same \
-         group, delete the file .owner there",
+         group, delete the file .owner there. Also delete it if that log is an unfinished import of this one, as \
+         after an interrupted change of the encoding; then repeat the import",
         dir.display()
     )]
     SnapshotsOfOtherLog {

@@ -253,8 +253,34 @@ impl<T: Types> Log<T> {
         Ok(self.wal.wait(ticket)?)
     }
 
+    /// Whether a purge up to `last` is skipped, because the log holds that entry, and its `DiskSnapshots` has saved no
+    /// snapshot of it (R9). Any other purge must go on, or the log could not take the entries that follow.
+    pub(crate) fn skips_purge(&self, last: &T::LogId) -> Result<bool, Error> {
+        let index = T::index(last);
+        let Some(files) = self.owner.snapshots().filter(|files| !files.covers(index)) else {
+            return Ok(false);
+        };
+        let ends = self.ends.read();
+        let is_held =
+            self.positions().contains(&position(index)) && self.id_at(position(index))? == *last;
+        drop(ends);
+        if !is_held {
+            return Ok(false);
+        }
+        log::error!(
+            "the log skips the purge up to entry {index}, and keeps growing, because no snapshot in {} covers that \
+             entry. Give Raft::new the DiskSnapshots that was opened with the log: machine.clone() returns only the \
+             state machine inside it, whose snapshots are not saved",
+            files.dir.display()
+        );
+        Ok(true)
+    }
+
     /// Removes the entries up to and including `last`, durably. `last` may lie beyond the end of the log.
     pub(crate) fn purge(&self, last: &T::LogId) -> Result<(), Error> {
+        if self.skips_purge(last)? {
+            return Ok(());
+        }
         let ends = self.ends.write();
         if self.last_purged()?.is_some_and(|purged| T::index(last) <= T::index(&purged)) {
             return Ok(());

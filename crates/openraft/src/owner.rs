@@ -95,6 +95,11 @@ impl Owner {
         .await
     }
 
+    /// The snapshots that the log was opened with.
+    pub(crate) fn snapshots(&self) -> Option<Arc<Files>> {
+        self.claimed.lock().clone()
+    }
+
     /// Unlocks the directory, once a snapshot that is being saved is durable.
     pub(crate) fn release(&self, next: Claim) {
         let claimed = self.claimed.lock().take();

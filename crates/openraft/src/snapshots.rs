@@ -74,6 +74,8 @@ pub(crate) struct Files {
     pub(crate) claim: Mutex<Claim>,
     /// The number of entries that a snapshot must cover. The state machine has them, so it can build one.
     required: AtomicU64,
+    /// The number of entries in the newest snapshot that is known to be durable and intact.
+    saved: AtomicU64,
     /// Held from the first save without a log. It tells a running group from a build that has outlasted its member.
     running: OnceLock<Box<dyn Lock>>,
 }
@@ -82,7 +84,7 @@ impl Files {
     pub(crate) fn new(disk: Arc<dyn Vfs>, dir: PathBuf) -> Result<Arc<Self>, Error> {
         let dir = disk.absolute(&dir).map_err(|source| Error::Snapshot { dir, source })?;
         let (claim, running) = (Mutex::new(Claim::None), OnceLock::new());
-        Ok(Arc::new(Self { disk, dir, claim, required: 0.into(), running }))
+        Ok(Arc::new(Self { disk, dir, claim, required: 0.into(), saved: 0.into(), running }))
     }
 
     pub(crate) fn require(&self, next_index: u64) {
@@ -91,6 +93,10 @@ impl Files {
 
     pub(crate) fn required(&self) -> u64 {
         self.required.load(SeqCst)
+    }
+
+    pub(crate) fn covers(&self, index: u64) -> bool {
+        index < self.saved.load(SeqCst)
     }
 
     pub(crate) fn lock(&self) -> io::Result<Box<dyn Lock>> {
@@ -174,6 +180,7 @@ impl Files {
         }
         file.commit()?;
         self.require(next_index);
+        self.saved.store(next_index, SeqCst);
         store.purge(next_index)?;
         Ok(())
     }
@@ -182,7 +189,10 @@ impl Files {
         let _in_use = self.claim.lock();
         let store =
             snapshot::Options::new().vfs(self.disk.clone()).read_only(true).open(&self.dir)?;
-        let Some(&newest) = store.list().first() else { return Ok(None) };
+        let Some(&newest) = store.list().first() else {
+            self.saved.store(0, SeqCst);
+            return Ok(None);
+        };
         // A killed process may have left the file's name unsynced, and openraft will purge the entries that it covers.
         self.disk.sync_dir(&self.dir)?;
         let mut content = Vec::new();
@@ -191,6 +201,7 @@ impl Files {
             Err(error) => Err(error.into()),
             Ok(mut file) => file.read_to_end(&mut content),
         };
+        self.saved.store(if read.is_ok() { newest.index } else { 0 }, SeqCst);
         if let Err(error) = read {
             if newest.index <= self.required() {
                 log::error!(

@@ -101,6 +101,12 @@ impl<C: RaftTypeConfig> LogStore<C> {
         (Self { log, applied: Some(receiver) }, Watched { machine, applied, late_owner: None })
     }
 
+    /// Whether the [`Watched`] was never called. openraft then runs another state machine, and a wait would not end.
+    fn is_machine_unused(&self) -> bool {
+        let applied = self.applied.as_ref().map(watch::Receiver::borrow);
+        applied.is_some_and(|applied| applied.is_none() && !applied.has_changed())
+    }
+
     /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one.
     ///
     /// # Errors
@@ -206,6 +212,13 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn purge(&mut self, last: LogId<C::NodeId>) -> StorageResult<C, ()> {
+        if self.is_machine_unused() {
+            let last = last.clone();
+            let skips = self.log.run(move |log| log.skips_purge(&last));
+            if skips.await.map_err(StorageIOError::write_logs)? {
+                return Ok(());
+            }
+        }
         let index = last.index;
         if let Some(applied) = &mut self.applied
             && applied.wait_for(|applied| *applied >= Some(index)).await.is_err()

@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use oarlock_openraft::v0_10::DiskSnapshots;
-use oarlock_openraft::{Error, Json, Options};
-use oarlock_wal::Vfs;
+use oarlock_openraft::{Encoding, Error, Json, MessagePack, Options};
+use oarlock_wal::repair::ApplyOptions;
 use oarlock_wal::testing::{SimDisk, Unsynced};
-use openraft::Vote;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use oarlock_wal::{SnapshotMark, Vfs};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::{RaftLogReader, Vote};
 
 use crate::moving::{SNAPSHOTS, Store, id, install, machine_at, source};
-use crate::words::Words;
+use crate::words::{Types, Words};
 use crate::{TestResult, options, simulated};
 
 const OWNER: &str = "/data/snap/.owner";
@@ -195,5 +196,101 @@ async fn a_damaged_snapshot_is_built_again_if_the_state_is_whole() -> TestResult
     assert!(matches!(restart(&disk.fork(), "/a", SNAPSHOTS).await, Err(Error::Compacted { .. })));
     machine.get_current_snapshot().await?;
     assert_eq!(disk.contents(FILE), Some(whole), "R9");
+    Ok(())
+}
+
+/// The log `/a` with the entries 0 to 7, and no snapshot.
+async fn with_entries(disk: &SimDisk) -> TestResult<Member> {
+    let (mut log, machine) = create(disk, "/a", SNAPSHOTS).await?;
+    log.save_vote(&Vote::new(2, 2)).await?;
+    log.blocking_append(source(40, None).await?.try_get_log_entries(..).await?).await?;
+    Ok((log, machine))
+}
+
+/// Asks for a purge up to `index`, and returns how far the log is purged then.
+async fn purge(log: &mut Store, index: u64) -> TestResult<Option<u64>> {
+    log.purge(id(index)).await?;
+    Ok(log.get_log_state().await?.last_purged_log_id.map(|id| id.index))
+}
+
+#[tokio::test]
+async fn a_purge_that_no_saved_snapshot_covers_is_skipped() -> TestResult {
+    let disk = SimDisk::new();
+    let (mut log, mut machine) = with_entries(&disk).await?;
+    let mut bare: Words = machine.clone();
+    install(&mut bare, id(7)).await?;
+    assert_eq!((purge(&mut log, 0).await?, purge(&mut log, 7).await?), (None, None), "R9");
+    install(&mut machine, id(3)).await?;
+    assert_eq!(purge(&mut log, 4).await?, None, "R9");
+    assert_eq!(purge(&mut log, 1).await?, Some(1));
+    log.close().await?;
+
+    // At a start, the file counts, and a newer state in memory does not.
+    let machine = DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, bare).await?;
+    let (mut log, machine) = Store::open_existing(&simulated(&disk), "/a", machine).await?;
+    drop(machine);
+    assert_eq!(purge(&mut log, 7).await?, Some(1), "R9");
+    assert_eq!(purge(&mut log, 3).await?, Some(3));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_purge_of_a_log_id_that_the_log_lacks_goes_on() -> TestResult {
+    for last in [id(8), openraft::testing::log_id::<Types>(2, 2, 7)] {
+        let (mut log, _machine) = with_entries(&SimDisk::new()).await?;
+        log.purge(last).await?;
+        assert_eq!(log.get_log_state().await?.last_purged_log_id, Some(last));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repair_takes_only_a_mark_that_holds_the_log_id() -> TestResult {
+    let disk = SimDisk::new();
+    let (log, mut machine) = with_entries(&disk).await?;
+    install(&mut machine, id(3)).await?;
+    log.close().await?;
+    disk.tamper("/a/00000001.wal", |bytes| {
+        let at = bytes.windows(40).position(|it| it == [b'x'; 40]).expect("entry 0");
+        bytes[at] ^= 1;
+    });
+    let plan =
+        |index, conf| options(&disk).plan_repair_with("/a", &[SnapshotMark::new(index, 1, conf)]);
+    let (unchecked, right) =
+        (options(&disk).plan_repair("/a")?, MessagePack::encode(&id(3)).expect("encodes"));
+    for (index, conf) in [(3, right.clone()), (4, Vec::new()), (4, serde_json::to_vec(&id(3))?)] {
+        assert_eq!(plan(index, conf)?.remedy, unchecked.remedy, "W14");
+    }
+    plan(4, right)?.apply(&ApplyOptions::new().accept_loss(true))?;
+    assert_eq!(restart(&disk, "/a", SNAPSHOTS).await?.0.try_get_log_entries(..).await?.len(), 4);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_advice_after_an_interrupted_change_of_the_encoding_works() -> TestResult {
+    let json = |disk: &SimDisk| options_of(disk, "/json").encoding::<Json>();
+    let import = async |disk: &SimDisk| {
+        let (mut old, mut machine) = restart(disk, "/a", SNAPSHOTS).await?;
+        Store::import(&json(disk), "/json", &mut old, &mut machine).await
+    };
+    let open = async |disk: &SimDisk| {
+        Store::open_existing(&json(disk), "/json", wrap(disk, SNAPSHOTS).await?).await
+    };
+    let (disk, mut refusals) = (two_groups().await?, 0);
+    disk.record();
+    import(&disk).await?;
+    for point in disk.crash_points() {
+        let disk = point.disk.kill();
+        if open(&disk).await.is_err()
+            && let Err(refusal) = import(&disk).await
+        {
+            assert!(refusal.to_string().contains("an unfinished import of this one"), "{refusal}");
+            refusals += 1;
+            disk.remove(OWNER.as_ref())?;
+            import(&disk).await?;
+        }
+        assert!(open(&disk).await?.1.words.contains("oar"));
+    }
+    assert!(refusals > 0);
     Ok(())
 }

@@ -9,7 +9,7 @@ use oarlock_wal::testing::{SimDisk, Unsynced};
 use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft_0_9::{RaftLogReader, RaftSnapshotBuilder, Vote};
 
-use super::{DIR, LogStore, StateMachine, TestResult, Types, entries, log_id, open};
+use super::{DIR, LogStore, StateMachine, TIMEOUT, TestResult, Types, entries, log_id, open};
 use crate::simulated;
 
 /// An empty state machine, whose own snapshots end with it.
@@ -125,5 +125,26 @@ async fn a_log_of_the_deprecated_open_owns_its_snapshots_too() -> TestResult {
     LogStore::import(&new, DIR, &mut old, &mut machine).await?;
     let machine = DiskSnapshots::open(&new, "/snap", empty()?).await?;
     LogStore::<Types>::open_existing(&new, DIR, machine).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_purge_waits_only_for_a_wrapper_that_openraft_uses() -> TestResult {
+    let (options, last) = (simulated(&SimDisk::new()), log_id(1, 4));
+    let machine = DiskSnapshots::open(&options, "/snap", empty()?).await?;
+    let (mut log, mut machine) = LogStore::create(&options, DIR, machine).await?;
+    log.blocking_append(entries(1, 0..9)).await?;
+    tokio::time::timeout(TIMEOUT, log.purge(last)).await??;
+    assert_eq!(log.get_log_state().await?.last_purged_log_id, None, "R9");
+
+    // A follower purges while it installs a snapshot, which may be of entries that it holds.
+    machine.applied_state().await?;
+    let mut leader = empty()?;
+    leader.apply(entries(1, 0..5)).await?;
+    let sent = leader.build_snapshot().await?;
+    let (purged, installed) =
+        tokio::join!(log.purge(last), machine.install_snapshot(&sent.meta, sent.snapshot));
+    purged.and(installed)?;
+    assert_eq!(log.get_log_state().await?.last_purged_log_id, Some(last));
     Ok(())
 }
