@@ -33,7 +33,9 @@ pub enum StartError {
     /// end.
     #[error(
         "the state machine has applied {applied}, the log ends at {last_index}: they do not belong together, or the \
-         log lost its end; remove this member and add it again"
+         log lost its end; remove this member and add it again if other members have the data. If this is the only \
+         copy, keep it: pass its StateMachine::snapshot to NodeSetup::restore, with an empty directory and a second, \
+         empty state machine"
     )]
     StateMachineAhead {
         /// The index that the state machine has applied.

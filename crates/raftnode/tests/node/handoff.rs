@@ -226,6 +226,7 @@ fn a_state_that_is_durable_by_itself_is_given_nothing_twice_and_no_snapshot_ahea
     let transport = Arc::new(MemNetwork::new(1).endpoint(Identity::new(id, cluster().id())));
     let ahead = builder.start_handoff::<String, _>(99, |_| Ok(transport));
     assert!(matches!(ahead, Err(StartError::StateMachineAhead { applied: 99, .. })), "{ahead:?}");
+    assert!(ahead.is_err_and(|error| error.to_string().contains("NodeSetup::restore")));
 }
 
 fn stop(lone: Lone) -> (MemStore, MemSnapshots) {
