@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 use crate::{EntryId, Lsn, SegmentId};
 
 /// Why the log could not be opened, read or written.
@@ -309,6 +311,17 @@ pub enum Damage {
 }
 
 impl Error {
+    /// Whether the log cannot grow for now, because disk space or file descriptors have run out. Nothing was written,
+    /// and the call succeeds again once some are free.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        match self {
+            Self::NoSpace { .. } => true,
+            Self::NotPrepared { source, .. } => is_out_of_descriptors(source),
+            _ => false,
+        }
+    }
+
     /// Wraps an error of the operating system, for `map_err`.
     pub(crate) fn io(op: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
@@ -334,6 +347,12 @@ pub(crate) fn copy_io_error(error: &io::Error) -> io::Error {
         Some(code) => io::Error::from_raw_os_error(code),
         None => io::Error::new(error.kind(), error.to_string()),
     }
+}
+
+/// Whether `error` says that the process (`EMFILE`) or the system (`ENFILE`) has no free file descriptor.
+#[must_use]
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Which limit keeps a file from growing. Its `Display` text says what to do about it.

@@ -331,7 +331,7 @@ impl Wal {
     /// While a [`Maintainer`](crate::Maintainer) runs, this call removes only the first 256 MiB of files, so that its
     /// duration does not grow with the log. The other segments leave the log at once, and the maintainer removes their
     /// files, or else [`close`](Self::close) does. As long as such files wait, a release removes as many bytes as it
-    /// adds to them, so that they cannot pile up.
+    /// adds to them, so that they cannot pile up. Files also wait while no descriptor is free to sync the directory.
     ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
@@ -413,8 +413,8 @@ impl Wal {
         self.inner.space_left()
     }
 
-    /// Approximately [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed with
-    /// [`Error::NoSpace`]; otherwise `None`. It never waits for the disk or for an append.
+    /// Approximately [`space_left`](Self::space_left), if the last [`prepare`](Self::prepare) has failed for
+    /// [lack of space or descriptors](Error::is_shortage); otherwise `None`. It never waits for the disk or an append.
     #[must_use]
     pub fn space_on_full_disk(&self) -> Option<u64> {
         self.inner.pool.space_on_full_disk(|| Some(self.inner.writer.try_lock()?.free_bytes()))
@@ -470,14 +470,16 @@ impl Inner {
         self.commit.wait(lsn, &self.pool.lock, self.observer.as_deref(), &self.counters)
     }
 
-    /// Removes or recycles the files of the oldest `released` segments, until that has freed `bytes`.
+    /// Removes or recycles the files of the oldest `released` segments, until that has freed `bytes`, or no descriptor
+    /// is free.
     pub(crate) fn retire(
         &self,
         released: &mut VecDeque<Arc<Segment>>,
         mut bytes: u64,
     ) -> Result<(), Error> {
         self.commit.check()?; // after a failure, an older segment may have stayed
-        while bytes > 0
+        while self.or_poison(self.pool.sync_retirement())?
+            && bytes > 0
             && let Some(segment) = released.pop_front()
         {
             self.unfinished.lock().retain(|sealed| sealed.segment.id != segment.id);

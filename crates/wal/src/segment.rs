@@ -88,7 +88,8 @@ impl Segment {
         header: SegmentHeader,
         fill: impl FnOnce(&dyn File) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let target = Target { files, dir, header, sync: true, replaces: false };
+        let target =
+            Target { files, dir, header, sync: true, replaces: false, defers_dir_sync: false };
         target.make(|| Urgency::Offline, fill).map(drop)
     }
 
@@ -138,7 +139,14 @@ impl Segment {
                 file.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
             })
         };
-        let target = Target { files: &self.file.files, dir, header, sync, replaces: true };
+        let target = Target {
+            files: &self.file.files,
+            dir,
+            header,
+            sync,
+            replaces: true,
+            defers_dir_sync: false,
+        };
         target.make(|| Urgency::Offline, fill).map(drop).map_err(|error| match error {
             // A failed read of this segment is reported as such.
             Error::NotPrepared { path, source } => {
@@ -188,25 +196,16 @@ impl Segment {
         if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
     }
 
-    /// As [`remove`](Self::remove), for callers that do not need the file's space at once (W9).
-    pub(crate) fn remove_lazily(&self, vfs: &dyn Vfs, dir: &Path, sync: bool) -> Result<(), Error> {
-        vfs.remove_lazily(self.path()).map_err(Error::io("remove", self.path()))?;
-        if sync { vfs.sync_dir(dir).map_err(Error::io("sync", dir)) } else { Ok(()) }
+    /// Removes the file, for callers that do not need its space at once (W9). The caller syncs the directory.
+    fn remove_lazily(&self, vfs: &dyn Vfs) -> Result<(), Error> {
+        vfs.remove_lazily(self.path()).map_err(Error::io("remove", self.path()))
     }
 
-    /// Renames the file to that of a spare, durably. Afterwards no crash brings it back as this segment, so it may be
-    /// overwritten.
-    pub(crate) fn rename_to_spare(
-        &self,
-        vfs: &dyn Vfs,
-        dir: &Path,
-        sync: bool,
-    ) -> Result<PathBuf, Error> {
+    /// Renames the file to that of a spare. Once the directory is synced, no crash brings it back as this segment, so
+    /// it may be overwritten.
+    fn rename_to_spare(&self, vfs: &dyn Vfs) -> Result<PathBuf, Error> {
         let spare = self.path().with_extension(SPARE);
         vfs.rename(self.path(), &spare).map_err(Error::io("rename", self.path()))?;
-        if sync {
-            vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
-        }
         Ok(spare)
     }
 

@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+pub use crate::error::is_out_of_descriptors;
+
 mod anchor;
 #[cfg(target_os = "linux")]
 mod direct;
@@ -98,6 +100,9 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
 
     /// Makes the names in `dir` durable. This crate has no other way to do that.
+    ///
+    /// A [lack of descriptors](is_out_of_descriptors) must mean that `dir` could not be opened, so that no sync has
+    /// failed. Only after that error does this crate repeat the call.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Takes the exclusive lock on the file `path`, creates the file if missing, and writes this process's id into it

@@ -302,7 +302,7 @@ impl LogStore for WalStore {
 /// Appends a batch. A snapshot mark repeats the metadata and the hard state, so that a repair needs no record before it
 /// (W14). If there is no room for them, the mark goes alone, because it frees space.
 fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_wal::Error> {
-    use oarlock_wal::Error::{NoSpace, TooLarge};
+    use oarlock_wal::Error::{NoSpace, NotPrepared, TooLarge};
     if batch.compact.is_none() && batch.install.is_none() {
         return wal.append(batch);
     }
@@ -310,7 +310,7 @@ fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_w
     complete.metadata.get_or_insert_with(|| wal.metadata());
     complete.hard_state.get_or_insert_with(|| wal.hard_state());
     match wal.append(&complete) {
-        Err(NoSpace { .. } | TooLarge { .. }) => wal.append(batch),
+        Err(NoSpace { .. } | NotPrepared { .. } | TooLarge { .. }) => wal.append(batch),
         result => result,
     }
 }
@@ -366,7 +366,9 @@ pub(super) fn log_error(error: oarlock_wal::Error) -> LogError {
         Error::NotCovered { before, .. } => LogError::NoMark { before },
         // The texts of these errors contain the path, and so do the errors themselves, available by
         // `io::Error::get_ref`.
-        Error::NoSpace { ref source, .. } => {
+        Error::NoSpace { ref source, .. } | Error::NotPrepared { ref source, .. }
+            if error.is_shortage() =>
+        {
             LogError::NoSpace { source: io::Error::new(source.kind(), error) }
         }
         Error::Poisoned { cause } => LogError::Poisoned { cause: Some(Box::new(cause)) },

@@ -31,6 +31,8 @@ pub(super) struct Target<'a> {
     pub(super) sync: bool,
     /// Whether it takes the place of a file. Otherwise a file that has its name is not this log's, and stays (W10).
     pub(super) replaces: bool,
+    /// Whether the caller syncs the directory. The segment must not be used before that.
+    pub(super) defers_dir_sync: bool,
 }
 
 impl Target<'_> {
@@ -124,7 +126,7 @@ impl Target<'_> {
         from: &Path,
         make: impl FnOnce() -> io::Result<Box<dyn File>>,
     ) -> Result<Segment, Error> {
-        let Self { files, dir, header, sync, replaces } = self;
+        let Self { files, dir, header, sync, replaces, defers_dir_sync } = self;
         let vfs = &*files.vfs;
         let path = dir.join(header.id.to_string());
         let made = make().and_then(|file| {
@@ -153,7 +155,7 @@ impl Target<'_> {
                 });
             }
         };
-        if sync {
+        if sync && !defers_dir_sync {
             // A failure here concerns the names of the log's segments, so it is an `Error::Io`.
             vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
         }

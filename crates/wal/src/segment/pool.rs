@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{DirLock, Files, Segment, Target, Urgency};
 use crate::format::{FRAMES_START, SegmentHeader};
-use crate::vfs::Access;
+use crate::vfs::{Access, is_out_of_descriptors};
 use crate::{Error, SegmentId};
 
 /// How many segments [`Pool::fill`] keeps ready. At full speed, one is used up while the next is prepared.
@@ -49,12 +49,34 @@ impl Layout {
 
     fn target(&self, id: SegmentId, recycled: bool) -> Target<'_> {
         let header = SegmentHeader { log_id: self.log_id, id, size: self.size(id), recycled };
-        Target { files: &self.files, dir: &self.dir, header, sync: self.sync, replaces: false }
+        Target {
+            files: &self.files,
+            dir: &self.dir,
+            header,
+            sync: self.sync,
+            replaces: false,
+            defers_dir_sync: true,
+        }
     }
 
     /// Creates the first segment of a log, with `frames` at its head.
     pub(crate) fn make_first(&self, id: SegmentId, frames: &[u8]) -> Result<Segment, Error> {
-        self.make(id, frames, || Urgency::Offline)
+        let segment = self.make(id, frames, || Urgency::Offline)?;
+        self.sync_dir().map(|()| segment)
+    }
+
+    /// Fails with [`Error::NotPrepared`] if no descriptor is free to open the directory. Only that may be retried.
+    fn sync_dir(&self) -> Result<(), Error> {
+        if !self.sync {
+            return Ok(());
+        }
+        self.files.vfs.sync_dir(&self.dir).map_err(|source| {
+            if is_out_of_descriptors(&source) {
+                Error::NotPrepared { path: self.dir.clone(), source }
+            } else {
+                Error::io("sync", &self.dir)(source)
+            }
+        })
     }
 
     fn make(
@@ -76,6 +98,13 @@ pub(crate) struct Totals {
     pub(crate) frame_bytes: u64,
 }
 
+/// What has become of the file of a released segment.
+#[derive(Debug)]
+enum Retired {
+    Removed,
+    Spare(PathBuf),
+}
+
 /// The prepared segments behind the active one, oldest first.
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -86,6 +115,10 @@ pub(crate) struct Pool {
     ready: Mutex<VecDeque<Arc<Segment>>>,
     /// The number of the segment to be prepared next. Locked while one is being prepared.
     next: Mutex<Option<SegmentId>>,
+    /// That segment, if it is complete, but no descriptor was free to sync its name.
+    unsynced_segment: Mutex<Option<Segment>>,
+    /// The last retirement, until the directory is synced.
+    unsynced_retirement: Mutex<Option<Retired>>,
     /// How many appends wait for a segment.
     waiting: AtomicU64,
     /// Whether appends have filled a segment since the log was opened.
@@ -94,7 +127,7 @@ pub(crate) struct Pool {
     spares: Mutex<Vec<PathBuf>>,
     /// How many segments were recycled.
     recycled: AtomicU64,
-    /// Whether the last [`fill`](Self::fill) has failed for lack of space.
+    /// Whether the last [`fill`](Self::fill) has failed for lack of space or descriptors.
     is_disk_full: AtomicBool,
     /// The free bytes of the active segment when they could last be read on a full disk.
     active_free: AtomicU64,
@@ -120,6 +153,8 @@ impl Pool {
             next,
             waiting,
             has_rolled,
+            unsynced_segment: Mutex::default(),
+            unsynced_retirement: Mutex::default(),
             spares,
             recycled,
             is_disk_full,
@@ -144,24 +179,41 @@ impl Pool {
         Ok(())
     }
 
-    /// Takes back a released segment, durably: keeps it as a spare if possible, else removes it. A segment that a
-    /// reader uses is removed, and its bytes stay readable while they are held (W5).
-    pub(crate) fn retire(&self, segment: Arc<Segment>) -> Result<(), Error> {
-        let Layout { files, dir, segment_size, sync, .. } = &self.layout;
-        let vfs = &*files.vfs;
+    /// Takes back a released segment: keeps it as a spare if possible, else removes it. A segment that a reader uses is
+    /// removed, and its bytes stay readable while they are held (W5). The previous retirement must be
+    /// [durable](Self::sync_retirement).
+    pub(crate) fn retire(&self, mut segment: Arc<Segment>) -> Result<(), Error> {
+        let vfs = &*self.layout.files.vfs;
         self.lock.check()?;
-        // This is the last reference, so no new reader can appear.
-        let mut owned = match Arc::try_unwrap(segment) {
-            Ok(owned) => owned,
-            Err(shared) => return shared.remove_lazily(vfs, dir, *sync),
-        };
-        let wanted = owned.size == *segment_size && self.spares.lock().len() < MAX_SPARES;
-        if !wanted || owned.is_viewed() {
-            return owned.remove_lazily(vfs, dir, *sync);
+        let wanted =
+            segment.size == self.layout.segment_size && self.spares.lock().len() < MAX_SPARES;
+        // If this is the last reference, no new reader can appear.
+        let retired =
+            if wanted && Arc::get_mut(&mut segment).is_some_and(|owned| !owned.is_viewed()) {
+                Retired::Spare(segment.rename_to_spare(vfs)?)
+            } else {
+                segment.remove_lazily(vfs)?;
+                Retired::Removed
+            };
+        *self.unsynced_retirement.lock() = Some(retired);
+        self.sync_retirement().map(drop)
+    }
+
+    /// Makes the last retirement durable. Returns false if no descriptor is free for that.
+    pub(crate) fn sync_retirement(&self) -> Result<bool, Error> {
+        let mut unsynced = self.unsynced_retirement.lock();
+        let Some(retired) = unsynced.take() else { return Ok(true) };
+        match self.layout.sync_dir() {
+            Err(Error::NotPrepared { .. }) => {
+                *unsynced = Some(retired);
+                return Ok(false);
+            }
+            synced => synced?,
         }
-        let spare = owned.rename_to_spare(vfs, dir, *sync)?;
-        self.spares.lock().push(spare);
-        Ok(())
+        if let Retired::Spare(spare) = retired {
+            self.spares.lock().push(spare);
+        }
+        Ok(true)
     }
 
     /// The next segment, and whether it was prepared; if not, this call created it.
@@ -193,7 +245,7 @@ impl Pool {
                 return Err(Error::Closed);
             }
             let segment = made_now.inspect_err(|error| {
-                self.is_disk_full.store(matches!(error, Error::NoSpace { .. }), Ordering::Relaxed);
+                self.is_disk_full.store(error.is_shortage(), Ordering::Relaxed);
             })?;
             self.ready.lock().push_back(segment);
             made += 1;
@@ -233,10 +285,18 @@ impl Pool {
     ) -> Result<Arc<Segment>, Error> {
         let id = next.ok_or(Error::Exhausted)?;
         self.lock.check()?;
-        let segment = match self.recycle(id, &urgency)? {
-            Some(segment) => segment,
-            None => self.layout.make(id, &[], urgency)?,
+        let unsynced = self.unsynced_segment.lock().take();
+        let segment = if let Some(segment) = unsynced {
+            segment
+        } else if let Some(segment) = self.recycle(id, &urgency)? {
+            segment
+        } else {
+            self.layout.make(id, &[], urgency)?
         };
+        if let Err(error) = self.layout.sync_dir() {
+            *self.unsynced_segment.lock() = error.is_shortage().then_some(segment);
+            return Err(error);
+        }
         *next = id.next();
         Ok(Arc::new(segment))
     }

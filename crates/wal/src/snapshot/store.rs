@@ -323,7 +323,7 @@ impl SnapshotDir {
             return Ok(());
         }
         self.vfs.sync_dir(&self.dir).map_err(|source| {
-            self.state.lock().poisoned = true;
+            self.state.lock().poisoned |= !crate::vfs::is_out_of_descriptors(&source);
             Error::io("sync", &self.dir)(source)
         })
     }
@@ -366,7 +366,14 @@ impl Claim {
 
     /// Makes the name durable, and lists the snapshot.
     pub(super) fn publish(&self) -> Result<(), Error> {
-        self.directory.sync_dir()?;
+        if let Err(error) = self.directory.sync_dir() {
+            // After a lack of descriptors the store goes on, and would never purge a file that it does not list.
+            let is_listed = self.directory.state.lock().files.contains(&self.id);
+            if self.check().is_ok() && !is_listed {
+                let _ = self.vfs().remove(&self.directory.path(self.id, Kind::Whole));
+            }
+            return Err(error);
+        }
         self.directory.state.lock().files.insert(self.id);
         Ok(())
     }

@@ -111,8 +111,8 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// [`Error::Io`] if writing, syncing or renaming failed; there is no new file then. If the last step failed, the
-    /// sync of the directory, the store is poisoned, and the complete file may exist after a restart.
-    /// [`Error::Poisoned`] after an earlier error.
+    /// sync of the directory, the store is poisoned, and the complete file may exist after a restart. A lack of file
+    /// descriptors does not poison it. [`Error::Poisoned`] after an earlier error.
     pub fn commit(mut self) -> Result<SnapshotFile, Error> {
         self.claim.check()?;
         self.write_chunk()?;

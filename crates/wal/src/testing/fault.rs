@@ -5,6 +5,7 @@ use std::io;
 use super::trace::Op;
 
 const EIO: i32 = 5;
+const EMFILE: i32 = 24;
 const EFBIG: i32 = 27;
 const ENOSPC: i32 = 28;
 const EDQUOT: i32 = if cfg!(target_os = "linux") { 122 } else { 69 };
@@ -29,6 +30,8 @@ pub enum Fault {
     Writeback,
     /// EOPNOTSUPP; nothing was done. `File::allocate` then writes zeros, as on a real file system.
     Unsupported,
+    /// EMFILE; nothing was done.
+    Descriptors,
 }
 
 impl Fault {
@@ -36,6 +39,7 @@ impl Fault {
         io::Error::from_raw_os_error(match self {
             Self::Io | Self::Writeback => EIO,
             Self::Unsupported => rustix::io::Errno::OPNOTSUPP.raw_os_error(),
+            Self::Descriptors => EMFILE,
             Self::Quota => EDQUOT,
             Self::FileSize => EFBIG,
             Self::NoSpace | Self::Short(_) => ENOSPC,

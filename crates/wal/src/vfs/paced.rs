@@ -125,7 +125,12 @@ impl Vfs for PacedVfs {
     /// it.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let covered: Vec<_> = self.unsynced.lock().extract_if(.., |(of, _)| of == dir).collect();
-        RealVfs.sync_dir(dir)?;
+        if let Err(error) = RealVfs.sync_dir(dir) {
+            if super::is_out_of_descriptors(&error) {
+                self.unsynced.lock().extend(covered); // the call is repeated
+            }
+            return Err(error);
+        }
         for is_final in covered.iter().filter_map(|(_, flag)| flag.upgrade()) {
             is_final.store(true, Ordering::Release);
         }

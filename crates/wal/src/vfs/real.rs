@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::anchor::{self, reach};
-use super::{Access, File, Lock, Vfs, rename};
+use super::{Access, File, Lock, Vfs, is_out_of_descriptors, rename};
 use crate::{NoRoom, mmap};
 
 /// The pause before a second attempt to take a lock that another process may only be probing.
@@ -105,7 +105,11 @@ impl Vfs for RealVfs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        reach(or_current_dir(dir), |dir| fs::File::open(dir))?.sync_all()
+        match reach(or_current_dir(dir), |dir| fs::File::open(dir))?.sync_all() {
+            // A FUSE file system can answer with any code, and a failed sync must not be retried (O13).
+            Err(error) if is_out_of_descriptors(&error) => Err(io::Error::other(error.to_string())),
+            synced => synced,
+        }
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

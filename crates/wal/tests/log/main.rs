@@ -5,6 +5,7 @@ mod basics;
 mod confined;
 mod crash;
 mod damage;
+mod descriptors;
 mod directory;
 mod eviction;
 mod faults;
