@@ -133,7 +133,7 @@ impl Journal {
     fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Ok(_) => {}
-            Err(Error::NoSpace { .. }) => self.may_be_full.store(true, Relaxed),
+            Err(error) if error.is_shortage() => self.may_be_full.store(true, Relaxed),
             Err(_) => {
                 if let Err(Error::Poisoned { cause }) = self.wal.append(&Batch::default()) {
                     self.poison.get_or_init(|| cause);

@@ -46,7 +46,7 @@ pub enum LogError {
         before: u64,
     },
     /// The disk is full, or a quota or a file size limit is reached. Nothing was written. Free some space and try
-    /// again.
+    /// again. A log that cannot grow for lack of file descriptors also returns this.
     #[error("no space left for the log")]
     NoSpace {
         /// The error of the store or the operating system. It names the file, if the store keeps files.

@@ -100,8 +100,11 @@ pub enum Busy {
     #[error("no other voter has taken over the leadership")]
     NoSuccessor,
     /// The disk of this member or of the leader is nearly full. Reads and changes of the members still work, and
-    /// commands are taken again as soon as there is room.
-    #[error("the disk is nearly full: free some space")]
+    /// commands are taken again as soon as there is room. The same happens while the log cannot grow for lack of file
+    /// descriptors. The warnings of that member tell which it is.
+    #[error(
+        "the disk is nearly full: free some space; or file descriptors have run out: raise their limit"
+    )]
     DiskFull,
 }
 

@@ -74,7 +74,10 @@ pub(crate) enum Error {
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
     /// The disk of this member or of the leader is nearly full. Another member may take the request.
-    #[error("oarlock: the disk is nearly full: try another member, and free some space")]
+    #[error(
+        "oarlock: the disk is nearly full: try another member, and free some space; or file descriptors have run \
+         out: raise their limit"
+    )]
     DiskFull,
     /// This member is in quarantine, or is full while the others are not. The request had no effect.
     #[error("oarlock: this member cannot follow its cluster: try another member")]

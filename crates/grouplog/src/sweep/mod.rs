@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use oarlock_wal::Error::{Corrupt, NoSpace, OutOfRange};
+use oarlock_wal::Error::{Corrupt, OutOfRange};
 
 use self::schedule::{Plan, Schedule};
 use crate::{
@@ -180,7 +180,7 @@ impl Sweep {
             Ok(_space) if relocate(shared, slot, &run, Some(data)) => {}
             // The group has released or replaced some of them. Those that are left get another try.
             Ok(_) => self.next_index = first.first,
-            Err(Error::Wal(NoSpace { .. })) => self.copies = false,
+            Err(Error::Wal(error)) if error.is_shortage() => self.copies = false,
             Err(error) => return Err(error),
         }
         Ok(Some(bytes))

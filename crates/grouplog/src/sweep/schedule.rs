@@ -82,7 +82,7 @@ impl Schedule {
         let changed = (self.replayed + appended - self.appended).max(freed - self.freed);
         let is_due = has_removed || changed >= interval || (is_wasteful && !self.is_stuck);
         let is_full = (is_due || journal.may_be_full())
-            && matches!(journal.prepare(), Err(oarlock_wal::Error::NoSpace { .. }));
+            && journal.prepare().is_err_and(|error| error.is_shortage());
         if is_full && self.lap_began.replace(appended) != Some(appended) {
             self.lap_end = journal.next();
         }

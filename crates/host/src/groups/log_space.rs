@@ -7,6 +7,7 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use oarlock_raftnode::wal::NoRoom;
+use oarlock_raftnode::wal::vfs::is_out_of_descriptors;
 use oarlock_raftnode::{LogError, NodeError, Space};
 
 use super::table::Groups;
@@ -45,7 +46,7 @@ impl<M: Machines> Groups<M> {
         match (space.full_visits, is_full) {
             (None, true) => log::warn!(
                 "the disk of host {host} is nearly full, so it refuses commands: remove groups and check \
-                 `Host::removed_members`, or free some space"
+                 `Host::removed_members`, or free some space; or file descriptors have run out: raise their limit"
             ),
             (Some(_), false) => log::info!("the disk of host {host} has room again"),
             _ => {}
@@ -135,13 +136,16 @@ impl<M: Machines> Groups<M> {
     }
 }
 
-/// Whether a full disk or a quota is among the causes of `error`, which may come from the user's state machine.
+/// Whether a full disk, a quota or a lack of file descriptors is among the causes of `error`, which may come from the
+/// user's state machine.
 fn lacks_space(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
         Some(wrapper) => wrapper.get_ref().map(|inner| inner as _), // its `source` skips that error
         None => cause.source(),
     });
-    causes.any(|cause| cause.downcast_ref().and_then(NoRoom::of).is_some())
+    let is_shortage =
+        |error: &io::Error| NoRoom::of(error).is_some() || is_out_of_descriptors(error);
+    causes.any(|cause| cause.downcast_ref().is_some_and(is_shortage))
 }
 
 #[cfg(test)]
@@ -154,6 +158,7 @@ mod tests {
         let quota = || io::Error::from(io::ErrorKind::QuotaExceeded);
         assert!(lacks_space(&failed(quota())));
         assert!(lacks_space(&failed(io::Error::other(quota()))));
+        assert!(lacks_space(&failed(io::Error::from_raw_os_error(24))), "EMFILE");
         assert!(!lacks_space(&failed(io::Error::other("no space left"))));
     }
 }

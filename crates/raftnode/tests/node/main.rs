@@ -16,6 +16,7 @@ mod cluster;
 mod comparison;
 mod contracts;
 mod deferred;
+mod descriptors;
 mod examples;
 mod fetch;
 mod full_disk;

@@ -170,7 +170,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 self.shared.id,
                 Err(NodeError::Restore { index, source: injected().into() })
             );
-            Ok(open_snapshot(&*self.shared.snapshots, id)?)
+            self.shared
+                .retry_without_descriptors(|| Ok(open_snapshot(&*self.shared.snapshots, id)?))
         })?;
         self.machine_level = head.cluster.levels().machine;
         self.upcoming.push_back(Step::Snapshot { id, content });

@@ -1,6 +1,7 @@
 //! The threads that wait for the log: the writer appends and syncs, the reader fetches old entries.
 
 pub(super) mod ack;
+mod descriptors;
 mod group_commit;
 pub(super) mod hosted;
 pub(super) mod reader;

@@ -64,7 +64,7 @@ impl Reader {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let entries = fetch.read(&*log);
+                    let entries = shared.retry_without_descriptors(|| fetch.read(&*log));
                     shared.inbox.control(Control::Fetched { fetch, entries });
                 }
             });

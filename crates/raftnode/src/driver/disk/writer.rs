@@ -186,7 +186,7 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     fail_point!("raftBeforeMarkSnap", self.shared.id, Err(injected()));
                     let compact = Some(SnapshotMark::clone(&mark));
-                    self.store.append(&LogBatch { compact, ..LogBatch::default() })?;
+                    self.append_batch(&LogBatch { compact, ..LogBatch::default() })?;
                     must_sync = true;
                     reports.push(Control::Marked { mark, announcement });
                 }
@@ -266,9 +266,17 @@ impl Writer {
         let batch = LogBatch { install, entries, hard_state, ..LogBatch::default() };
         for part in batch.parts(self.store.max_batch()) {
             self.shared.counters.writes.add(1);
-            self.store.append(&part)?;
+            self.append_batch(&part)?;
         }
         Ok(())
+    }
+
+    /// A burst can fill the log before the node refuses commands (O50). Only `NoSpace` allows another attempt (O13).
+    fn append_batch(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
+        self.shared.retry_without_descriptors(|| match self.store.append(batch) {
+            Err(error @ LogError::NoSpace { .. }) => Err(error),
+            done => Ok(done),
+        })?
     }
 
     pub(crate) fn close(self) -> Result<(), LogError> {

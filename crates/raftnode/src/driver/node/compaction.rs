@@ -117,7 +117,11 @@ impl Node {
         if let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) {
             let (id, me) = (Hex(self.shared.id), self.shared.own_label());
             if is_full {
-                log::warn!(id:%; "the disk of member {me} is nearly full, so it refuses commands: free some space");
+                log::warn!(
+                    id:%;
+                    "the disk of member {me} is nearly full, so it refuses commands: free some space; or file \
+                     descriptors have run out: raise their limit"
+                );
             } else {
                 log::info!(id:%; "the disk of member {me} has room again");
             }
