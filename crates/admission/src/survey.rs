@@ -18,6 +18,12 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// [initialised](oarlock_core::bootstrap::is_initialised), because it refuses a member that has run. Bind the node's
 /// own transport afterwards.
 ///
+/// **It guards only members that use [`TcpTransport`].** Peers with another protocol count as silent, so an initial
+/// member that has lost its directory would pass, and acknowledge writes that are then lost. Prefer to
+/// [share your service's port](oarlock_transport::PREFACE_PREFIX) with `TcpTransport`. With a transport of your own,
+/// bootstrap only when the operator asks for it. Before that, listen for longer than your peers pause between two
+/// dials, and do not bootstrap if a member of an earlier cluster dials.
+///
 /// ```no_run
 /// use oarlock_raftnode::bootstrap::{Admission, Boot, Survey};
 /// use oarlock_raftnode::{membership::Cluster, transport::{TcpOptions, TcpTransport}};

@@ -60,6 +60,9 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 /// order of a hash map. The suite in `testing::state_machine` (feature `testing`) checks the contract of this trait;
 /// run it with your implementation.
 ///
+/// **It begins empty.** A new member replays the log, so it would lack data that came from anywhere else, and no start
+/// notices that. To bring in existing data, bootstrap the cluster from a view of it with `NodeSetup::restore`.
+///
 /// **Threads.** All methods are called on one thread, `oarlock-apply`, except that a restore at the start of a node
 /// runs on the thread `oarlock-restore`, and unless the state machine [never blocks](Self::never_blocks). None may
 /// wait for the node, for example by `Pending::wait`, because the same thread would have to apply the awaited
@@ -85,6 +88,9 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 ///
 ///     fn apply(&mut self, entry: &Committed<'_>) -> Result<Self::Output, ApplyError> {
 ///         let Ok(word) = std::str::from_utf8(entry.data) else { return Ok(Err("not UTF-8")) };
+///         if word.contains(['\n', '\r']) {
+///             return Ok(Err("a line break")); // the snapshot has one line for each word
+///         }
 ///         let mut words = self.0.write().map_err(|_| "poisoned")?;
 ///         let count = words.entry(word.to_owned()).or_default();
 ///         *count += 1;
@@ -214,13 +220,14 @@ pub trait StateMachine: Send + 'static {
     ///
     /// With `true`, the node calls [`flush`](Self::flush) before it compacts the log, and
     /// [`snapshot`](Self::snapshot) only when another member needs the state, or while the cluster is below
-    /// [library level 3](oarlock_wire::levels::BARE_HEADS). The state machine has three duties:
+    /// [library level 3](oarlock_wire::levels::BARE_HEADS). The state machine has four duties:
     ///
     /// 1. Store the index of the last entry in the same commit as the entry's changes, and return it from
     ///    [`applied_index`](Self::applied_index). Commits need no sync: the log repeats those that a crash undoes.
     /// 2. Make everything durable in `flush`.
     /// 3. In [`restore`](Self::restore), replace the data and set the stored index to `at.index` in one atomic step,
     ///    such as a commit or a rename. The content of a backup has the index of another log in it.
+    /// 4. Begin empty. If the database already has rows, pass a view of them to `NodeSetup::restore`.
     ///
     /// A member that was away for more than
     /// [`Config::snapshot_catchup_entries`](crate::Config::snapshot_catchup_entries) or `snapshot_catchup_bytes` needs

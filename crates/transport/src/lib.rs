@@ -27,7 +27,7 @@ mod stats;
 pub use stats::{PeerStats, Stats};
 
 mod codec;
-pub use codec::{FrameError, Stranger};
+pub use codec::{FrameError, PREFACE_PREFIX, Stranger};
 
 mod tcp;
 pub use tcp::{

@@ -51,6 +51,9 @@ use super::{panicked, snapshots};
 /// you have to guard against a lost disk yourself: run a [`Survey`](crate::bootstrap::Survey) before an initial
 /// member's first boot, set [`data_dir`](Self::data_dir), and allow library level 5 with [`Config::max_levels`].
 ///
+/// **A survey guards only members that use `TcpTransport`.** [Its documentation](crate::bootstrap::Survey) says what to
+/// do with another transport.
+///
 /// A transport needs a handler for received messages, and a node needs a transport. So [`start`](Self::start) takes a
 /// closure that gets the handler and returns the transport.
 ///

@@ -51,6 +51,11 @@ type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>
 /// # Ok(()) }
 /// ```
 ///
+/// A new member's state machine must be empty. Existing data comes in by [`restore`](Self::restore).
+///
+/// A start cannot be cancelled. In an async program, run it on a plain thread, because tokio's shutdown would wait for
+/// `spawn_blocking`.
+///
 /// To replace a member that has lost its directory, remove it with [`NodeHandle::change_members`], and start it again
 /// with an empty directory. With [`StartMode::Replace`] on all members, that happens by itself.
 ///
@@ -252,6 +257,9 @@ impl NodeSetup {
 
     /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
     /// of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
+    ///
+    /// This also brings an existing database into a cluster: pass its [view](StateMachine::snapshot) as `backup`, and
+    /// an empty `machine`.
     ///
     /// # Errors
     /// [`SetupError`], also if the directory holds a member.

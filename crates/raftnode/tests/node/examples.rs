@@ -46,3 +46,14 @@ mod key_value;
 fn keys_written_through_two_members_are_read_from_the_third() {
     key_value::main().expect("it answers");
 }
+
+#[path = "../../examples/shared_port.rs"]
+mod shared_port;
+
+#[test]
+fn a_service_shares_its_port_as_the_guide_shows() {
+    shared_port::main().expect("the example succeeds");
+    let mut parts = include_str!("../../../../docs/guide/node.md").split("```");
+    let shown = parts.find_map(|part| part.strip_prefix("rust")).expect("the guide has code");
+    assert!(include_str!("../../examples/shared_port.rs").contains(shown));
+}

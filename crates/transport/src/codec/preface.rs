@@ -10,6 +10,13 @@ pub(crate) const PREFACE_LEN: usize = 8;
 /// The preface of this version.
 pub(crate) const PREFACE: [u8; PREFACE_LEN] = *b"OARLOCK\x01";
 
+/// The first bytes of every connection that a [`TcpTransport`](crate::TcpTransport) dials without TLS, in any version
+/// of the protocol.
+///
+/// To share your service's port, let the transport listen on loopback, and copy the connections that begin with these
+/// bytes to it. The example `shared_port` of `oarlock-raftnode` does so.
+pub const PREFACE_PREFIX: [u8; 7] = *b"OARLOCK";
+
 /// A process that speaks another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -61,7 +68,7 @@ pub(crate) fn check_preface(bytes: &[u8; PREFACE_LEN]) -> Result<(), PrefaceErro
     const HTTP: [&[u8]; 9] =
         [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"PRI * ", b"HTTP/"];
     let name = PREFACE_LEN - 1;
-    if bytes[..name] == PREFACE[..name] {
+    if bytes[..name] == PREFACE_PREFIX {
         let theirs = bytes[name];
         return match theirs {
             VERSION => Ok(()),

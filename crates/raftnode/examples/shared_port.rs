@@ -1,0 +1,134 @@
+//! An existing tokio service adopts the node. It brings its data along, and shares its port between clients and peers.
+//!
+//! Run it with `cargo run -p oarlock-raftnode --example shared_port`.
+#![expect(clippy::print_stdout, reason = "an example prints its result")]
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::time::Duration;
+use std::{io, process, thread};
+
+use oarlock_raftnode::membership::Member;
+use oarlock_raftnode::transport::PREFACE_PREFIX;
+use oarlock_raftnode::{
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+};
+use oarlock_raftnode::{NodeSetup, SetupError, StartMode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// The service's data: the number of visits.
+#[derive(Clone, Default)]
+struct Visits(u64);
+
+impl StateMachine for Visits {
+    type Output = u64;
+
+    fn apply(&mut self, _: &Committed<'_>) -> Result<u64, ApplyError> {
+        self.0 += 1;
+        Ok(self.0)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
+        self.0 = io::read_to_string(content)?.parse()?;
+        Ok(())
+    }
+}
+
+impl SnapshotView for Visits {
+    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+        write!(to, "{}", self.0)
+    }
+}
+
+/// Passes a peer's connection to the node, and any other to the service.
+async fn route(mut socket: TcpStream, node_address: SocketAddr) -> io::Result<()> {
+    let mut first = [0; PREFACE_PREFIX.len()];
+    timeout(Duration::from_secs(10), socket.read_exact(&mut first)).await??;
+    if first != PREFACE_PREFIX {
+        return serve_client(&first, socket).await;
+    }
+    let mut node = TcpStream::connect(node_address).await?;
+    node.set_nodelay(true).and(socket.set_nodelay(true))?;
+    node.write_all(&first).await?;
+    tokio::io::copy_bidirectional(&mut socket, &mut node).await.map(drop)
+}
+
+/// The service's own protocol is an echo. It reads the `first` bytes before the rest.
+async fn serve_client(first: &[u8], mut socket: TcpStream) -> io::Result<()> {
+    let (rest, mut answer) = socket.split();
+    tokio::io::copy(&mut first.chain(rest), &mut answer).await.map(drop)
+}
+
+/// Opens the service's port, and returns its address.
+async fn open_port(node_address: SocketAddr) -> io::Result<SocketAddr> {
+    let port = TcpListener::bind("127.0.0.1:0").await?;
+    let address = port.local_addr()?;
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = port.accept().await {
+            tokio::spawn(route(socket, node_address));
+        }
+    });
+    Ok(address)
+}
+
+/// Runs a start on a plain thread. Unlike `spawn_blocking`, that does not delay the end of the program.
+fn on_thread<T: Send + 'static>(
+    start: impl FnOnce() -> T + Send + 'static,
+) -> oneshot::Receiver<T> {
+    let (done, result) = oneshot::channel();
+    thread::spawn(move || drop(done.send(start())));
+    result
+}
+
+/// On Linux each run has a loopback address of its own, so that several runs do not compete for the ports.
+fn loopback(port: u16) -> SocketAddr {
+    let [_, b, c, d] = process::id().to_be_bytes();
+    (if cfg!(target_os = "linux") { [127, b + 1, c, d] } else { [127, 0, 0, 1] }, port).into()
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let (dir, patience) = (tempfile::tempdir()?, Duration::from_secs(30));
+    let inner = [7031, 7032].map(loopback);
+    let public = [open_port(inner[0]).await?, open_port(inner[1]).await?];
+    let urls = public.map(|address| format!("http://{address}"));
+    // The peers dial the service's port, and the node listens on loopback.
+    let setup = |at: usize, name: &str| {
+        NodeSetup::new(dir.path().join(name), &urls[at]).listen(inner[at].to_string())
+    };
+
+    // Every state machine begins empty. The existing data becomes the cluster's first snapshot.
+    let mut existing = Visits(41).snapshot().map_err(io::Error::other)?;
+    let (member, list) = (setup(0, "first"), urls.clone());
+    let first = on_thread(move || member.restore(&list[..1], 0, &mut *existing, Visits::default()))
+        .await??;
+    first.add_voter(Member::joining([&urls[1]], 1)).await?;
+    let (member, list) = (setup(1, "second"), urls.clone());
+    let second =
+        on_thread(move || member.start(&list, StartMode::Plain, Visits::default())).await??;
+    second.until_voter(second.id(), patience).await?;
+    assert_eq!(second.propose("visit").await?.output, 42);
+
+    let (mut client, mut echo) = (TcpStream::connect(public[0]).await?, [0; 14]);
+    client.write_all(b"hello, service").await?;
+    client.read_exact(&mut echo).await?;
+    assert_eq!(&echo, b"hello, service");
+
+    // The first member loses its directory. Its list names no peer, but it hears the second one dial.
+    first.request_shutdown(Duration::ZERO).await?;
+    let (member, list) = (setup(0, "empty").founding_delay(patience), urls.clone());
+    let wiped =
+        on_thread(move || member.start(&list[..1], StartMode::Plain, Visits::default())).await?;
+    let refusal = wiped.err().ok_or("it has bootstrapped a second cluster")?;
+    assert!(matches!(refusal, SetupError::InUse { .. }), "{refusal}");
+    println!("clients and peers share a port, and a member without its data is refused: {refusal}");
+    second.request_shutdown(Duration::ZERO).await?;
+    Ok(())
+}
