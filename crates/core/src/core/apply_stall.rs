@@ -60,8 +60,9 @@ impl Core {
         self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
         let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
-        // it stays the leader for as long as it accepts proposals.
-        if self.backpressure.is_none() && self.has_unapplied_change() {
+        // it stays the leader for as long as it appends proposals. With `learners_trail_leader`, it appends none (H13).
+        let appends = self.backpressure.is_none() && !self.learners_trail_leader;
+        if appends && self.has_unapplied_change() {
             return;
         }
         let needed = (*handed).max(self.applied + 1);

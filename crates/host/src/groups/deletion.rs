@@ -245,9 +245,12 @@ impl<M: Machines> Groups<M> {
             Subject::Query => {
                 let journal = self.engine.guard.record.journal();
                 let histories: Vec<_> = journal.deletions(group, cluster).collect();
+                // The member may know no host that has a final proof, if the group has moved without it (H13).
+                let kept = journal.proof(group, cluster);
                 drop(journal);
                 for history in histories {
-                    self.deliver_note(Note { history, ..note.answer(Subject::Deleted) });
+                    let answer = Note { history, ..note.answer(Subject::Deleted) };
+                    self.engine.links.send_note_with(answer, kept.clone());
                 }
                 self.tell_of_destroyed_rival(note);
             }

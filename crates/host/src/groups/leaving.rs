@@ -253,7 +253,7 @@ impl<M: Machines> Groups<M> {
             self.invite_absent_voters(id);
             let visits = self.count_visit(id);
             if visits < WARN_VISITS || visits.is_multiple_of(SLOW_VISITS) {
-                self.ask_peers(id);
+                self.ask_peers(id, visits);
             }
         }
         if !ready.is_empty() {
@@ -318,7 +318,7 @@ impl<M: Machines> Groups<M> {
         visits.unwrap_or(0)
     }
 
-    fn ask_peers(self: &Arc<Self>, group: u64) {
+    fn ask_peers(self: &Arc<Self>, group: u64, visits: u32) {
         // A member that is replaying its log may know neither its peers nor its history.
         let own = self.started_member(group).filter(|(node, replica)| !replica.is_replaying(node));
         let Some((node, replica)) = own else { return };
@@ -333,6 +333,13 @@ impl<M: Machines> Groups<M> {
         }
         let mut peers = self.awaited_voters(&node, &replica);
         peers.extend(node.cluster().learners().map(|learner| learner.id));
+        // If the group has moved without this member, only other hosts may have a final proof. After a deletion, they
+        // send it in their answers to the member's removal queries.
+        if deleted.is_none() && visits.is_multiple_of(SLOW_VISITS) {
+            let mut others = self.engine.links.linked();
+            others.retain(|host| peers.iter().all(|peer| host_of(*peer) != *host));
+            peers.extend(others.into_iter().map(u64::from));
+        }
         for to in peers.into_iter().filter(|id| *id != from) {
             self.engine.links.send_note_with(Note { to, ..note }, Some(proof.clone()));
         }

@@ -34,7 +34,8 @@ pub(crate) enum Subject {
     /// The group is deleted. The receiver records that, also if it has no member yet, and confirms.
     Delete = 1,
     Confirmed = 2,
-    /// The group is deleted. A host without a member of the group ignores this.
+    /// The group is deleted. A host without a member of the group ignores this. The note has the proof that the
+    /// sender's member has left behind, if any.
     Deleted = 3,
     /// The sender is about to leave. The note has its proof, unless it is from an earlier release. The answer is
     /// `Gone`, `Needed` or `NotNeeded`.
