@@ -38,6 +38,8 @@ pub(crate) trait Owner: Send + Sync {
     fn wake_for_pass(self: Arc<Self>);
     /// Whether the member accepts a snapshot with this descriptor. The call may block.
     fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
+    /// Whether `member` was removed, and is not an outgoing voter of a joint configuration (H4).
+    fn is_gone(&self, member: u64) -> bool;
     /// The proof of what the member has applied.
     fn proof(&self) -> Proof;
     /// Whether the member has applied all its entries that the proof covers. If not, it begins to.
@@ -314,13 +316,10 @@ impl Endpoint {
     /// Answers a removal query: refuses the member `from` if it was removed from `cluster`. `run` is that member's run.
     pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
         self.wake_if_dormant(); // for the next query, since it may not have applied the removal yet
-        let members = self
-            .handler()
-            .filter(|_| cluster == self.identity.cluster)
-            .and_then(|handler| handler.members());
-        if members.is_some_and(|members| {
-            Cluster::decode(&members).is_ok_and(|known| known.is_removed(from))
-        }) {
+        if cluster == self.identity.cluster
+            && self.handler().is_some()
+            && self.owner.upgrade().is_some_and(|owner| owner.is_gone(from))
+        {
             self.refuse(from, run, &Refusal::Removed);
         }
     }

@@ -390,6 +390,10 @@ impl Owner for Replica {
         (self.takes_snapshot)(descriptor)
     }
 
+    fn is_gone(&self, member: u64) -> bool {
+        self.node.get().is_some_and(|node| node.is_gone(member))
+    }
+
     fn proof(&self) -> Proof {
         Self::proof(self)
     }

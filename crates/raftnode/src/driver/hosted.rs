@@ -105,6 +105,13 @@ impl Hosted {
         self.0.shared.read(|published| published.history.settled().or(published.cluster.history()))
     }
 
+    /// Whether `member` was removed, and no half of the node's configuration needs it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_gone(&self, member: u64) -> bool {
+        self.0.shared.read(|published| published.removed.contains(&member))
+    }
+
     /// The index and the term of the last applied entry of each recent term, in ascending order. The commands since
     /// the last other entry may be missing.
     #[doc(hidden)]
