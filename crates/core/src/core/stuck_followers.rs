@@ -57,6 +57,11 @@ impl StuckFollowers {
         self.followers.get(&id).is_some_and(|before| before.ticks > 0 && before.matched == matched)
     }
 
+    /// Whether any follower was stuck at the last tick.
+    pub(super) fn has_any(&self) -> bool {
+        self.followers.keys().any(|id| self.since(*id).is_some())
+    }
+
     /// For how long the follower has accepted no entries, if that is too long.
     pub(super) fn since(&self, id: u64) -> Option<Duration> {
         let FollowerProgress { ticks, limit, .. } = *self.followers.get(&id)?;

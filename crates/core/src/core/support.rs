@@ -175,6 +175,7 @@ impl Core {
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
             && raft.prs().iter().all(needs_nothing)
+            && !self.stuck.has_any() // only a tick ends that report (H24)
             && has_quorum(raft, supporters)
     }
 }
