@@ -199,6 +199,7 @@ impl Node {
         // addition.
         self.shared.gate.lock().forget(&removed);
         self.shared.publish(|published| {
+            published.stuck.retain(|id, _| !removed.contains(id));
             published.removed = removed;
             published.cluster = cluster;
         });
