@@ -1,4 +1,4 @@
-//! Faults and calls that cluster around a split. At random times, they would hardly ever meet one.
+//! Faults and calls that cluster around a split or a move. At random times, they would hardly ever meet one.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -10,6 +10,8 @@ use crate::world::World;
 
 /// For how many milliseconds the calls of an ambush go on.
 pub(crate) const AMBUSH_MS: u64 = 5500;
+/// For how many milliseconds a voter's host is down in an outage.
+pub(crate) const OUTAGE_MS: u64 = 9000;
 /// A split on a calm network is committed after this many milliseconds.
 const COMMIT_MS: u64 = 150;
 
@@ -21,6 +23,7 @@ pub(crate) enum Event {
     Split(u64),
     MoveOff { group: u64, host: u32 },
     Delete(u64),
+    HangLeader(u64),
     Lose(u32),
 }
 
@@ -70,6 +73,27 @@ impl World {
         }
         self.propose_split(leading, parent, key);
         self.schedule_aftermath(parent, leading, silent);
+    }
+
+    /// Schedules a split and moves that one voter misses. In a run that loses a host, the voter's host is down until
+    /// after that loss, and the group may be deleted. Otherwise, the leader's state machine hangs for good.
+    pub(crate) fn begin_outage(&mut self, group: u64) {
+        let mut hosts = Vec::from_iter(self.families[&group].iter().copied());
+        self.random.shuffle(&mut hosts);
+        self.schedule(0..2000, Event::Split(group));
+        self.schedule(1000..3000, Event::MoveOff { group, host: hosts[2] });
+        if self.random.u8(..3) == 0 {
+            let host = hosts[self.random.usize(..hosts.len())];
+            self.schedule(0..5000, Event::MoveOff { group, host });
+        }
+        if !self.loses_host {
+            return self.schedule(1000..3500, Event::HangLeader(group));
+        }
+        self.crash(hosts[0], self.now + Duration::from_millis(OUTAGE_MS));
+        if self.random.u8(..4) > 0 {
+            self.schedule(4000..7000, Event::Delete(group));
+        }
+        self.schedule(6000..OUTAGE_MS, Event::Lose(hosts[1]));
     }
 
     /// Lets a fork fail: in the state machine, or for lack of room for the child's first snapshot.
@@ -142,6 +166,7 @@ impl World {
             Event::Write(group)
             | Event::Compact(group)
             | Event::Split(group)
+            | Event::HangLeader(group)
             | Event::MoveOff { group, .. }
             | Event::Delete(group) => group,
         };
@@ -163,6 +188,10 @@ impl World {
             }
             Event::MoveOff { host, .. } => self.move_member(id, group, host),
             Event::Delete(_) => self.delete(id, group),
+            Event::HangLeader(_) => {
+                let host = self.leader(group).map_or(id, |leader| host_of(leader.id()));
+                self.hang_for_good(host, group);
+            }
             Event::Lose(_) => unreachable!("it names no group"),
         }
     }

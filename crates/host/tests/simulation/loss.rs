@@ -12,7 +12,6 @@ use oarlock_host::{Awaited, Error, Host, RemovedMember, Stayed, host_of};
 use crate::machine::Lists;
 use crate::operator::successor;
 use crate::recovery::RECOVERY;
-use crate::state::family_of;
 use crate::world::{ELECTION_TIMEOUT, World};
 
 /// The timeout of each call, and how long the operator waits before the next remedy.
@@ -32,6 +31,7 @@ impl World {
     }
 
     pub(crate) fn replace_lost_host(&mut self, lost: u32) {
+        self.check_second_absence();
         self.check_majorities();
         // A rescue touches no group that has a majority, so a needless call must do no harm.
         let is_worried = self.random.u8(..4) == 0;
@@ -42,15 +42,19 @@ impl World {
         let new = self.add_host();
         let overdue = self.now + RECOVERY * 2 / 3;
         self.settle(|world| {
-            // A removed member that waits for the lost host keeps its descendants off its host, which stalls a drain.
+            // A removed member without a majority keeps its descendants off its host, which stalls a drain.
             if world.now >= overdue {
                 for id in world.hosts() {
                     for member in world.host(id).map(Host::removed_members).unwrap_or_default() {
-                        world.discard_if_in_vain(id, &member, lost);
+                        if !world.has_majority(member.group) || member.waits_for == Awaited::Discard
+                        {
+                            world.discard_if_in_vain(id, &member, lost);
+                        }
                     }
                 }
             }
             if !world.within(PATIENCE, Self::has_leaders) {
+                world.check_majorities();
                 let refusal = world.rescue(lost, &mut rescued);
                 return Some(format!("a group has no leader without host {lost}: {refusal:?}"));
             }
@@ -59,20 +63,12 @@ impl World {
         self.remove_host(lost);
     }
 
-    /// A group whose majority runs takes writes, whatever the faults have left half done, and although a second host
-    /// may be away. Only the families whose members have never changed show for certain where their majorities are.
-    fn check_majorities(&mut self) {
-        let away = (self.listed.len() == 5 && self.random.bool()).then(|| self.any_host());
-        if let Some(host) = away {
+    /// In some runs with five hosts, checks the groups while a second host is down.
+    fn check_second_absence(&mut self) {
+        if self.listed.len() == 5 && self.random.bool() {
+            let host = self.any_host();
             self.crash(host, Duration::MAX);
-        }
-        self.await_writes(|world, group| {
-            let founders = &world.families[&family_of(group)];
-            let present = founders.iter().filter(|host| !world.is_away(**host));
-            2 * present.count() > founders.len()
-                && world.lists.0.lock().has_only_had(family_of(group), founders)
-        });
-        if let Some(host) = away {
+            self.check_majorities();
             self.site(host).idle_until = Duration::ZERO;
             self.count("second hosts that were away", 1);
         }
@@ -182,7 +178,11 @@ impl World {
             Awaited::Majority { hosts } => hosts.contains(&lost),
             other => *other == Awaited::Discard,
         };
-        if is_in_vain && let Some(host) = self.host(id) {
+        if !is_in_vain {
+            return;
+        }
+        self.check_majorities();
+        if let Some(host) = self.host(id) {
             let discarded = host.discard_unapplied(member.group);
             self.count("removed members that were discarded", discarded.is_ok().into());
         }

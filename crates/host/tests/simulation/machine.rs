@@ -13,6 +13,7 @@ use oarlock_host::raftnode::{
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;
 
+use crate::majorities::Voters;
 use crate::network::MAX_FRAME;
 use crate::splits::Splits;
 use crate::state::{KEYS, State, family_of, group_at, key_of, overlap};
@@ -59,8 +60,10 @@ pub(crate) struct Observed {
     pub(crate) splits: Splits,
     /// The members that each node has published last.
     published: BTreeMap<Place, Vec<u64>>,
-    /// The hosts that have had a member, by family.
-    member_hosts: BTreeMap<u64, BTreeSet<u32>>,
+    /// The last configuration that each member has applied, by group and member. Member 0 has that of a child's split.
+    pub(crate) voters: BTreeMap<(u64, u64), Voters>,
+    /// The highest commit index in any message, by group.
+    pub(crate) commits: BTreeMap<u64, u64>,
     pub(crate) witnesses: BTreeMap<u64, Witness>,
     /// Machines that panic at their next command.
     pub(crate) doomed: BTreeSet<Place>,
@@ -100,10 +103,12 @@ impl Observed {
         state.is_some_and(|state| state.applied > 0)
     }
 
-    /// Whether no group of the family has ever gained or lost a member.
-    pub(crate) fn has_only_had(&self, family: u64, founders: &BTreeSet<u32>) -> bool {
-        self.member_hosts.get(&family).is_none_or(|hosts| hosts.is_subset(founders))
-            && self.removed.iter().all(|(group, _)| family_of(*group) != family)
+    fn note_voters(&mut self, member: (u64, u64), voters: Voters) {
+        if !voters.ids.is_empty()
+            && self.voters.get(&member).is_none_or(|last| last.version < voters.version)
+        {
+            self.voters.insert(member, voters);
+        }
     }
 
     /// The newest state that any member of the group has had.
@@ -177,14 +182,15 @@ impl Machines for Lists {
         observed.with_data.insert((group.id, group.member));
         let is_large = observed.kinds.large >> family_of(group.id) & 1 == 1;
         let padding = if is_large { &PADDING[..] } else { &[] };
-        Ok(List { lists: self.clone(), group, place, padding, keeps_own_data, members: Vec::new() })
+        let (members, voters) = Default::default();
+        Ok(List { lists: self.clone(), group, place, padding, keeps_own_data, members, voters })
     }
 
     fn customize(&self, group: Group, builder: NodeBuilder) -> NodeBuilder {
         let observed = &mut *self.0.lock();
         observed.started.insert((group.id, group.member));
         observed.published.remove(&place_of(&group));
-        builder.observer(Arc::new(Publisher(self.clone(), place_of(&group))))
+        builder.observer(Arc::new(Publisher(self.clone(), place_of(&group), group.member)))
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
@@ -225,14 +231,14 @@ impl Machines for Lists {
     }
 }
 
-struct Publisher(Lists, Place);
+/// Observes the member with this place and id.
+struct Publisher(Lists, Place, u64);
 
 impl Observer for Publisher {
     fn members_changed(&self, cluster: &Cluster) {
         let (observed, place @ (_, group)) = (&mut *self.0.0.lock(), self.1);
         observed.published.insert(place, ids(cluster));
-        let hosts = observed.member_hosts.entry(family_of(group)).or_default();
-        hosts.extend(cluster.members().map(|member| host_of(member.id)));
+        observed.note_voters((group, self.2), Voters::of(cluster));
         observed.removed.extend(cluster.removed().iter().map(|member| (group, *member)));
     }
 }
@@ -252,6 +258,7 @@ pub(crate) struct List {
     padding: &'static [u8],
     keeps_own_data: bool,
     members: Vec<u64>,
+    voters: Voters,
 }
 
 impl List {
@@ -290,6 +297,10 @@ impl List {
             return Ok(());
         }
         self.lists.0.lock().splits.reach(self.group.id, child, entry, &self.members);
+        self.lists
+            .0
+            .lock()
+            .note_voters((child, 0), Voters { version: (0, 0), ..self.voters.clone() });
         let fails = self.lists.0.lock().failing_forks.contains(&self.place);
         let lower = Change::Replace(self.state(|it| it.part(entry.index, keys.start..key)));
         let upper = Change::Replace(self.state(|it| it.part(Group::FORK_INDEX, key..keys.end)));
@@ -396,7 +407,8 @@ impl StateMachine for List {
     }
 
     fn members_changed(&mut self, cluster: &Cluster) {
-        self.members = ids(cluster);
+        (self.members, self.voters) = (ids(cluster), Voters::of(cluster));
+        self.lists.0.lock().note_voters((self.group.id, self.group.member), self.voters.clone());
         self.lists.0.lock().published.entry(self.place).or_insert_with(|| ids(cluster)); // at the start
     }
 

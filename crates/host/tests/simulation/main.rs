@@ -20,6 +20,7 @@ mod lives;
 mod loss;
 mod machine;
 mod maintenance;
+mod majorities;
 mod mistakes;
 mod nemesis;
 mod network;
@@ -39,6 +40,7 @@ use std::panic::catch_unwind;
 use world::World;
 
 const FAULT_SEEDS: u64 = 100;
+const OUTAGE_SEEDS: u64 = 8;
 const MISTAKE_SEEDS: u64 = 30;
 const LIFE_SEEDS: u64 = 20;
 
@@ -121,6 +123,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "forks that failed",
         "forks that found no space",
         "forks that were cut short",
+        "groups that served beside a permanent hang",
         "groups that were rescued",
         "hand-overs",
         "harmless damage",
@@ -147,6 +150,17 @@ fn hosts_lose_nothing_whatever_fails() {
         "writes to the wrong range",
     ];
     assert_covers(FAULT_SEEDS, &[141, 254], World::run, &expected);
+}
+
+#[test]
+fn a_majority_serves_whatever_an_absent_or_stuck_voter_has_missed() {
+    let expected = [
+        "deletions of parents",
+        "groups that served beside a permanent hang",
+        "lost hosts",
+        "moves",
+    ];
+    assert_covers(OUTAGE_SEEDS, &[], World::run_outage, &expected);
 }
 
 #[test]

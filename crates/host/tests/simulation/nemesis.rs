@@ -37,6 +37,7 @@ impl World {
             6 => self.fill_disk(host),
             7 => self.site(host).idle_until = until,
             8 => self.site(host).stalled_until = until,
+            9 if few > 6 => self.hang_for_good(host, group),
             9 => self.site(host).hung = (group, until),
             10 => _ = self.lists.0.lock().doomed.insert((host, group)),
             11 => _ = self.network.0.lock().cuts.insert(pair),
@@ -59,6 +60,11 @@ impl World {
             23 => self.network.0.lock().congested.extend(self.groups()),
             _ => self.mend_network(),
         }
+    }
+
+    pub(crate) fn hang_for_good(&mut self, host: u32, group: u64) {
+        log::info!("at {:?}: the state machine of group {group} hangs on host {host}", self.now);
+        self.site(host).hung = (group, Duration::MAX);
     }
 
     pub(crate) fn fill_disk(&mut self, host: u32) {

@@ -114,6 +114,8 @@ impl Promises {
         self.follow(sender);
         let observed = &mut *sender.lists.0.lock();
         observed.splits.watch((sender.host, group), message);
+        let commit = observed.commits.entry(group).or_default();
+        *commit = message.commit.max(*commit);
         let witness = observed.witness(group);
         if witness.has_seen_enough() {
             return;

@@ -237,7 +237,12 @@ impl World {
     /// Waits until each live group that `must_serve` has acknowledged a new write.
     pub(crate) fn await_writes(&mut self, must_serve: impl Fn(&Self, u64) -> bool) {
         let begun = self.now;
+        self.joint.clear();
         self.settle(|world| {
+            // Only late, so that the other groups have to wake by themselves.
+            if world.now > begun + RECOVERY / 2 {
+                world.read_joint_configurations();
+            }
             let is_unwritten = |group: &u64| {
                 let calls = world.clients.histories.get(&(family_of(*group), group / KEYS));
                 !calls.into_iter().flatten().any(|it| it.called >= begun && it.answered.is_some())

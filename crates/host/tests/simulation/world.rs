@@ -13,7 +13,7 @@ use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
 use parking_lot::Mutex;
 
-use crate::ambush::{AMBUSH_MS, Event};
+use crate::ambush::{AMBUSH_MS, Event, OUTAGE_MS};
 use crate::clients::Clients;
 use crate::machine::{Kinds, Lists, Place};
 use crate::network::Network;
@@ -34,6 +34,8 @@ enum Kind {
     Long,
     /// One split with an [ambush](World::ambush), and few other faults and calls.
     Focused,
+    /// One [outage](World::begin_outage) of a voter, and few other faults and calls.
+    Outage,
 }
 
 impl Kind {
@@ -43,6 +45,7 @@ impl Kind {
             Self::Short => 4000,
             Self::Long => 25_000,
             Self::Focused => AMBUSH_MS,
+            Self::Outage => OUTAGE_MS,
         }
     }
 }
@@ -110,6 +113,8 @@ pub(crate) struct World {
     pub(crate) drops: Vec<(Place, bool, Pending<(), Error>)>,
     /// The operator's changes of members that wait, with what they count as.
     pub(crate) changes: Vec<(&'static str, PendingChange)>,
+    /// The outgoing voters and the commit index of each group that the present check has seen in a joint configuration.
+    pub(crate) joint: BTreeMap<u64, (Vec<u64>, u64)>,
     pub(crate) clients: Clients,
     pub(crate) leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) seen: BTreeMap<&'static str, u64>,
@@ -148,10 +153,22 @@ impl World {
             draw if draw <= if loses_host { 36 } else { 6 } => Kind::Focused,
             _ => Kind::Short,
         };
+        Self::run_kind(random, kind, loses_host)
+    }
+
+    pub(crate) fn run_outage(seed: u64) -> BTreeMap<&'static str, u64> {
+        fastrand::seed(seed);
+        let mut random = Rng::with_seed(!seed);
+        let loses_host = random.u8(..3) > 0;
+        Self::run_kind(random, Kind::Outage, loses_host)
+    }
+
+    fn run_kind(random: Rng, kind: Kind, loses_host: bool) -> BTreeMap<&'static str, u64> {
         let mut world = Self::new(random, kind, loses_host);
-        log::info!("a {kind:?} run on hosts {:?}, with {:?}", world.listed, world.families);
+        log::info!("a run of kind {kind:?} on hosts {:?}, with {:?}", world.listed, world.families);
         world.run_faults(kind);
         world.heal();
+        world.check_hangs();
         if let Some(lost) = world.lost {
             world.replace_lost_host(lost);
         }
@@ -168,9 +185,10 @@ impl World {
         // the faults meet groups that sleep.
         let (calm, leisure, idleness) = match kind {
             Kind::Focused => (self.random.u32(60..400), self.random.u32(4..40), 8),
+            Kind::Outage => (self.random.u32(200..2000), self.random.u32(4..40), 16),
             _ => (self.random.u32(6..40), 1, [1, 1, 3, 20][self.random.usize(..4)]),
         };
-        if kind == Kind::Focused {
+        if matches!(kind, Kind::Focused | Kind::Outage) {
             self.settle(|world| world.leader(1).is_none().then(|| "no leader".to_owned()));
             for key in 0..KEYS {
                 let host = self.random.choice(self.hosts_of(1)).expect("it has a leader");
@@ -178,7 +196,11 @@ impl World {
                 self.step();
                 self.step();
             }
-            self.ambush(1);
+            if kind == Kind::Focused {
+                self.ambush(1);
+            } else {
+                self.begin_outage(1);
+            }
         } else {
             // A group cannot be rescued from a founder that has never heard of a leader (H18).
             let may_need_rescue = self.loses_host && self.families.values().any(|it| it.len() == 2);
@@ -208,15 +230,16 @@ impl World {
     }
 
     fn new(mut random: Rng, kind: Kind, loses_host: bool) -> Self {
-        let (hosts, is_long) = ([3, 4, 4, 5][random.usize(..4)], kind == Kind::Long);
+        let (hosts, is_long) = ([3_u32, 4, 4, 5][random.usize(..4)], kind == Kind::Long);
+        let hosts = if kind == Kind::Outage { hosts.max(4) } else { hosts }; // a move needs a free host
         let count = match kind {
             Kind::Short => random.u64(2..=3),
             Kind::Long => random.u64(2..=5),
-            Kind::Focused => 2,
+            Kind::Focused | Kind::Outage => 2,
         };
         let founders = |group| {
             let sizes: &[usize] = match kind {
-                Kind::Focused => &[3, 3, 3, 5],
+                Kind::Focused | Kind::Outage => &[3, 3, 3, 5],
                 // The last family never splits, so one of its two voters has all writes, and can be rescued.
                 _ if loses_host && group == count => &[2, 3, 3, 5],
                 _ if loses_host => &[3, 3, 3, 5],
@@ -276,6 +299,7 @@ impl World {
             dropped: BTreeMap::new(),
             drops: Vec::new(),
             changes: Vec::new(),
+            joint: BTreeMap::new(),
             clients,
             leaders,
             seen,

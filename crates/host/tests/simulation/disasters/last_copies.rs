@@ -11,13 +11,13 @@ use super::cases::{keys, lead, site};
 use super::shards::{Shard, encode};
 use super::site::{Site, TIMEOUT};
 
-const PARENT: u64 = 1;
+pub(super) const PARENT: u64 = 1;
 pub(super) const CHILD: u64 = 2;
 /// The child gets the keys from `MIDDLE` on, and has `KEY` from its parent.
-const MIDDLE: u64 = 50;
+pub(super) const MIDDLE: u64 = 50;
 const KEY: u64 = 57;
 /// The steps of ten seconds.
-const LONG: u32 = 200;
+pub(super) const LONG: u32 = 200;
 
 /// Host 1 leads the parent, and all voters have `KEY`.
 pub(super) fn with_key(hosts: u32, voters: u32) -> Site {

@@ -14,6 +14,7 @@ mod lost_hosts;
 mod quarantine;
 mod shards;
 mod site;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
