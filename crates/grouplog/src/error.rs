@@ -1,4 +1,4 @@
-//! What can go wrong, who caused it, and what to do next.
+//! The errors of the shared log, with their causes and remedies.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The state of one group, and where its entries are. Appending and replay both change it by [`Group::apply`].
+//! The state of one group, and the index of its entries. Appends and replay both change it through [`Group::apply`].
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -7,11 +7,11 @@ use oarlock_logstore::{LogError, LogState, SnapshotMark, raft::eraftpb::HardStat
 
 use crate::format::{Change, Malformed, Span};
 
-/// In place of a record's number: a sweep found the record damaged, and its entries are gone.
+/// The record number of entries that are lost, because a sweep found their record damaged.
 pub(crate) const LOST: u64 = 0;
 
-/// The entries from `first` up to the next extent, which are in one record. Packed, since there may be one for each
-/// entry.
+/// A range of entries in one record, from `first` up to the next extent. The struct is packed, since there may be one
+/// per entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C, packed(4))]
 pub(crate) struct Extent {
@@ -31,9 +31,9 @@ pub(crate) struct Group {
     pub(crate) end: u64,
     /// The index at which each term begins, and the term. The first one covers the entry before `first`.
     pub(crate) terms: VecDeque<(u64, u64)>,
-    /// They cover `first..end`. The first one may begin earlier.
+    /// The extents cover `first..end`. The first extent may begin earlier.
     pub(crate) extents: VecDeque<Extent>,
-    /// The sum of their sizes.
+    /// The total size of the extents.
     pub(crate) live: u64,
     /// Counts the changes that replaced entries, so that a reader without the lock notices them.
     pub(crate) rewrites: u64,
@@ -66,7 +66,8 @@ impl Group {
         self.mark.as_ref().map_or(0, |mark| mark.index)
     }
 
-    /// Applies the record `record` of `bytes`. After an error, which appending rules out, the state is unusable.
+    /// Applies the change in record number `record`, whose size is `bytes`. Only replay can fail here, and the state is
+    /// then unusable.
     #[inline(always)]
     pub(crate) fn apply(
         &mut self,
@@ -148,14 +149,14 @@ impl Group {
         }
     }
 
-    /// Puts `copy` in the place of the extents that hold exactly its entries.
+    /// Replaces the extents that hold exactly the entries of `copy` with that one extent.
     pub(crate) fn relocate(&mut self, extents: Range<usize>, copy: Extent) {
         self.remove(extents.start + 1..extents.end);
         let old = std::mem::replace(&mut self.extents[extents.start], copy);
         self.live = self.live - u64::from(old.bytes) + u64::from(copy.bytes);
     }
 
-    /// Replays the copy of `span` in the record `record` of `bytes`.
+    /// Replays a copy record that holds `span`. `record` is its number, and `bytes` its size.
     pub(crate) fn adopt(&mut self, span: Span, record: u64, bytes: u32) -> Result<(), Malformed> {
         let Span { first, end, term } = span;
         if self.first <= first && end <= self.end {
@@ -169,7 +170,7 @@ impl Group {
         Err(Malformed("it copies entries that its group lacks"))
     }
 
-    /// The position of the extent with the entry `index`, which the group holds.
+    /// The position of the extent that holds entry `index`. The entry must exist.
     pub(crate) fn extent_at(&self, index: u64) -> usize {
         self.extents.partition_point(|extent| extent.first <= index) - 1
     }
@@ -203,7 +204,7 @@ impl Group {
         Ok(())
     }
 
-    /// Whether a state that was read keeps the rules on which the other methods rely.
+    /// Whether a decoded state satisfies the invariants on which the other methods rely.
     pub(crate) fn is_consistent(&self) -> bool {
         let starts = || self.terms.iter().map(|(first, _)| *first);
         let firsts = |at| self.extents.get(at).map(|extent: &Extent| extent.first);
@@ -217,7 +218,7 @@ impl Group {
             && firsts(1).is_none_or(|second| second > self.first)
     }
 
-    /// The memory of the index.
+    /// The memory that the index uses, in bytes.
     pub(crate) fn index_bytes(&self) -> usize {
         self.extents.capacity() * size_of::<Extent>()
             + self.terms.capacity() * size_of::<(u64, u64)>()

@@ -20,7 +20,7 @@ pub(crate) struct GroupReader {
 impl LogReader for GroupReader {
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
         let (mut entries, mut bytes) = (Vec::new(), 0_u64);
-        // The count of rewrites at which `entries` were read, and the last record that was found released.
+        // The group's rewrite count when `entries` were read, and the last record that turned out to be released.
         let (mut version, mut released) = (None, None);
         while let next = low + entries.len() as u64
             && next < high
@@ -29,7 +29,7 @@ impl LogReader for GroupReader {
                 group.check_range(next, high)?;
                 Ok::<_, LogError>((group.rewrites, group.place(group.extent_at(next))))
             })?;
-            // Entries from before and after a rewrite make no log, so the read ends with those from before.
+            // A read must not mix entries from before and after a rewrite, so it returns only the earlier ones.
             if *version.get_or_insert(rewrites) != rewrites && !entries.is_empty() {
                 break;
             }
@@ -84,7 +84,7 @@ impl LogReader for GroupReader {
     }
 }
 
-/// Calls `visit` for the entries of `wanted`, which the index expects in `record`, until it breaks.
+/// Calls `visit` for each entry of `wanted` in `record`, until `visit` returns `Break`.
 pub(crate) fn read(
     journal: &Journal,
     owner: Owner,

@@ -1,4 +1,4 @@
-//! What all handles of one log share.
+//! The state that all handles of one log share.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +12,8 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{Error, format::Owner, group::Group, journal::Journal};
 
-/// Locks are taken in this order: `groups`, a group's state, the journal's staged records. None of them is held while
-/// the disk is waited for.
+/// Locks are taken in this order: `groups`, a group's state, the journal's staged records. None of them is held during
+/// disk I/O.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) journal: Journal,
@@ -30,7 +30,7 @@ pub(crate) struct Groups {
     pub(crate) tombstones: BTreeMap<u64, u64>,
 }
 
-/// The latest member of a group. A later one gets a new slot.
+/// The state of a group's current member. A later member gets a new slot.
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) owner: Owner,
@@ -44,23 +44,23 @@ pub(crate) struct Slot {
 /// Sizes in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Records that hold entries which are not released.
+    /// The size of the records that hold unreleased entries.
     pub(crate) live: AtomicU64,
-    /// Records of entries that have become unused since the log was opened.
+    /// The size of the records whose entries have become garbage since the log was opened.
     pub(crate) freed: AtomicU64,
-    /// An estimate of the tables of the next sweep.
+    /// The estimated size of the next sweep's tables.
     pub(crate) tables: AtomicU64,
-    /// Finished sweeps; a count.
+    /// The number of finished sweeps.
     pub(crate) sweeps: AtomicU64,
-    /// Groups that were removed since the log was opened; a count.
+    /// The number of groups that were removed since the log was opened.
     pub(crate) removals: AtomicU64,
 }
 
-/// The bytes that a table takes for a group, without its metadata and lists, and for an item in these: more than usual.
+/// Generous estimates of a table's size: its fixed part, without metadata and lists, and each item of a list.
 const TABLE_BYTES: u64 = 256;
 const ITEM_BYTES: u64 = 8;
 
-/// What a group adds to the [`Counters`].
+/// A group's share of the [`Counters`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     live: u64,
@@ -74,7 +74,7 @@ impl Usage {
         Self { live: 0, table: 64 * count }
     }
 
-    /// Of a group, or of its tombstone.
+    /// The usage of a group, or of its tombstone.
     pub(crate) fn of(group: Option<&Group>) -> Self {
         let Some(group) = group else { return Self::of_tombstones(1) };
         let items = (group.extents.len() + group.terms.len()) as u64;
@@ -86,7 +86,7 @@ impl Usage {
 }
 
 impl Counters {
-    /// Notes that a group's writer has changed it.
+    /// Updates the counters after a group's own write.
     pub(crate) fn update(&self, before: Usage, after: Usage) {
         self.relocate(before, after);
         if after.live < before.live {
@@ -94,7 +94,7 @@ impl Counters {
         }
     }
 
-    /// Notes that a sweep has moved entries, which makes no further sweep due.
+    /// Updates the counters after a sweep has moved entries. That does not count towards the next sweep.
     pub(crate) fn relocate(&self, before: Usage, after: Usage) {
         self.live.fetch_add(after.live.wrapping_sub(before.live), Relaxed);
         self.tables.fetch_add(after.table.wrapping_sub(before.table), Relaxed);

@@ -1,4 +1,4 @@
-//! Who may use the last space of a full disk (G5).
+//! Admission control for a nearly full disk (G5).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,7 +6,7 @@ use oarlock_logstore::Space;
 
 use crate::{Error, journal::Admitted, shared::Shared};
 
-/// What records are for. Each purpose leaves space for those after it.
+/// The purpose of a write, in ascending priority. Each purpose leaves space free for the later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The copies of an ordinary sweep, which may end before it has emptied any segment.
@@ -22,8 +22,8 @@ pub(crate) enum Purpose {
 }
 
 impl Shared {
-    /// Low as soon as a segment cannot be prepared, which leaves two. Both limits lie above the reserve, so that the
-    /// entries that are under way and the first entries of new leaders are still admitted.
+    /// Reports `Low` as soon as a segment cannot be prepared, when two segments are left. Both thresholds are above the
+    /// reserve, so that entries in flight and the first entries of new leaders are still admitted.
     pub(crate) fn space(&self) -> Space {
         let reserve = self.journal.reserve();
         match self.journal.free_on_full_disk() {
@@ -33,8 +33,8 @@ impl Shared {
         }
     }
 
-    /// Sets space aside for records of `bytes`, until the result is dropped. Call it without the lock of a group, since
-    /// it may wait for the disk.
+    /// Reserves `bytes` for records, until the result is dropped. Do not hold a group's lock, since the call may wait
+    /// for the disk.
     pub(crate) fn admit(&self, bytes: u64, purpose: Purpose) -> Result<Admitted<'_>, Error> {
         let reserve = self.journal.reserve();
         let tables = self.counters.tables.load(Relaxed);

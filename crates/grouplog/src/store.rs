@@ -24,7 +24,7 @@ use crate::{
 pub struct GroupStore {
     log: GroupLog,
     slot: Arc<Slot>,
-    /// The number after the last record that a sync must cover: this store's own, and all from before it was opened.
+    /// A sync must cover the records below this number: this store's own, and all from before it was opened.
     end: u64,
 }
 
@@ -65,7 +65,7 @@ impl GroupStore {
         if batch.is_empty() {
             return Ok(());
         }
-        // A copy, so that the group keeps no larger buffer in memory.
+        // Copy the metadata, so that the group does not keep a larger buffer alive.
         let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
         let mut change =
             Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
@@ -132,7 +132,7 @@ impl GroupStore {
     }
 }
 
-/// Checks that `batch` can follow, by the rules of [`LogState::after`], which would copy the state.
+/// Validates `batch` by the rules of [`LogState::after`], but without copying the state.
 fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
     let (mut lowest, mut next) = (group.first, group.end);
     if let Some(mark) = &batch.install {

@@ -1,4 +1,4 @@
-//! A table: the whole state and index of a group.
+//! A table: a checkpoint of a group's whole state and index.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! The ids and names of members, and the clusters that groups are founded as.
+//! The ids and names of members, and the initial configurations of groups.
 
 use std::collections::BTreeSet;
 
 use oarlock_membership::{Change, ChangeRequest, Cluster, Configuration, History, Levels, Member};
 
-/// The levels at which groups are founded. They are part of a group's cluster id, so they never change.
+/// The levels at which groups are bootstrapped. They are part of a group's cluster id, so they never change.
 const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
 
 /// The generation of the first members of a forked group. It is above 0, so that they can be invited.
@@ -45,20 +45,20 @@ fn url_of(host: u32) -> String {
     format!("http://{host}.host.invalid:1")
 }
 
-/// A second URL of a member that replaces `member`. So the move is part of the group's state, and a member has at most
-/// one successor.
+/// The second URL of a member that replaces `member`. With it, the move is part of the group's state, and a member has
+/// at most one successor.
 fn replacement_url(member: u64) -> String {
     format!("http://{member}.replaced.invalid:1")
 }
 
-/// The member that a member with these URLs replaces.
+/// The id of the member that the owner of these URLs replaces.
 pub fn replaced_by(urls: &[String]) -> Option<u64> {
     urls.iter().find_map(|url| {
         url.strip_prefix("http://")?.strip_suffix(".replaced.invalid:1")?.parse().ok()
     })
 }
 
-/// The member that `member` has to remove now, because it replaces it and has become a voter.
+/// The predecessor that `member` has to remove, now that `member` has become a voter.
 pub fn due_removal(cluster: &Cluster, member: u64) -> Option<u64> {
     let successor = cluster.member(member).filter(|member| member.is_voter())?;
     replaced_by(&successor.peer_urls).filter(|old| cluster.member(*old).is_some())
@@ -78,7 +78,7 @@ pub fn member_on(cluster: &Cluster, host: u32) -> Option<&Member> {
     cluster.members().find(|member| host_of(member.id) == host)
 }
 
-/// An order of a group's members that differs from group to group: `SplitMix64`'s finalizer.
+/// A sort key that orders the members differently in each group: `SplitMix64`'s finalizer.
 pub const fn shuffled(group: u64, member: u64) -> u64 {
     let mixed = group.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ member;
     let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -97,26 +97,27 @@ pub fn next_member(cluster: &Cluster, host: u32, replaced: Option<u64>) -> Membe
     new_member(member_id(host, generation), replaced)
 }
 
-/// A hash of `text` and the hosts, as the ids of clusters are derived.
+/// Hashes `text` and the hosts in the same way as a cluster id.
 fn derive_id(text: &str, hosts: &BTreeSet<u32>) -> u64 {
     let listed: Vec<_> = hosts.iter().map(|host| (host.to_string(), [url_of(*host)])).collect();
     Cluster::from_initial(text, &listed).map_or(0, |cluster| cluster.id())
 }
 
-/// Set in the ids that hosts hand out, which thus differ from those that programs count.
+/// This bit is set in generated group ids, so that they differ from a program's sequential ids.
 pub const HANDED_OUT: u64 = 1 << 63;
 
-/// The other id of a child whose first one is taken. Each host derives the same.
+/// The alternative id of a child whose first id is taken. All hosts derive the same id.
 pub fn renamed_id(cluster: u64) -> u64 {
     derive_id(&format!("renamed/{cluster:x}"), &[1].into()) | HANDED_OUT
 }
 
-/// The cluster id with which hosts of this token greet each other.
+/// The cluster id in the handshake between hosts with this token.
 pub fn token_id(token: &str) -> u64 {
     derive_id(&format!("hosts/{token}"), &[1].into())
 }
 
-/// A new group. Founders with different lists derive different ids, and refuse each other.
+/// The initial configuration of a new group. Founders with different lists derive different cluster ids, and refuse
+/// each other.
 pub fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Cluster {
     let mut cluster = Cluster::new(derive_id(&format!("{token_id:x}/{group}"), hosts));
     for &host in hosts {
@@ -128,8 +129,8 @@ pub fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Cluster {
     cluster.founded_at(FOUNDING_LEVELS)
 }
 
-/// The group `child` that the entry at `index` forks from `parent`: a member on each of its hosts, in the same role. A
-/// move that is under way goes on in both.
+/// The initial configuration of the `child` that the entry at `index` forks from `parent`. It has the parent's hosts
+/// and roles. A move that is under way continues in both groups.
 pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
     let hosts = parent.members().map(|member| host_of(member.id)).collect();
     let voters: Vec<_> = parent.voters().map(|voter| voter.id.to_string()).collect();

@@ -1,4 +1,4 @@
-//! What hosts send each other in a rescue. `docs/internals/formats/host.md` has the rules.
+//! The messages between hosts in a rescue. `docs/internals/formats/host.md` has the rules.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Request {
     /// A random number for each call.
     #[prost(fixed64, tag = "1")]
     pub call: u64,
-    /// Counts the call's requests to this host, from 0.
+    /// The sequence number of the request, per call and host, from 0.
     #[prost(uint64, tag = "2")]
     pub number: u64,
     /// The hosts to refuse for ever, before any order is carried out.
@@ -37,11 +37,11 @@ pub struct Request {
     pub stage: Option<i32>,
 }
 
-/// How far a restart from copies has come. The number only decreases.
+/// The stage of a restart from copies. The number only decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 pub enum Stage {
     Complete = 0,
-    /// No group is founded, because it may exist on hosts that have yet to invite this one.
+    /// No group is bootstrapped, because it may exist on hosts that have yet to invite this one.
     Rejoining = 1,
     /// In addition to the rule of `Rejoining`, the child of a split is held like a copy: a newer copy may have it
     /// already.
@@ -54,19 +54,19 @@ pub struct Order {
     pub group: u64,
     #[prost(enumeration = "Action", tag = "2")]
     pub action: i32,
-    /// The member that is meant; for [`Action::Add`], the lowest id that the new one may get.
+    /// The target member; for [`Action::Add`], the lowest id that the new one may get.
     #[prost(uint64, tag = "3")]
     pub member: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum Action {
-    /// Says which member of the group was removed here last.
+    /// Asks for the group's last removed member on this host.
     Probe = 0,
     Hold = 1,
-    /// Starts a held member as it is.
+    /// Restarts a held member unchanged.
     Release = 2,
-    /// Starts a held member as the only one.
+    /// Restarts a held member as its group's only member.
     Force = 3,
     /// Removes a held member.
     Retire = 4,
@@ -92,7 +92,7 @@ pub struct Answer {
     pub stage: i32,
     #[prost(message, repeated, tag = "7")]
     pub reports: Vec<Report>,
-    /// The first group that did not fit.
+    /// The first group whose report did not fit into this answer.
     #[prost(uint64, optional, tag = "8")]
     pub more_from: Option<u64>,
     /// For each probed group, the member that was removed last, or 0.
@@ -104,7 +104,7 @@ pub struct Answer {
 pub enum Outcome {
     /// The host has restarted, has served another call since, or cannot write.
     Interrupted = 0,
-    /// Ask again.
+    /// The request is in progress, and the coordinator has to ask again.
     Working = 1,
     Done = 2,
 }
@@ -169,7 +169,7 @@ pub struct Voters {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum Condition {
-    /// The member starts, stops, or applies its log, so what it knows of the members may be outdated.
+    /// The member is starting, stopping or replaying its log, so its configuration may be outdated.
     Busy = 0,
     Leading = 1,
     Running = 2,
@@ -209,7 +209,7 @@ impl Report {
     }
 }
 
-/// The bytes of orders or reports after which a message is full, if a frame has at most `max_frame`.
+/// The size limit for the orders or reports in one message, given the frame limit `max_frame`.
 pub fn page_bytes(max_frame: usize) -> usize {
     (max_frame / 4).min(64 << 10)
 }
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_keep_their_bytes() {
+    fn the_encoding_of_rescue_messages_is_stable() {
         let request = Request {
             call: u64::from_le_bytes(*b"the-call"),
             number: 2,

@@ -1,16 +1,17 @@
-//! Where a group comes from: the split that has made it, and those that have made its ancestors.
+//! The origin of a group: the splits that have created it and its ancestors.
 //!
-//! A child records its ancestors, and not its keys: only the program can tell whether two descriptors overlap, and a
-//! method that it may leave out is no guard. Beyond the recorded ancestors, a rescue refuses where it cannot know.
+//! A child records its ancestors, and not its keys. Only the program can tell whether two descriptors overlap, and
+//! safety must not depend on an optional method. A rescue refuses a group that may be an unrecorded ancestor.
 
 use prost::Message;
 
 use crate::proof::Proof;
 
-/// The most splits in a lineage. A range that always splits at its end has as many ancestors as there are groups.
+/// The maximum number of splits in a lineage. A range that always splits at its end has as many ancestors as there are
+/// groups.
 const MAX_LINEAGE: usize = 16;
 
-/// How a group came about. Invitations carry it.
+/// How a group was created. Invitations carry this.
 #[derive(Clone, PartialEq, Message)]
 pub struct Origin {
     #[prost(message, optional, tag = "1")]
@@ -18,7 +19,7 @@ pub struct Origin {
     /// The creation of the group itself or of its first ancestor, if the founders invite each other.
     #[prost(message, optional, tag = "2")]
     pub creation: Option<Creation>,
-    /// Whether the group has another id than its split names.
+    /// Whether the group's id differs from the one in its split.
     #[prost(bool, tag = "3")]
     pub is_renamed: bool,
     /// Present if there is a split. An earlier release drops it.
@@ -49,7 +50,7 @@ pub struct Split {
     pub index: u64,
 }
 
-/// The term of a split's entry. It is no part of [`Split`], which must compare equal on hosts of all releases.
+/// The term of a split's entry. It is not a part of [`Split`], which must compare equal on hosts of all releases.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SplitTerm {
     #[prost(uint64, tag = "1")]

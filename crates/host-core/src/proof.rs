@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-/// The most terms in a proof: the 64 of a log's summary, the one before them, and one that has just begun.
+/// The maximum number of terms in a proof: the 64 of a log's summary, the one before them, and one that has just begun.
 const MAX_TERMS: usize = 66;
 
 /// The last entry that some member has applied in each recent term. By Raft's log matching, every entry of such a term
@@ -36,7 +36,7 @@ impl Proof {
         Self { history, ends, is_final: false, follows_deletion: false }
     }
 
-    /// Whether the proof is no larger than a member makes it. Check that before keeping a proof from another host.
+    /// Whether the proof is within the size limit. Check that before keeping a proof from another host.
     pub const fn is_bounded(&self) -> bool {
         self.ends.len() <= 2 * MAX_TERMS
     }
@@ -51,8 +51,9 @@ impl Proof {
         self.term_ends().last().unwrap_or_default()
     }
 
-    /// Whether the proof settles all entries of a log that ends at `index` and `term`. It does if it covers the last
-    /// one. It also does if it has reached a later term, because an entry that it then lacks can never be committed.
+    /// Whether the proof tells for each entry of a log that ends at `index` and `term` whether it is committed. That
+    /// holds if the proof covers the last entry. It also holds if the proof has a later term, because an uncovered
+    /// entry can then never be committed.
     pub fn decides(&self, index: u64, term: u64) -> bool {
         let (last_index, last_term) = self.end();
         (term, index) <= (last_term, last_index)

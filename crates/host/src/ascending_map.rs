@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_answers_like_a_tree_whatever_the_order_of_the_keys() {
+    fn the_map_matches_a_btree_map_for_any_insertion_order() {
         let mut random = fastrand::Rng::with_seed(1);
         let (mut map, mut tree) = (AscendingMap::default(), BTreeMap::new());
         for step in 0..400_u32 {

@@ -1,4 +1,4 @@
-//! What all groups of a host share, and the turns in which they run. Threads and simulations make the same calls.
+//! The state that all groups of a host share, and the steps that run them. Threads and simulations make the same calls.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::peers::{Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
 
-/// The most passes whose messages share bundles. A worker that finds the queue empty sends at once.
+/// The maximum number of passes whose messages share bundles. A worker that finds the queue empty sends at once.
 pub(crate) const PASSES_PER_TURN: usize = 64;
 /// No further group is added to a round that has written this many bytes.
 const ROUND_BYTES: u64 = 1 << 20;

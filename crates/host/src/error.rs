@@ -1,4 +1,4 @@
-//! What can go wrong, who caused it, and what to do next.
+//! The errors of a host, with their causes and remedies.
 
 use std::sync::Arc;
 

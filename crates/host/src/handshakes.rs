@@ -1,4 +1,5 @@
-//! What the other hosts say about this host's directory, and what follows from it (H2, H11). It does no I/O.
+//! Tracks whether the other hosts accept this host's directory, and decides whether it must stop (H2, H11). This module
+//! does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::Error;
 /// and a handshake may take by default.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The suffix of a refusal's reason if the refused host's hello has raised no objection to the refuser's own directory.
+/// This suffix of a refusal says that the refuser's own directory has passed the check against the refused host's
+/// hello.
 const UNDISPUTED: &str = " (undisputed)";
 
 /// Why a host's start does not descend from the start that a peer has recorded.

@@ -225,7 +225,8 @@ impl Journal {
         self.compacted = self.stored; // a compaction that fails is not repeated at once
     }
 
-    /// The facts from which [`add`](Self::add) rebuilds this journal. Adding them to it loses nothing that is needed.
+    /// The facts from which [`add`](Self::add) rebuilds this journal. Replaying them on top of the existing facts is
+    /// harmless.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
@@ -431,7 +432,7 @@ fn note_splits(last_splits: &mut BTreeMap<(u64, u64), (u64, SplitTerm)>, origin:
     }
 }
 
-/// Whether a deletion in the history with this id counts for a member that knows `own` (H15).
+/// Whether a deletion in the history with this id applies to a member whose history is `own` (H15).
 pub(crate) fn is_of_history(own: Option<History>, id: u64) -> bool {
     own.is_none_or(|own| own.id == id)
 }

@@ -1,4 +1,4 @@
-//! What the metrics need beyond the status. Without the feature `metrics`, nothing is recorded.
+//! The counters that the metrics need in addition to the status. Without the feature `metrics`, nothing is recorded.
 
 #[cfg(feature = "metrics")]
 pub(crate) use recording::{Counts, Meters, NODE_COUNTERS, add_counts};
@@ -24,7 +24,7 @@ mod recording {
     use oarlock_raftnode::{NodeHandle, Stats};
     use parking_lot::Mutex;
 
-    /// A name, its help, and its value in one node.
+    /// A counter's name, its help text, and the function that reads it from a node.
     type Counter = (&'static str, &'static str, fn(&Stats) -> u64);
 
     /// The counters of a node that are summed over the groups. A registry accepts only one help text for each name.

@@ -11,7 +11,7 @@ use crate::permits::{Permit, Permits};
 
 pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
 
-/// First in, first out. Its users bound its length.
+/// A FIFO queue. Its users bound its length.
 pub(crate) struct Queue<T> {
     /// `None` once it is closed.
     items: Mutex<Option<VecDeque<T>>>,

@@ -36,13 +36,13 @@ const LOST_IN_HELLO: usize = 128;
 /// One start of a host.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct Start {
-    /// Drawn when the directory was created.
+    /// A random id, generated when the directory was created.
     #[prost(fixed64, tag = "1")]
     birth: u64,
     /// Counts the starts, from 1.
     #[prost(uint64, tag = "2")]
     number: u64,
-    /// Drawn for this start. It tells the starts of two copies of a directory apart.
+    /// A random nonce for this start. It distinguishes the starts of two copies of a directory.
     #[prost(fixed64, tag = "3")]
     nonce: u64,
 }
@@ -82,7 +82,7 @@ struct Stored {
     /// The hosts that were added by `Host::add_host`, in this start or an earlier one.
     #[prost(btree_map = "uint32, message", tag = "12")]
     added_hosts: BTreeMap<u32, AddedHost>,
-    /// Whether the journal describes all that earlier starts have left. A release without a journal drops this field.
+    /// Whether the journal is complete for all earlier starts. A release without a journal drops this field.
     #[prost(bool, tag = "13")]
     has_journal: bool,
     /// The `peers` whose last hello said that they read proofs. A release without proofs drops this field.
@@ -167,7 +167,7 @@ impl Reservation {
     }
 }
 
-/// The cluster that a child is founded as.
+/// The initial configuration of a child.
 #[derive(Clone, PartialEq, Message)]
 struct StoredFork {
     #[prost(bytes = "vec", tag = "1")]
@@ -363,7 +363,7 @@ impl Record {
         Ok(())
     }
 
-    /// Rewrites the journal without what it knows of removed members.
+    /// Rewrites the journal without the obsolete facts about removed members.
     pub(crate) fn compact_journal(&self, log: &GroupLog) -> Result<(), Error> {
         let (store, _) = &mut *self.state.lock();
         // Hold the record's lock, so that a member that is created meanwhile finds its origin missing, and adds it
@@ -430,7 +430,7 @@ impl Record {
         self.state.lock().1.peers.contains_key(&peer)
     }
 
-    /// Checks both hosts against what the other knows. If both pass, the peer's start is recorded.
+    /// Checks each host's start against the other host's record. If both pass, the peer's start is recorded.
     pub(crate) fn check(&self, peer: u32, hello: &Hello) -> Result<Checked, Error> {
         self.update(|stored| {
             let Stored { host, start, lineage, peers, lost, .. } = stored;

@@ -1,4 +1,4 @@
-//! Brings back the groups that have lost their majority, and those of directories that were copied (H17 to H19).
+//! Recovers the groups that have lost their majority, and the groups in restored directories (H17 to H19).
 //!
 //! One host coordinates a [`Call`] in rounds. In each round, it sends every surviving host its orders, and collects a
 //! report on each member. The [`Judge`] derives the next orders from those reports, so a call that is repeated after a

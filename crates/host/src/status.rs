@@ -1,4 +1,4 @@
-//! What a host and its groups hold, and what they have done.
+//! The status and the counters of a host and of its groups.
 
 use oarlock_raftnode::hosted::Memory;
 use oarlock_raftnode::{NodeEnd, Stats, Vitals, transport};

@@ -179,7 +179,7 @@ impl Threads {
         let timer = thread::Builder::new().name("oarlock-timer".into()).spawn(move || {
             let (mut pause, mut passes) = (grain, 0);
             while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                // These wakes are most of what a host costs while all its groups sleep.
+                // These wakeups are most of a host's processor time while all its groups are quiesced.
                 let before = std::mem::replace(&mut passes, groups.engine.passes.load(Relaxed));
                 pause = if before == passes {
                     (2 * grain).min(groups.engine.links.timing.tick).max(grain)

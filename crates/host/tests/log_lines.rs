@@ -1,4 +1,4 @@
-//! What hosts log. A process of its own, because it installs the logger.
+//! The log lines of hosts. This test has its own process, because it installs the logger.
 
 #[expect(dead_code, reason = "the other tests use the rest")]
 #[path = "host/support.rs"]

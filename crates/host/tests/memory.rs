@@ -1,4 +1,4 @@
-//! The memory of groups that sleep. A process of its own, because it reads the memory of the whole process.
+//! The memory of quiesced groups. This test has its own process, because it measures the whole process.
 
 #![cfg(target_os = "linux")]
 
@@ -11,7 +11,8 @@ use oarlock_host::{Group, Host, HostBuilder, Machines, StateMachine, group_confi
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The target is 24 KB. The rest is for what the allocator keeps of the bursts, which few groups share here.
+/// The target is 24 KB. The margin covers the memory that the allocator retains after the bursts, which is spread over
+/// few groups here.
 const MAX_MEMBER_BYTES: u64 = 32_000;
 
 /// The writes to each group, all at once.
@@ -62,7 +63,7 @@ fn anonymous_bytes() -> u64 {
     line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") * 1024
 }
 
-/// Founds the groups, writes to each through all hosts, and waits until all sleep.
+/// Bootstraps the groups, writes to each through all hosts, and waits until all sleep.
 fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
     let found = |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
     let nodes: Vec<_> = groups.flat_map(found).collect();

@@ -1,4 +1,4 @@
-//! A buffer that small records share until their round is written, which saves two allocations for each.
+//! A buffer that small records share until they are written, which saves two allocations per record.
 
 use bytes::{Bytes, BytesMut};
 use oarlock_logstore::raft::eraftpb::Entry;
@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use super::{Change, Owner, body_len, change::put_record, record};
 
 const BUFFER_BYTES: usize = 16 << 10;
-/// The most bytes of entries in a record that shares a buffer. Such a record is copied once more, under a lock.
+/// The size limit for the entries of a record that uses the shared buffer. Such a record is copied once more, under a
+/// lock.
 const MAX_BODIES: usize = 1 << 10;
 
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ struct Buffers {
 }
 
 impl RecordBuffer {
-    /// As [`record`]. A record that outlives its round must be [`unshared`].
+    /// Like [`record`]. A record that is kept after its write must be copied with [`unshared`].
     pub(crate) fn record(
         &self,
         owner: Owner,
@@ -46,7 +47,7 @@ impl RecordBuffer {
     }
 }
 
-/// The same bytes, which keep no other records in memory.
+/// Returns the bytes in a buffer of their own, so that they keep no other records in memory.
 pub(crate) fn unshared(record: Bytes) -> Bytes {
     if record.len() < BUFFER_BYTES { Bytes::copy_from_slice(&record) } else { record }
 }
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_any_size_keep_their_bytes_and_leave_little_memory() {
+    fn records_of_any_size_stay_intact_and_the_buffer_stays_small() {
         let (buffer, mut pairs) = (RecordBuffer::default(), Vec::new());
         for len in (0..2 * MAX_BODIES).chain([1 << 20]) {
             let (owner, data) =
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_read_before_its_round_keeps_no_shared_buffer() {
+    fn reading_a_staged_record_does_not_pin_the_shared_buffer() {
         let wal = oarlock_wal::Options::new().vfs(Arc::new(SimDisk::new())).segment_size(32 << 10);
         let log = crate::Options::new().wal(wal).threads(false).create("/log").expect("empty");
         let mut store = log.create_group(1, 1).expect("new");

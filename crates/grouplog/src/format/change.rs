@@ -1,4 +1,4 @@
-//! What a batch record changes, and the bodies of its entries.
+//! The encoding of a batch record: a header with the state changes, and the bodies of the entries.
 
 use bytes::Bytes;
 use oarlock_logstore::{
@@ -20,7 +20,7 @@ pub(crate) struct Span {
     pub(crate) term: u64,
 }
 
-/// The head of a batch record. Its parts take effect, and are stored, in the order of the fields.
+/// The header of a batch record. Its parts take effect, and are stored, in the order of the fields.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Change {
     pub(crate) metadata: Option<Bytes>,
@@ -125,7 +125,7 @@ fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
     Ok(Box::new(SnapshotMark::new(index, term, conf)))
 }
 
-/// The record of `change`, which gets the span of `entries`. These are consecutive, and of one term.
+/// Encodes `change` and `entries` as one record. The entries must be consecutive, and have the same term.
 pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Change, Bytes) {
     let mut out = Vec::with_capacity(52 + entries.iter().map(body_len).sum::<usize>());
     put_record(&mut out, owner, &mut change, entries);
@@ -147,12 +147,12 @@ pub(super) fn put_record(out: &mut Vec<u8>, owner: Owner, change: &mut Change, e
     }
 }
 
-/// At most the bytes of an entry in a record.
+/// An upper bound on the encoded size of an entry.
 pub(crate) fn body_len(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + 11
 }
 
-/// Writes what a [`Span`] does not say of an entry.
+/// Writes the entry's body. Its index and term are in the [`Span`].
 fn put_body(out: &mut Vec<u8>, entry: &Entry) {
     let has_context = !entry.context.is_empty();
     out.push(convert::entry_kind_to_number(entry.get_entry_type()) | u8::from(has_context) << 7);
@@ -162,7 +162,7 @@ fn put_body(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// The bodies behind a [`Change`].
+/// The entry bodies that follow a [`Change`].
 pub(crate) struct Bodies<'a>(pub(crate) Input<'a>);
 
 impl<'a> Bodies<'a> {

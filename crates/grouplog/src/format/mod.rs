@@ -1,4 +1,4 @@
-//! The bytes of records. `docs/internals/formats/grouplog.md` in the repository describes them.
+//! The encoding of the records. `docs/internals/formats/grouplog.md` in the repository describes them.
 
 mod buffer;
 pub(crate) use buffer::{RecordBuffer, unshared};
@@ -12,13 +12,13 @@ pub(crate) use varint::{Input, Malformed, put};
 /// The version of the format that this crate writes, and the highest that it reads.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The metadata of the log below is this, and the version.
+/// The metadata of the underlying log consists of this prefix and the format version.
 pub(crate) const MAGIC: &[u8] = b"oarlock-grouplog";
 
-/// The term of every record in the log below.
+/// The term of every record in the underlying log.
 pub(crate) const TERM: u64 = 1;
 
-/// What a record is. The number is the kind of its entry in the log below.
+/// The type of a record. It is stored as the entry kind in the underlying log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A new, empty group.
@@ -27,11 +27,11 @@ pub(crate) enum Kind {
     Remove = 2,
     /// A [`Change`], and the bodies of its entries.
     Batch = 3,
-    /// Old entries in the form of a batch. They take the place of their originals.
+    /// Old entries that a sweep has copied, encoded like a batch. They replace their originals.
     Copy = 4,
-    /// A piece of a table that the next record continues.
+    /// A fragment of a table. The next record continues it.
     TablePart = 5,
-    /// A group's whole state and index, or their last piece.
+    /// A checkpoint of a group's state and index, or its last fragment.
     Table = 6,
 }
 
@@ -43,7 +43,7 @@ impl Kind {
     }
 }
 
-/// The start of every record: whose it is.
+/// The prefix of every record: its group and member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) group: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// The start of a record.
+    /// Returns a new record buffer that holds this prefix.
     pub(crate) fn begin(self) -> Vec<u8> {
         let mut out = Vec::new();
         self.encode(&mut out);

@@ -1,8 +1,8 @@
-//! Numbers as LEB128, as in protobuf, and bytes behind their length.
+//! Varints (LEB128, as in protobuf) and length-prefixed bytes.
 
 use prost::encoding::decode_varint;
 
-/// What is wrong with a record.
+/// The reason why a record cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
@@ -32,7 +32,7 @@ impl<'a> Input<'a> {
         self.0.split_off_first().copied().ok_or(CUT_OFF)
     }
 
-    #[inline(always)] // a mere hint is ignored
+    #[inline(always)] // the compiler ignores a plain `#[inline]` here
     pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
         // Replay reads several numbers for each record, and most have one or two bytes.
         let (number, rest) = match self.0 {

@@ -1,4 +1,4 @@
-//! The thread that sweeps.
+//! The background thread that runs the sweeps.
 
 use std::{
     sync::{Arc, mpsc},

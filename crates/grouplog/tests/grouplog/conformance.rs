@@ -1,4 +1,4 @@
-//! The suite for log stores, on a group whose neighbour keeps the sweeps busy.
+//! Runs the conformance suite for log stores on one group, while another group triggers sweeps.
 
 use oarlock_grouplog::{
     GroupLog, GroupStore,
@@ -16,7 +16,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Opens the log again, and sweeps until the group's entries are copies.
+    /// Reopens the log, and sweeps until the group's entries have been copied.
     fn open(&mut self) -> GroupStore {
         let log = options(&self.disk).open(DIR).expect("it opens");
         let mut neighbour = log.open_group(2).expect("created");
@@ -59,6 +59,6 @@ impl LogFixture for Fixture {
 }
 
 #[test]
-fn a_group_store_keeps_every_promise_of_a_log_store() {
+fn a_group_store_passes_the_log_store_conformance_suite() {
     log_store(&mut Fixture::default());
 }

@@ -10,9 +10,9 @@ use crate::{
     sweep,
 };
 
-/// Each state must open to a prefix that has all acknowledged changes, and be able to go on.
+/// Each crash state must recover to a prefix with all acknowledged changes, and accept further writes.
 #[test]
-fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
+fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
     for seed in seeds(1) {
         let disk = SimDisk::new();
         let (log, mut work) = (create(&disk), Workload::new(seed, Model::new()));
@@ -57,7 +57,7 @@ fn every_crash_state_opens_to_what_was_acknowledged_also_within_sweeps() {
 }
 
 #[test]
-fn every_crash_state_of_freeing_a_full_disk_opens_whole() {
+fn a_crash_while_freeing_a_full_disk_loses_nothing() {
     let disk = SimDisk::new();
     let log = full_behind_live(&disk, SEGMENT, 3, 700, false);
     let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);

@@ -65,8 +65,8 @@ fn dump(log: &wal::Wal) -> String {
 }
 
 #[test]
-fn records_are_written_as_they_always_were() {
-    // The records' numbers, which tables name too, and those of group 3 depend on when sweeps run.
+fn written_records_match_the_golden_file() {
+    // The record numbers, which also appear in tables, and the records of group 3 depend on when sweeps run.
     let stable = |text: &str| -> Vec<String> {
         let records = text.lines().filter_map(|line| Some(line.split_once(' ')?.1));
         let records = records.filter(|record| !record[2..].starts_with("03"));
@@ -83,7 +83,7 @@ fn records_are_written_as_they_always_were() {
 }
 
 #[test]
-fn version_1_opens_whole() {
+fn a_version_1_log_opens_with_all_its_content() {
     let (start, lines) = GOLDEN.split_once('\n').expect("a first line");
     let record = |line: &str| {
         let mut words = line.split(' ');

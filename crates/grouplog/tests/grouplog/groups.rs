@@ -1,4 +1,4 @@
-//! The life of a group, and what a round costs.
+//! The lifecycle of a group, and the cost of a group commit.
 
 use oarlock_grouplog::{
     Error, LogBatch, LogError, LogStore,
@@ -9,7 +9,7 @@ use oarlock_grouplog::{
 use crate::{DIR, all, compact, create, entry, options, push, sweep};
 
 #[test]
-fn a_round_of_all_groups_is_one_write_and_one_sync() {
+fn a_group_commit_is_one_write_and_one_sync() {
     let disk = SimDisk::new();
     let log = create(&disk);
     let mut stores: Vec<_> =
@@ -142,7 +142,7 @@ fn a_batch_of_many_records_is_whole_or_absent_after_any_crash() {
     let mut store = log.create_group(1, 1).expect("new");
     store.sync().expect("no fault");
     disk.record();
-    // Together they are more than a round.
+    // Together, these batches exceed the size of one write.
     for (first, last) in [(1, 2), (3, 11)] {
         let entries: Vec<_> = (first..=last).map(|index| entry(1, index, 1, 2000)).collect();
         store.append(&LogBatch::of(&entries)).expect("it fits");

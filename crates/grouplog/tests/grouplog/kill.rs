@@ -12,7 +12,7 @@ use oarlock_grouplog::{GroupStore, LogStore, Options, wal};
 use crate::{all, compact, entry, model::seeds, push};
 
 const GROUPS: u64 = 1000;
-/// Makes the test the process that is killed, and names its directory.
+/// This variable makes the test run as the child process that is killed, and names its directory.
 const WRITER: &str = "OARLOCK_GROUPLOG_WRITER";
 
 fn options() -> Options {

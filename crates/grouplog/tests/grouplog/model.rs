@@ -1,4 +1,4 @@
-//! Random work on several groups, and the plainest model of its result.
+//! A random workload on several groups, and a reference model of its result.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use oarlock_grouplog::{
 
 use crate::{all, entry};
 
-/// Group 1 never compacts, and group 2 rarely; the others keep the log turning.
+/// Group 1 never compacts, and group 2 rarely; the others compact often, so that segments are freed.
 const GROUPS: u64 = 6;
 
-/// A group, or without a state its tombstone.
+/// The model of a group. One without a state is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Member {
     id: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Member {
 
 pub(crate) type Model = BTreeMap<u64, Member>;
 
-/// All that `log` holds.
+/// Reads the whole content of `log`.
 pub(crate) fn contents(log: &GroupLog) -> Result<Model, LogError> {
     let mut found = Model::new();
     for group in 1..=GROUPS {
@@ -49,7 +49,7 @@ pub(crate) struct Workload {
     pub(crate) random: fastrand::Rng,
     /// The model after each change that may be durable.
     pub(crate) history: Vec<Model>,
-    /// The position in it up to which a sync has returned.
+    /// The position in `history` that the last successful sync has covered.
     pub(crate) acknowledged: usize,
 }
 

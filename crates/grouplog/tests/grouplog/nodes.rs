@@ -28,7 +28,7 @@ const GROUPS: u64 = 4;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Counts its entries.
+/// A state machine that counts its entries.
 #[derive(Clone, Default)]
 struct Counter(u64);
 

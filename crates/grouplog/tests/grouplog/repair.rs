@@ -7,7 +7,7 @@ use oarlock_grouplog::wal::{self, repair::ApplyOptions, testing::SimDisk};
 use crate::{DIR, compact, create, push, sweep};
 
 #[test]
-fn no_repair_drops_the_live_entries_before_a_sweep_in_passing() {
+fn a_repair_does_not_treat_a_sweep_as_a_snapshot() {
     let disk = SimDisk::new();
     let log = create(&disk);
     let [mut idle, mut busy] = [1, 2].map(|group| log.create_group(group, 1).expect("new"));

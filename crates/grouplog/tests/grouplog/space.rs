@@ -1,4 +1,4 @@
-//! What sweeps bound, and a full disk.
+//! The bounds on space and replay, and the behaviour on a full disk.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn a_full_disk_refuses_entries_and_is_freed_by_a_release_also_after_a_restart() 
             let refusal = loop {
                 let mut pushed = push(&mut store, 700);
                 if pushed.is_err() {
-                    sweep(&log); // which knows now that the disk is full
+                    sweep(&log); // the log now knows that the disk is full
                     pushed = push(&mut store, 700);
                 }
                 match pushed {
@@ -163,8 +163,8 @@ fn sized(disk: &SimDisk, segment: u64) -> Options {
     options(disk).wal(wal).sweep_bytes(4 * segment)
 }
 
-/// Fills a disk of five times `live` segments. Groups 1 to 4 fill the first `live` with entries of `len` bytes, which
-/// stay. Then it `sweeps` or not. Group 5 fills the rest, and releases all.
+/// Fills a disk of five times `live` segments. Groups 1 to 4 fill the first `live` segments with entries of `len`
+/// bytes, and keep them. A sweep follows if `sweeps` is set. Group 5 fills the rest, and releases all its entries.
 pub(crate) fn full_behind_live(
     disk: &SimDisk,
     segment: u64,
@@ -243,7 +243,7 @@ fn sweeps_on_a_full_disk_end_although_their_own_tables_fill_segments() {
 }
 
 #[test]
-fn an_entry_from_larger_segments_stays_where_it_is() {
+fn a_sweep_skips_an_entry_that_exceeds_the_new_segment_size() {
     let disk = SimDisk::new();
     let large = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(4 * SEGMENT);
     let log = options(&disk).wal(large).create(DIR).expect("an empty disk");

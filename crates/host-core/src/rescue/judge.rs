@@ -9,7 +9,7 @@ use crate::members::{FORK_INDEX, generation_of, member_id, renamed_id};
 use crate::messages::{Action, Condition, Order, Report, Stage};
 use crate::{GroupRescue, Obstacle, RescuePlan, host_of};
 
-/// A group has a member on this host, which is neither asked nor lost.
+/// A host that has a member of some group, but is neither surveyed nor declared lost.
 #[derive(Clone, Copy, Debug)]
 pub struct UnknownHost(pub u32);
 
@@ -17,11 +17,11 @@ pub struct Judge {
     pub lost: BTreeSet<u32>,
     /// By group and host, the member that was removed there last, or 0. Only for hosts that were probed.
     pub tombstones: BTreeMap<(u64, u32), u64>,
-    /// The groups that this call has ordered to go on from one survivor.
+    /// The groups that this call has ordered to continue from one survivor.
     pub forced: BTreeMap<u64, GroupRescue>,
     /// The rescued groups that are not complete, with the hosts whose new members do not vote yet.
     incomplete: BTreeMap<u64, BTreeSet<u32>>,
-    /// By group, the hosts of the survivors that the rescued one had removed before. They get no successor.
+    /// By group, the hosts of the survivors that the rescued member had removed before. They get no successor.
     left: BTreeMap<u64, BTreeSet<u32>>,
     /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
     buried: BTreeSet<(u64, u32)>,
@@ -31,17 +31,17 @@ pub struct Judge {
     members: BTreeMap<(u64, u32), Option<Obstacle>>,
 }
 
-/// What follows from one survey.
+/// The decisions that follow from one survey.
 #[derive(Default)]
 pub struct Round {
     /// The orders for each host.
     pub orders: BTreeMap<u32, Vec<Order>>,
-    /// The groups that have yet to be forced.
+    /// The groups that still need their forced restart.
     pub rescues: Vec<GroupRescue>,
     pub refused: Vec<(u64, Obstacle)>,
     /// The groups that cannot be judged yet, each with the host that they wait for.
     pub busy: Vec<(u64, u32)>,
-    /// The groups that are on their way to a leader.
+    /// The groups that need further steps before they have a leader.
     pub unsettled: Vec<u64>,
     /// The groups that will elect a leader without an order.
     pub electing: Vec<u64>,
@@ -66,8 +66,7 @@ impl Round {
         }
     }
 
-    /// Lets the held members go on that still belong to the group of `best`. Copies never do, nor does a member with a
-    /// verdict.
+    /// Restarts the held members that still belong to the group of `best`, except copies and members with a verdict.
     fn release(&mut self, best: &Report, reports: &[Report]) {
         let belongs = |report: &&Report| {
             report.condition() == Condition::Held
@@ -173,7 +172,8 @@ impl Judge {
         }
     }
 
-    /// Notes that a group waits for its member on a host. The host defers that while an ancestor there is down (H13).
+    /// Notes that a group waits for its member on a host. The host defers the member's start while an ancestor there is
+    /// down (H13).
     fn await_start(&self, of: &Report, host: u32, round: &mut Round) {
         if !self.members.contains_key(&(of.group, host)) {
             let first = of.creation.as_ref().map(|creation| creation.group);
@@ -187,8 +187,8 @@ impl Judge {
         }
     }
 
-    /// Takes the leaving members out of a group's reports, and returns whether the rest is to be judged. The answer is
-    /// no if a leaving member has entries that the rest lacks, and cannot apply them: they may hold an acknowledged
+    /// Removes the leaving members from a group's reports, and returns whether to judge the remaining ones. Returns
+    /// `false` if a leaving member cannot apply entries that the others lack, because those may hold an acknowledged
     /// split (H18).
     fn set_leavers_aside(
         &self,
@@ -210,7 +210,8 @@ impl Judge {
         leavers.sort_by_key(|leaver| Reverse(leaver.rank()));
         for leaver in leavers {
             let (group, host) = (leaver.group, leaver.host());
-            // Voters that have left are no part of a majority. A member on an unknown host is no obstacle by itself.
+            // Voters that have left do not count towards a majority. A member on an unknown host is not an obstacle by
+            // itself.
             if !self.knows_absent_members(leaver, reports, hosts, round).unwrap_or(true) {
                 return false;
             }
@@ -232,7 +233,8 @@ impl Judge {
         !reports.is_empty()
     }
 
-    /// Whether a member runs, or may yet: a founder or a child that was never here can still start by itself.
+    /// Whether a member runs, or may still start. A founder or a child that has never run on its host can start by
+    /// itself.
     fn survives(&self, group: u64, member: u64, reports: &[Report]) -> bool {
         let host = host_of(member);
         let may_come = || {
@@ -248,7 +250,8 @@ impl Judge {
         self.has_majority_with(of, reports, |_| true)
     }
 
-    /// Counts only the surviving voters that pass the test, which gets the report of each that has one.
+    /// Whether the surviving voters that satisfy the predicate are a majority. The predicate gets the voter's report,
+    /// if there is one.
     fn has_majority_with(
         &self,
         of: &Report,
@@ -267,7 +270,7 @@ impl Judge {
         !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
     }
 
-    /// What is wrong with a voter that the majority needs (H17).
+    /// The failure of a voter that the majority needs (H17).
     fn needed_failure(&self, of: &Report, reports: &[Report]) -> Option<Obstacle> {
         let is_sound =
             |report: Option<&Report>| report.is_none_or(|report| of.failure_of(report).is_none());
@@ -289,7 +292,7 @@ impl Judge {
         (!self.has_majority_with(of, reports, is_sound)).then(|| host_of(*absent))
     }
 
-    /// Whether it is known which of the members without a report were removed. If not, their hosts are asked.
+    /// Whether the tombstones of all members without a report are known. If not, their hosts are probed.
     fn knows_absent_members(
         &self,
         best: &Report,
@@ -359,7 +362,7 @@ impl Judge {
         };
         round.unsettled.push(group);
         round.rescues.push(rescue.clone());
-        // Logs are compared only when none of them can change any more, whoever crashes (H18).
+        // Logs are compared only when all members are held, so that no log can change, even after a crash (H18).
         if !reports.iter().all(Report::is_held) {
             return round
                 .order_each(Action::Hold, reports.iter().filter(|report| !report.is_held()));
@@ -374,8 +377,8 @@ impl Judge {
         self.incomplete.insert(group, rejoining);
     }
 
-    /// Whether all absent founders have a tombstone. If not, they get one: their repeated calls of `create` would found
-    /// the group again, under the same cluster id (H18).
+    /// Whether all absent founders have a tombstone. If not, they get one: their repeated calls of `create` would
+    /// bootstrap the group again, under the same cluster id (H18).
     fn bury_founders(
         &mut self,
         best: &Report,

@@ -1,7 +1,7 @@
 //! Finds the groups whose rescue would give keys two owners, or none (H18).
 //!
-//! A member that lacks a split still owns the keys of all that descend from it. So each surviving child is checked
-//! against its nearest surviving ancestor, which is checked against its own in turn.
+//! A member that lacks a split still owns the keys of all descendants of that split. So each surviving child is checked
+//! against its nearest surviving ancestor, and so on up the lineage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ impl Splits {
         // By split, the rank and the id of the child that may be rescued.
         let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
         for (&(child, split), lineage) in &self.0 {
-            // A member whose log is not known may have the longest, and may not say its split.
+            // A member whose log is unknown may be the most advanced, and its report may lack its split.
             let is_unknown = |report: &Report| {
                 matches!(report.condition(), Condition::Busy | Condition::Unreadable)
             };
@@ -120,7 +120,7 @@ impl<'a> Ancestors<'a> {
         *known = unlisted.max(*known);
     }
 
-    /// A group in the generations that a lineage does not reach may be an ancestor that lacks the split.
+    /// A group that is older than the recorded lineage may be an ancestor that lacks the split.
     fn check_distant(&self, obstacles: &mut BTreeMap<u64, Obstacle>) {
         for (&group, reports) in self.survey {
             let Some(best) = best_of(reports) else { continue };
@@ -137,8 +137,8 @@ impl<'a> Ancestors<'a> {
 }
 
 impl Report {
-    /// Whether this member of a parent is known to have a `split`. An entry above the commit index may be another one,
-    /// unless its host `has_child`.
+    /// Whether this member of a parent is known to have a `split`. An uncommitted entry at that index may be a
+    /// different one, unless the member's host `has_child`.
     const fn has_split(&self, split: Split, has_child: bool) -> bool {
         self.cluster != split.cluster
             || split.index <= if has_child { self.last_index } else { self.commit }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_member_of_a_child_is_no_copy_of_its_data() {
+    fn an_empty_member_of_a_child_does_not_count_as_a_copy() {
         let with_child = |last_index| {
             let paused = Report { paused_at: SPLIT.index, ..report(1, 1, 5, None) };
             obstacles([paused, report(1, 2, 9, None), report(7, 2, last_index, Some(SPLIT))])
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_knows_fewer_ancestors_than_its_child_hides_none() {
+    fn all_ancestors_are_checked_although_the_parent_has_a_shorter_lineage() {
         let split = |parent| Split { parent, cluster: parent, index: 5 };
         let member = |group, last_index, depth, splits| Report {
             lineage: Some(Lineage { root: 1, depth, splits }).filter(|_| depth > 0),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namesake_that_is_a_child_too_hides_no_split() {
+    fn the_splits_of_two_children_with_the_same_id_are_both_checked() {
         let namesake = report(7, 3, 1, Some(Split { parent: 2, cluster: 2, ..SPLIT }));
         let reports = [report(7, 1, 4, Some(SPLIT)), namesake, report(8, 2, 1, Some(SPLIT))];
         assert_eq!(obstacles(reports), [(8, Obstacle::SameChild { other: 7 })]);

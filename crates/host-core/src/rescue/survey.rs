@@ -1,4 +1,4 @@
-//! What the reports on one group's members say about each other.
+//! Compares the reports on one group's members.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ impl Report {
         (self.last_term, self.last_index)
     }
 
-    /// Of equal logs, that of a voter goes first, and then that on the lowest host.
+    /// Ranks the survivors by their logs. Ties go to a voter, and then to the lowest host id.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let votes = self.quorums.iter().all(|voters| voters.ids.contains(&self.member));
         (self.last_term, self.last_index, votes, Reverse(self.host()))
     }
 
-    /// Whether this member's log says that the group has no more use for the `other`.
+    /// Whether this member's log shows that the `other` member is obsolete.
     pub(super) fn supersedes(&self, other: &Self) -> bool {
         let is_stray = other.last_index == 0 && !self.members.contains(&other.member);
         self.member != other.member
@@ -62,7 +62,7 @@ impl Report {
             .or_else(|| is_foreign.then_some(Obstacle::TwoHistories { hosts }))
     }
 
-    /// Whether the `other` is of another group with the same id.
+    /// Whether the `other` member belongs to a different group with the same id.
     pub(super) fn is_foreign(&self, other: &Self) -> bool {
         let differs = other.history != 0 && self.history != 0 && other.history != self.history;
         other.cluster != self.cluster || differs && !self.supersedes(other)
@@ -80,7 +80,7 @@ pub(super) fn best_of(reports: &[Report]) -> Option<&Report> {
     reports.iter().max_by_key(|report| report.rank())
 }
 
-/// Why a group cannot go on from its `best` survivor.
+/// Why a group cannot continue from its `best` survivor.
 pub(super) fn obstacle(best: &Report, reports: &[Report], has_majority: bool) -> Option<Obstacle> {
     if let Some(unreadable) =
         reports.iter().find(|report| report.condition() == Condition::Unreadable)
@@ -96,7 +96,7 @@ pub(super) fn obstacle(best: &Report, reports: &[Report], has_majority: bool) ->
     if let Some(other) = reports.iter().find(|report| best.is_foreign(report)) {
         return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
     }
-    // Term 1 is that of the founding. A child or a restored group has its content at index 1.
+    // The bootstrap entries have term 1. A child or a restored group has its content at index 1.
     let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
     (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
 }

@@ -13,7 +13,7 @@ use super::summary::sound_followers;
 use super::table::Groups;
 use crate::{Error, Machines};
 
-/// The most transfers at a time. Each group refuses proposals during its own.
+/// The maximum number of transfers at a time. Each group refuses proposals during its own.
 const MAX_TRANSFERS: usize = 256;
 /// How many election timeouts the call waits for a transfer, or for a group's election.
 const WAIT_TIMEOUTS: u32 = 3;
@@ -34,7 +34,7 @@ pub(super) struct Balance {
     resolver: Resolver<(), Error>,
 }
 
-/// What one plan passes on to the next.
+/// The state that is kept from one plan to the next.
 #[derive(Clone, Default)]
 struct PlanState {
     /// No group is tried twice, so the call ends even if something else keeps moving leaders.

@@ -27,7 +27,7 @@ use crate::record::RECORD_GROUP;
 use crate::run::{Mode, Replica};
 use crate::{Error, Group, Machines};
 
-/// Why this host founds a group.
+/// Why this host bootstraps a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Founding {
     /// The program has asked for it.
@@ -36,7 +36,7 @@ pub(crate) enum Founding {
     Invited,
 }
 
-/// A member whose boot is written, and may not be durable.
+/// A member whose initial state is written, but may not be durable yet.
 pub(super) struct Booted {
     store: GroupStore,
     snapshots: Arc<dyn SnapshotStore>,
@@ -154,7 +154,7 @@ impl<M: Machines> Groups<M> {
         Ok(founders(self.settings.token_id, id, hosts))
     }
 
-    /// Writes this host's founder of `cluster` with `boot`, and starts it. If the founder exists, returns its node.
+    /// Bootstraps this host's member of `cluster` with `boot`, and starts it. If the member exists, returns its node.
     pub(crate) fn found(
         self: &Arc<Self>,
         id: u64,
@@ -452,7 +452,7 @@ impl<M: Machines> Claim<M> {
                 log::error!("group {} is down: {error:?}", group.id);
             }
             self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
-            self.groups.engine.scheduler.unsettled.lock().insert(group.id); // it may lack only space
+            self.groups.engine.scheduler.unsettled.lock().insert(group.id); // it is restarted if the disk was full
         }
         if is_removed {
             self.begin_removal()?;

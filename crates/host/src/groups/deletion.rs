@@ -18,9 +18,9 @@ use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Attachments, Note, Subject};
 use crate::{Error, Machines};
 
-/// The most deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
+/// The maximum number of deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
 const MAX_UNRECORDED: usize = 16_384;
-/// The most deletions that one visit repeats.
+/// The maximum number of deletions that one visit repeats.
 const MAX_PER_VISIT: usize = 1024;
 /// The longest pause between two attempts of a caller that waits.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) struct Deletions {
 
 #[derive(Clone, Default)]
 struct Order {
-    /// The id of the history that the member here has known; 0 for none.
+    /// The history id of the local member; 0 for none.
     history: u64,
     confirmed: BTreeSet<u32>,
 }

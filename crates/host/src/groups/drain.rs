@@ -14,10 +14,10 @@ use oarlock_raftnode::{NodeEnd, Pending};
 use super::table::Groups;
 use crate::{Error, Machines, Stayed};
 
-/// The most moves under way. This exceeds the number of snapshots that two hosts handle at a time, because a move also
-/// spends time waiting.
+/// The maximum number of moves under way. This exceeds the number of snapshots that two hosts handle at a time, because
+/// a move also spends time waiting.
 const MAX_MOVES: usize = 32;
-/// The most groups that one tick looks at.
+/// The maximum number of groups that one tick looks at.
 const MAX_VISITS: usize = 1024;
 
 /// The caller's function that returns the target hosts for a group.

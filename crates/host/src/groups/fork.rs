@@ -1,4 +1,4 @@
-//! Founds a child from a part of its parent's state (H9).
+//! Bootstraps a child from a part of its parent's state (H9).
 //!
 //! The state machine's data and the host's log are separate stores. So the host's record names the child from before
 //! the data is divided until the child's log is durable. After a crash in between, the data shows how far the fork got.
@@ -218,7 +218,7 @@ impl<M: Machines> Claim<M> {
         })?;
         drop(state);
         self.groups.engine.log.sync()?;
-        let _ = self.start(group, Ok(booted)); // a child that is down is no reason to end its parent
+        let _ = self.start(group, Ok(booted)); // a child that is down does not stop its parent
         self.groups.engine.guard.record.set_fork(self.id, None)
     }
 

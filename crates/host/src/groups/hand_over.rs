@@ -9,7 +9,7 @@ use oarlock_raftnode::{Pending, Role, TransferError};
 use super::table::Groups;
 use crate::{Error, Machines};
 
-/// The most transfers at a time.
+/// The maximum number of transfers at a time.
 const MAX_TRANSFERS: usize = 512;
 
 /// A caller that waits until the host leads nothing.

@@ -1,4 +1,4 @@
-//! The mark that keeps a member stopped for a rescue, also across restarts (H18, H19).
+//! The hold mark, which keeps a member stopped for a rescue, also across restarts (H18, H19).
 //!
 //! The mark is a field appended to the metadata of the member's log. So any number of marks share one sync, and the
 //! boot that rescues or releases a member drops the mark in the same batch.

@@ -1,4 +1,4 @@
-//! Reads from the log of a stopped member what a rescue has to know. It writes nothing.
+//! Builds a rescue's report from the log of a stopped member. Nothing is written.
 
 use std::collections::BTreeSet;
 

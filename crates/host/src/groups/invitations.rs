@@ -1,8 +1,8 @@
 //! Creates the members that other hosts invite: founders for which `create` was not called here (H15), and members that
 //! begin empty (H4).
 //!
-//! A host that defers an invitation tells the inviter, which repeats it within a second. So a host that was away waits
-//! for no pause that grows with the splits that it has missed (H13).
+//! A host that defers an invitation tells the inviter, which repeats it within a second. So a returning host does not
+//! wait through an exponential backoff for each split that it has missed (H13).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
     child.vitals().commit > Group::FORK_INDEX
 }
 
-/// Whether the child of an invitation has had a leader. Its members publish their births as soon as it has one.
+/// Whether the child of an invitation has had a leader. Its members publish their birth ids as soon as it has one.
 fn has_had_leader(child: &Cluster) -> bool {
     child.members().any(|member| child.birth(member.id).is_some())
 }
@@ -41,7 +41,7 @@ impl<M: Machines> Groups<M> {
         founding: Founding,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
-            return self.create(id, hosts, founding); // which names the mistake
+            return self.create(id, hosts, founding); // returns the matching error
         }
         let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
         let origin = Origin { creation, ..Origin::default() };

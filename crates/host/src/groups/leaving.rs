@@ -1,7 +1,8 @@
 //! Keeps a removed member running, hidden from the application, until it has applied its committed entries (H13).
 //!
-//! A read index tells the member which those are. When it leaves, its host keeps its proof of commit, and gives that
-//! *final* proof to each member that asks. So a member that finds no majority any more learns the same from the proof.
+//! A read index tells the member which entries are committed. When the member leaves, its host keeps its proof of
+//! commit, and gives that *final* proof to each member that asks. For a member without a majority, this proof replaces
+//! the read index.
 //!
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
 //! are not listed. The member then applies what it knows to be committed, and leaves.
@@ -24,7 +25,7 @@ use crate::peers::{Note, Subject};
 use crate::run::Replica;
 use crate::{Awaited, Error, Group, Machines, RemovedMember};
 
-/// The most members that one visit looks at.
+/// The maximum number of members that one visit looks at.
 const MAX_PER_VISIT: usize = 4096;
 /// How often a member asks its peers before it leaves, if one of them runs a release without proofs. That peer relies
 /// on its `Needed` being heard, and asks as often itself.
@@ -179,7 +180,7 @@ impl<M: Machines> Groups<M> {
             (false, true) => Some(Awaited::Restart),
             (false, false) => Some(awaited),
         };
-        // A group that continues without this member commits ever more, so a member that has read ignores the rest.
+        // The group may keep committing without this member, so the member applies only up to its read index.
         let known = leaver.read_index.filter(|_| !has_ended).unwrap_or(vitals.commit);
         if vitals.applied < known.max(leaver.covered).min(replica.log.last_index()) {
             return unless_stopped(Awaited::Apply);
@@ -209,8 +210,9 @@ impl<M: Machines> Groups<M> {
         (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
     }
 
-    /// The voters of a leaving member's group. An empty member knows none, but one of them may need its vote. So if the
-    /// group is deleted, each listed host stands for a voter, until it says that it has no member with entries.
+    /// The voters of a leaving member's group. An empty member does not know them, but one of them may need its vote.
+    /// So if the group is deleted, each listed host stands for a voter, until it says that it has no member with
+    /// entries.
     fn awaited_voters(&self, node: &NodeHandle<Output<M>>, replica: &Replica) -> Vec<u64> {
         if replica.log.last_index() == 0 && self.deletion_of(replica).is_some() {
             return self.engine.links.ids().into_iter().map(u64::from).collect();
@@ -355,7 +357,7 @@ impl<M: Machines> Groups<M> {
         let is_here = |entry: &Entry<_>| match &entry.state {
             _ if entry.group.member != to && !asks_any_member => false,
             State::Started { replica, .. } => {
-                // A group that was founded twice has the same member ids twice (H12).
+                // A group that was bootstrapped twice has the same member ids twice (H12).
                 replica.endpoint.cluster_id() == cluster
                     && (history == 0 || [0, history].contains(&replica.history()))
                     && !(asks_any_member && replica.log.last_index() == 0)
@@ -450,8 +452,8 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// The fact with the proof that a member leaves behind when it is destroyed. A group that has never had another
-    /// member needs none, nor does one that has never committed an entry.
+    /// The journal fact that keeps a destroyed member's proof. A group that has never had another member needs none,
+    /// nor does one that has never committed an entry.
     pub(super) fn proof_to_keep(&self, id: u64) -> Option<Fact> {
         let (node, replica) = self.started_member(id)?;
         let mut proof = replica.proof();

@@ -1,4 +1,4 @@
-//! The life of a host's groups: creating, starting, inviting, moving, forking and removing their members.
+//! The lifecycle of a host's groups: creating, starting, inviting, moving, forking and removing their members.
 
 mod additions;
 mod balance;

@@ -1,4 +1,4 @@
-//! Decides which leaders move where (H23).
+//! Plans the leadership transfers that balance the hosts (H23).
 //!
 //! Groups with the same hosts form a *class*. Each of those hosts sees the whole class, so all compute the same quotas
 //! without a message. After part of a plan is carried out, planning again yields exactly the remaining transfers. So
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_is_carried_out_in_part_leaves_the_rest_of_itself() {
+    fn replanning_after_some_transfers_yields_the_remaining_ones() {
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
             let (count, lists) = (random.u64(1..60), [&[1, 2, 3, 4, 5][..], &[2, 4, 6]]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_waits_for_an_election_and_goes_round_a_group_that_is_fixed() {
+    fn planning_waits_for_an_election_and_skips_a_fixed_group() {
         let views: Vec<_> = (0..4).map(|group| view(group, &[1, 2], 1)).collect();
         let moved = |plan: Plan| {
             (

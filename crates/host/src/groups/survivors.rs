@@ -27,11 +27,11 @@ use crate::machines::Output;
 use crate::run::Replica;
 use crate::{Error, Machines, host_of};
 
-/// After this time without a request, a host forgets what it has read for a call.
+/// After this time without a request, a host drops its cached reports for a call.
 const CACHE_TIME: Duration = Duration::from_secs(60);
 
 /// The cluster id stays, because splits that are applied again, and repeated calls of `create`, depend on it. Old
-/// members are refused by their hosts' ids, by their own, and by the new history.
+/// members are refused by their hosts' ids, by their member ids, and by the new history id.
 pub(super) const RESCUE: Standalone =
     Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true };
 

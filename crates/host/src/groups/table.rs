@@ -21,7 +21,7 @@ use crate::machines::Output;
 use crate::run::Replica;
 use crate::{Error, GroupStatus, Machines};
 
-/// What all groups of a host have in common.
+/// The settings that all groups of a host share.
 pub(crate) struct Settings {
     pub(crate) config: Config,
     pub(crate) token_id: u64,
@@ -54,7 +54,7 @@ pub(super) struct Entry<R> {
     pub(super) state: State<R>,
 }
 
-/// The most calls that one tick polls.
+/// The maximum number of calls that one tick polls.
 const MAX_CALLS_PER_TICK: usize = 1024;
 
 /// A call in progress. The ticks poll it until it returns `false`.

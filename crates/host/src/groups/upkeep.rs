@@ -19,7 +19,7 @@ use crate::{Error, Machines};
 /// The interval between two *visits*. A visit advances removals, forks and deletions, and checks the log's budget.
 pub(super) const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Work that goes on from tick to tick.
+/// The operations in progress, which each tick advances.
 pub(super) struct Upkeep<R> {
     next_visit: Instant,
     next_moves: Instant,
@@ -49,7 +49,8 @@ impl<R> Upkeep<R> {
 }
 
 impl<M: Machines> Groups<M> {
-    /// The host's time after `timeout`, or after a century, which an `Instant` can hold.
+    /// The deadline after `timeout` on the host's clock. It is capped at a century, so that the `Instant` cannot
+    /// overflow.
     pub(super) fn after(&self, timeout: Duration) -> Instant {
         (self.engine.scheduler.clock)() + timeout.min(Duration::from_secs(100 * 365 * 24 * 3600))
     }

@@ -30,7 +30,7 @@ pub(super) struct Nodes {
     pub(super) pending: u64,
     /// By host, the most seconds for which a follower there has taken no entries.
     pub(super) stuck: BTreeMap<u32, u64>,
-    /// The hosts with a state that is not that of its group's majority; 0 for a group without one.
+    /// The hosts whose state differs from their group's majority; 0 stands for a group without a majority.
     pub(super) differing: BTreeSet<u32>,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn sync_histogram(labels: &Labels) -> Histogram {
     Histogram::with_opts(options).expect(VALID)
 }
 
-/// Every metric, also one that has no series now.
+/// Collects all metrics, including those that have no series now.
 pub(super) fn page(reading: &Reading, labels: &Labels) -> Vec<Box<dyn Collector>> {
     let mut page = MetricsPage { labels, metrics: vec![Box::new(reading.syncs.clone())] };
     host(&mut page, reading);

@@ -17,13 +17,13 @@ use parking_lot::Mutex;
 
 use super::row::{Beat, Notice, Received};
 
-/// The most notices in a beat, and an upper bound on the bytes of one notice.
+/// The maximum number of notices in a beat, and an upper bound on the bytes of one notice.
 const MAX_NOTICES: usize = 4096;
 const NOTICE_BYTES: usize = 64;
 /// A slow round of the writer takes a link down only if it lasts this many times as long as the other host's rounds.
 const SLOWER_FACTOR: u32 = 3;
 
-/// The times of the groups' configuration.
+/// The intervals and timeouts from the groups' configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     /// The heartbeat interval.
@@ -42,7 +42,7 @@ impl Timing {
     }
 }
 
-/// How this host's threads are doing.
+/// The health of this host's threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Health {
     /// Whether a worker has been in one turn for a tick.
@@ -91,7 +91,7 @@ struct Outgoing {
     stalled_ticks: Option<u32>,
     /// Whether the stall has lasted for an election timeout, so that this end sends and accepts nothing.
     has_given_up: bool,
-    /// What the last beat has acknowledged.
+    /// The acknowledgement in the last beat that was sent.
     reported: Received,
     /// The duration of the writer's rounds on this host, and on the peer.
     own_round: Duration,

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Descriptor {
-    /// The bytes of the descriptor, and the index from which they hold.
+    /// The bytes of the descriptor, and the index from which they are valid.
     current: Mutex<(Bytes, u64)>,
     origin: Mutex<Option<Box<Origin>>>,
 }

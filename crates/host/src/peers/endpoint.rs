@@ -1,7 +1,7 @@
 //! One member's [`Transport`]: its messages as rows, and its handshake with each other member (H1).
 //!
-//! The handshake is the same as for a node with its own transport, so births, rollbacks and levels are checked for each
-//! group. A row is accepted only if it names the runs of two members that have admitted each other.
+//! The handshake is the same as for a node with its own transport, so birth ids, rollbacks and levels are checked for
+//! each group. A row is accepted only if it names the runs of two members that have admitted each other.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
@@ -30,8 +30,8 @@ use crate::queue::{Clock, MemberJobs};
 /// Once an endpoint has this many sessions, it adds further ones only for the node's peers and for outgoing snapshots.
 const MAX_SESSIONS: usize = 256;
 
-const OTHER_HISTORY: &str = "the group was founded twice, and the member there is of the other history: call \
-    `Host::remove` on the hosts of the later one";
+const OTHER_HISTORY: &str = "the group was bootstrapped twice, and the member there is of the other history: \
+    call `Host::remove` on the hosts of the later one";
 
 /// The member to which an endpoint belongs.
 pub(crate) trait Owner: Send + Sync {
@@ -343,7 +343,8 @@ impl Endpoint {
         self.send_row(member, run, Body::Refused(refused));
     }
 
-    /// A group that was founded twice has the same member ids twice, so a removal counts only in its history (H12).
+    /// A group that was bootstrapped twice has the same member ids twice, so a removal counts only in its history
+    /// (H12).
     fn read_refusal(&self, refused: Refused) -> Refusal {
         if refused.is_removed && self.history().is_some_and(|own| own.id != refused.history) {
             return Refusal::rejected(OTHER_HISTORY);
@@ -367,7 +368,7 @@ impl Endpoint {
         let checked = self.identity.check_dialler(peer.cluster, from, self.member()).map_err(
             |refusal| match refusal {
                 Refusal::WrongCluster { .. } => Refusal::rejected(
-                    "the group was founded with another list of hosts here, or from another backup",
+                    "the group was bootstrapped with another list of hosts here, or from another backup",
                 ),
                 other => other,
             },

@@ -1,4 +1,4 @@
-//! The other hosts, and the bundles that wait for them.
+//! The links to the other hosts, and their outgoing bundles.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;

@@ -1,5 +1,5 @@
-//! Notes: rows between hosts about deletions, leaving members and invitations. They need no session. A lost note is
-//! sent again, or its request is.
+//! Notes: rows between hosts about deletions, leaving members and invitations. They need no session. If a note is lost,
+//! it or its request is retried.
 
 use oarlock_host_core::members::{generation_of, host_of};
 use oarlock_host_core::proof::Proof;
@@ -9,7 +9,7 @@ use prost::{Enumeration, Message};
 use super::links::Links;
 use super::row::{Body, Row};
 
-/// The most hosts that a note names.
+/// The maximum number of hosts that a note names.
 const MAX_HOSTS: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -45,7 +45,8 @@ pub(crate) enum Subject {
     /// The member that was asked is not on its host, or has stopped for its removal. The note has the proof that the
     /// member has left behind, if any.
     Gone = 6,
-    /// The member that was asked still needs the leaving one. That happens only beside a host without proofs.
+    /// The member that was asked still needs the leaving one. That happens only if some host runs a release without
+    /// proofs.
     Needed = 7,
     NotNeeded = 8,
     /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
@@ -83,7 +84,7 @@ pub(crate) struct Attachments {
 }
 
 impl Attachments {
-    /// Whether the parts are no larger than a host sends them.
+    /// Whether the attachments are within their size limits.
     pub(super) fn is_bounded(&self) -> bool {
         self.hosts.len() <= MAX_HOSTS && self.proof.as_deref().is_none_or(Proof::is_bounded)
     }

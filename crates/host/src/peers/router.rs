@@ -22,16 +22,17 @@ use super::notes::{Attachments, Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
 use super::warm_up::WarmUp;
 
-/// The most queued invitations, and the most bytes of one. Others are dropped, and their senders repeat them.
+/// The maximum number of queued invitations, and the most bytes of one. Others are dropped, and their senders repeat
+/// them.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
-/// The most queued notes. Further ones are dropped, and their senders repeat them.
+/// The maximum number of queued notes. Further ones are dropped, and their senders repeat them.
 const MAX_NOTES: usize = 32_768;
-/// The most queued messages of rescues. Further ones are dropped, and their senders repeat them.
+/// The maximum number of queued messages of rescues. Further ones are dropped, and their senders repeat them.
 const MAX_RESCUE_MESSAGES: usize = 1024;
-/// The most large snapshots that are received at a time.
+/// The maximum number of large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
-/// The most groups that one tick looks at, to find those that it has to wake.
+/// The maximum number of groups that one tick looks at, to find those that it has to wake.
 pub(super) const MAX_VISITS: usize = 8192;
 
 /// The handshake between hosts.
@@ -55,7 +56,7 @@ pub(crate) struct Invitation {
     pub(crate) members: Bytes,
     pub(crate) descriptor: Bytes,
     pub(crate) origin: Origin,
-    /// What the sender has applied; `None` from an earlier release.
+    /// The sender's proof of commit; `None` from an earlier release.
     pub(crate) proof: Option<Box<Proof>>,
     /// Whether the member is to start even if its group is deleted.
     pub(crate) needs_vote: bool,
@@ -70,7 +71,7 @@ pub(crate) struct Router {
     guard: Weak<dyn HostGuard>,
     /// Runs the delivery of a bundle, so that its groups are woken together.
     pub(super) batch: Batch,
-    /// By group.
+    /// The endpoints, by group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
     pub(crate) notes: Mutex<Vec<(Note, Attachments)>>,

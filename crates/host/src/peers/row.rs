@@ -22,7 +22,7 @@ pub(super) struct Row {
     pub(super) from: u32,
     #[prost(uint32, tag = "3")]
     pub(super) to: u32,
-    /// The runs of both members, combined by XOR; in a hello, only the sender's.
+    /// The session id: the XOR of both members' run ids. In a hello, it is the sender's run id.
     #[prost(fixed64, tag = "4")]
     pub(super) session: u64,
     /// How many of the bundle's payloads belong to this row.
@@ -121,7 +121,7 @@ pub(super) struct Beat {
     pub(super) is_slow: bool,
 }
 
-/// What a host has received from a link of another.
+/// An acknowledgement of the beats and notices that a host has received on a link.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Received {
     #[prost(uint64, tag = "1")]
@@ -175,7 +175,7 @@ pub(super) struct Greeting {
     /// Replaces `members` for a renamed child, so that a release without H14 sees no invitation and does not join.
     #[prost(bytes = "bytes", tag = "9")]
     pub(super) renamed_members: Bytes,
-    /// With `members`: what the sender has applied, for an earlier member on the receiver's host.
+    /// With `members`: the sender's proof of commit, for an earlier member on the receiver's host.
     #[prost(message, optional, boxed, tag = "10")]
     pub(super) proof: Option<Box<Proof>>,
     /// With `members`: the sender is removed, and needs the receiver's vote even if the group is deleted.
@@ -192,7 +192,7 @@ pub(super) struct Refused {
     /// With a removal, the id of the history that holds it; 0 for none.
     #[prost(fixed64, tag = "3")]
     pub(super) history: u64,
-    /// With a removal, what the sender has applied.
+    /// With a removal, the sender's proof of commit.
     #[prost(message, optional, boxed, tag = "4")]
     pub(super) proof: Option<Box<Proof>>,
 }

@@ -1,4 +1,4 @@
-//! What a member knows of its handshake with another member (H1).
+//! The state of a member's handshake with another member (H1).
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -11,10 +11,10 @@ use super::beats::Timing;
 use super::links::Link;
 use crate::permits::Permit;
 
-/// The most times that the pause between two hellos to a member doubles. A member that starts sends its own hello at
+/// The maximum exponent of the backoff between two hellos to a member. A member that starts sends its own hello at
 /// once.
 const MAX_DOUBLINGS: u32 = 6;
-/// The most doublings while the member's host defers the invitation.
+/// The maximum exponent while the member's host defers the invitation.
 const DEFERRED_DOUBLINGS: u32 = 2;
 
 /// The sessions of an endpoint, by member.
@@ -74,7 +74,7 @@ pub(super) struct Session {
     admitted: Option<Admitted>,
     /// Whether the node has added this member as a peer.
     pub(super) is_peer: bool,
-    /// Whether a row was dropped for want of a handshake.
+    /// Whether a row was dropped because there was no session.
     pub(super) needs_hello: bool,
     /// Whether the member votes, as far as the node knows.
     pub(super) is_voter: bool,
@@ -204,7 +204,7 @@ fn is_present_start(host_start: u64, link: &Link) -> bool {
 mod tests {
     use super::*;
 
-    /// H1.
+    /// A cached handshake must not outlive its session (H1).
     #[test]
     fn a_lookup_never_returns_a_session_that_has_ended() {
         let (mut sessions, mut expected) = (Sessions::default(), [None; 4]);

@@ -20,11 +20,12 @@ use super::endpoint::Endpoint;
 use super::row::{Body, Row, Snapshot, SnapshotOutcome};
 use super::session::{SentSnapshot, Session};
 
-/// The most bytes of an inline snapshot, with its head.
+/// The maximum bytes of an inline snapshot, with its head.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// How long the outcome of such a snapshot is awaited. The row or its answer may be lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and then a file.
+/// The maximum number of snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and
+/// then a file.
 const SLOTS: usize = 16;
 /// The lower limit for learners. It leaves slots for voters, whose groups are short of a copy.
 const LEARNER_SLOTS: usize = 12;
@@ -102,7 +103,8 @@ impl Endpoint {
         let Some(this) = self.this.upgrade() else { return };
         self.jobs.spawn(JobKind::Read, move || {
             let mut read = Vec::with_capacity(len as usize);
-            // One byte more than declared, so that the end of the content is verified, and a longer one refused.
+            // Read one byte more than declared, so that the end of the content is verified, and longer content is
+            // refused.
             if let Err(error) = content.take(len + 1).read_to_end(&mut read) {
                 return this.finish_snapshot(to, number, Err(SnapshotSendError::Content(error)));
             }

@@ -14,7 +14,7 @@ use super::router::{MAX_VISITS, Router};
 
 /// Filling the window takes at least this many ticks, so that the first turns of its members are spread out.
 const TICKS_PER_WINDOW: usize = 16;
-/// The most times that a round restarts. Without a limit, a flapping link would starve the last groups.
+/// The maximum number of times that a round restarts. Without a limit, a flapping link would starve the last groups.
 const MAX_RESTARTS: u8 = 4;
 
 /// Whether a member has a leader, as of its last pass.
@@ -64,7 +64,7 @@ impl Endpoint {
     }
 }
 
-/// A round through all groups.
+/// A scan of all groups, called a round.
 #[derive(Default)]
 pub(super) struct WarmUp {
     /// The next group; `None` between two rounds.

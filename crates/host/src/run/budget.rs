@@ -43,7 +43,7 @@ impl Budgets {
         )
     }
 
-    /// What all groups hold.
+    /// The memory that all groups hold.
     pub(crate) fn held(&self) -> Memory {
         Memory::new(self.cache.load(Relaxed), self.backlog.load(Relaxed))
     }

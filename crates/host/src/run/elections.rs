@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::replica::Replica;
 
-/// The most groups without callers that campaign at a time.
+/// The maximum number of groups without callers that campaign at a time.
 const MAX_CAMPAIGNS: usize = 512;
 /// How many election timeouts a voter without a majority waits between two queries about its removal, before jitter.
 /// The first pauses are shorter, because the data of a removed member may keep other groups from joining this host

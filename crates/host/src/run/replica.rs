@@ -27,7 +27,7 @@ use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 
-/// Per worker: a tick wakes groups until the first number of them are queued, but may always wake the second number.
+/// Two limits per worker: the queue length up to which a tick wakes groups, and the number that it may always wake.
 const WAKES: (usize, usize) = (256, 16);
 
 /// Per worker: how many dormant members may be electing at a time. The second number applies while more than `BEHIND`
@@ -35,13 +35,13 @@ const WAKES: (usize, usize) = (256, 16);
 const WARM_UP: (usize, usize) = (192, 8);
 const BEHIND: usize = 32;
 
-/// Longer than any host runs, and shorter than a node sleeps.
+/// A duration that exceeds any host's uptime, but not the deadline of a quiesced node.
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
 /// Decides whether a member accepts a snapshot with this descriptor.
 pub(crate) type TakesSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;
 
-/// Replicas that are woken, and not yet queued, for each work.
+/// The replicas that are woken and not yet queued, for each kind of task.
 type Woken = [Vec<Arc<Replica>>; 3];
 
 thread_local! {
@@ -119,8 +119,8 @@ impl Scheduler {
     }
 
     /// How many groups the host's timers and link changes may wake now. Under overload, ticks and similar passes are
-    /// delayed, which leaves the threads to messages and callers. On time, they would cause so much work that no group
-    /// made progress.
+    /// delayed, which leaves the threads to messages and callers. If they ran on time, they would cause so much work
+    /// that no group made progress.
     pub(crate) fn spare_wakes(&self) -> usize {
         (WAKES.0 * self.workers).saturating_sub(self.waiting()).max(WAKES.1 * self.workers)
     }
@@ -409,14 +409,14 @@ impl Drop for Replica {
     }
 }
 
-/// What a node uses of its replica in each pass.
+/// The runtime through which a node calls its replica in each pass.
 struct NodeRuntime {
     /// Weak, because the replica owns the node, and the node its runtime.
     replica: Weak<Replica>,
     endpoint: Arc<Endpoint>,
     scheduler: Arc<Scheduler>,
     turns: [Turn; 3],
-    /// What the budgets count for this group.
+    /// The memory that is charged to this group.
     memory: Mutex<Memory>,
 }
 

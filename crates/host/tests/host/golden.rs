@@ -10,9 +10,9 @@ use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo};
 
 use crate::support::{Sites, log_options};
 
-/// Host 1 after its third start. It has met the fifth of host 2, and is removing member 1 of group 9.
+/// The record of host 1 after its third start. It knows the fifth start of host 2, and is removing member 1 of group 9.
 const RECORD: &[u8] = include_bytes!("../golden/record-1.bin");
-/// The sixth start of host 2, which has met the third of host 1.
+/// The hello of host 2 in its sixth start. It knows the third start of host 1.
 const HELLO: &[u8] = include_bytes!("../golden/hello-1.bin");
 
 fn plant(sites: &Sites, record: Vec<u8>) {

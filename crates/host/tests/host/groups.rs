@@ -49,7 +49,7 @@ fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
 }
 
 #[test]
-fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
+fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     let sites = Sites::new(2);
     let host = sites.start(1);
     assert!(matches!(host.create(0, [1]), Err(Error::ZeroId)));
@@ -92,7 +92,7 @@ fn a_creation_may_be_repeated_and_a_wrong_one_is_refused_by_name() {
 #[test]
 fn founders_with_different_lists_refuse_each_other() {
     let sites = Sites::new(3);
-    // Each founds while the other is down, because `create` refuses beside another list.
+    // Each host bootstraps while the other is down, because `create` fails if a running founder has another list.
     sites.start(2).create(1, [1, 2, 3]).expect("it is founded");
     let first = sites.start(1);
     let node = first.create(1, [1, 2]).expect("it is founded");
@@ -179,7 +179,7 @@ fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
 }
 
 #[test]
-fn hosts_speak_tls_and_do_not_hear_one_of_another_authority() {
+fn hosts_use_tls_and_reject_a_certificate_from_another_ca() {
     use oarlock_host::raftnode::transport::TcpOptions;
     use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
 
@@ -286,7 +286,7 @@ fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_k
 }
 
 #[test]
-fn a_member_that_was_down_makes_way_for_its_successor() {
+fn a_member_that_was_down_is_replaced_by_its_successor() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
@@ -370,7 +370,7 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
     drop(hosts.pop());
     hosts[0].remove_everywhere(1, PATIENCE).wait().expect("it needs no majority");
     hosts.clear();
-    // A member that is down asks nobody.
+    // A member that is down sends no removal query.
     sites.lists(2).set(1, Quirk::FailsToOpen, true);
     let hosts = [3, 2, 1].map(|host| {
         let host = sites.start(host);
@@ -415,7 +415,7 @@ fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
 }
 
 #[test]
-fn a_host_that_lags_adds_a_member_of_a_generation_that_is_new() {
+fn a_lagging_host_adds_a_member_with_an_unused_generation() {
     let sites = Sites::new(5);
     let mut hosts = sites.found(1..=1, |it| it);
     hosts.extend([4, 5].map(|host| sites.start(host)));

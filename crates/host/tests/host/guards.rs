@@ -27,7 +27,7 @@ pub(crate) fn replace(dir: &Path, by: &Path) {
 }
 
 #[test]
-fn a_wiped_host_is_refused_and_ends_and_the_right_directory_is_welcome_again() {
+fn a_wiped_host_stops_and_can_return_with_its_original_directory() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
@@ -60,14 +60,14 @@ fn a_wiped_founder_is_refused_at_another_address_although_the_program_seeds_fast
 }
 
 #[test]
-fn the_first_creation_waits_until_a_listed_host_that_does_not_answer_is_given_up() {
+fn the_first_create_waits_until_the_probe_of_a_silent_host_times_out() {
     let (sites, mute) = (Sites::new(1), TcpListener::bind("127.0.0.1:0").expect("a port"));
     let url = format!("http://{}", mute.local_addr().expect("it is bound"));
     let (timeout, began) = (PATIENCE / 30, Instant::now());
     let builder =
         sites.builder(1).hosts([(2, url)]).transport(TcpOptions::new().handshake_timeout(timeout));
     let host = builder.start(sites.lists(1)).expect("it starts");
-    host.create(1, [1]).expect("silence is no objection");
+    host.create(1, [1]).expect("silence is not an objection");
     assert!(began.elapsed() >= timeout, "it has not waited (H11)");
 }
 
@@ -100,7 +100,7 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     sites.builder(3).trust_directory().start(sites.lists(3)).expect("the operator knows better");
 }
 
-/// The host's own record is as it should be, so only the handshake between the members can notice.
+/// The host's own record is intact, so only the handshake between the members can notice.
 #[test]
 fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
     let sites = Sites::new(3);

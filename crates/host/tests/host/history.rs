@@ -1,4 +1,4 @@
-//! Checks what the callers of one group were told against the commands that the group holds in the end.
+//! Checks the clients' history of one group against the group's final list of commands.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,8 @@ impl SequentialModel for List {
     }
 }
 
-/// `commands` is the list at `end`, after all calls. An append without an answer has the one that its place gives it.
+/// `commands` is the list at `end`, after all calls. The result of an unanswered append follows from its position in
+/// the list.
 pub(crate) fn check_history(
     mut calls: Vec<ListCall>,
     commands: &[u64],

@@ -13,7 +13,7 @@ use oarlock_host::HostBuilder;
 use crate::history::{ListCall, check_history};
 use crate::support::{Lists, Sites, config, log_options};
 
-/// Makes the test a host process: its id, its directory and the three URLs, each on a line.
+/// This variable makes the test run as a host process. It has the id, the directory and the three URLs, one per line.
 const HOST: &str = "OARLOCK_TEST_HOST";
 const TEST: &str = "kill::hosts_that_are_killed_lose_no_write_of_any_group";
 /// The calls in progress.

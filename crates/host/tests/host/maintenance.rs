@@ -14,7 +14,7 @@ use crate::support::{
 #[test]
 fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
     let sites = Sites::new(4);
-    // Steady, and a request that a change of leaders has lost is repeated in time.
+    // Use a long election timeout, and retry in time if a change of leaders loses a request.
     let config = config().election_ticks(100).request_timeout(PATIENCE / 6);
     let change = |builder: HostBuilder| builder.config(config.clone());
     let mut hosts = sites.found(1..=12, change);
@@ -82,7 +82,7 @@ fn series(host: &Host<Lists>) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn the_metrics_count_all_groups_in_as_many_series_as_one_and_no_counter_falls() {
+fn more_groups_add_no_metric_series_and_counters_never_decrease() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     wait_until("all are linked", || hosts[0].status().linked.len() == 2);
@@ -102,7 +102,7 @@ fn the_metrics_count_all_groups_in_as_many_series_as_one_and_no_counter_falls() 
     wait_asleep(&hosts);
     let many = series(&hosts[0]);
     let names = |all: &BTreeMap<String, f64>| -> Vec<String> {
-        // These begin with the first refusal or fault of a connection.
+        // These series appear only with the first refusal or fault of a connection.
         let is_steady = |it: &&String| !it.contains("reason=") && !it.contains("fault=");
         all.keys().filter(is_steady).cloned().collect()
     };

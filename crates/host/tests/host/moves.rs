@@ -24,7 +24,7 @@ fn leading(hosts: &[Host<Lists>]) -> Vec<usize> {
 }
 
 #[test]
-fn one_call_on_any_member_moves_a_voter_and_a_wrong_one_is_refused_by_name() {
+fn any_member_can_move_a_voter_and_invalid_moves_get_typed_errors() {
     let sites = Sites::new(5);
     let mut hosts = sites.found(1..=1, |it| it);
     hosts.push(sites.start(4));
@@ -90,7 +90,7 @@ fn a_move_whose_learner_is_removed_between_two_ticks_is_cancelled() {
 }
 
 #[test]
-fn a_move_goes_on_without_its_caller_and_the_old_host_learns_of_it_from_strangers() {
+fn a_move_survives_its_caller_and_the_old_host_learns_of_it_from_new_members() {
     let sites = Sites::new(6);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[0], 1, 5);
@@ -162,7 +162,7 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
 }
 
 #[test]
-fn a_host_hands_its_leaderships_to_the_others_and_names_those_that_nobody_takes() {
+fn hand_over_transfers_all_leaderships_and_reports_failed_transfers() {
     let sites = Sites::new(3);
     let hosts = sites.found(1..=60, steady);
     hosts[0].create(61, [1]).expect("it is founded");

@@ -77,7 +77,7 @@ fn a_lost_host_ends_when_it_dials_a_survivor_that_does_not_list_it() {
 }
 
 #[test]
-fn a_lost_host_whose_url_is_taken_is_rescued_at_an_unused_one() {
+fn a_host_whose_url_was_reused_can_be_declared_lost_under_an_unused_url() {
     let mut sites = Sites::new(3);
     let survivor = sites.start(1);
     let (_, unused) = sites.urls.pop().expect("three URLs");
@@ -162,7 +162,7 @@ fn hosts_restart_from_copies_of_different_ages() {
 
 /// The formats of a rescue, byte for byte.
 #[test]
-fn the_lost_hosts_the_restore_and_the_mark_of_a_copy_keep_their_bytes() {
+fn the_encoding_of_lost_hosts_restores_and_hold_marks_is_stable() {
     let sites = Sites::new(2);
     let start = |builder: oarlock_host::HostBuilder| {
         let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));

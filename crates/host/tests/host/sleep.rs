@@ -1,4 +1,4 @@
-//! Groups that sleep, the beats that stand in for their heartbeats, and the order of their elections.
+//! Quiesced groups, the host heartbeats that replace their own, and the order of their elections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -37,7 +37,7 @@ fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
 }
 
 #[test]
-fn a_question_of_a_member_that_sleeps_has_its_deadline() {
+fn a_question_to_the_leader_times_out_on_a_quiesced_member() {
     let sites = Sites::new(1);
     let hosts = [sites.start(1)];
     let node = hosts[0].create(1, [1]).expect("it is founded");
@@ -70,7 +70,7 @@ fn a_leader_that_is_cut_off_in_its_sleep_steps_down_and_is_replaced() {
 }
 
 #[test]
-fn a_host_with_a_stuck_worker_stops_beating() {
+fn a_host_with_a_stuck_worker_loses_its_links() {
     let sites = Sites::new(2);
     let hosts = [1, 2].map(|host| sites.start(host));
     wait_until("they are linked", || hosts[1].status().linked == [1]);
@@ -81,7 +81,7 @@ fn a_host_with_a_stuck_worker_stops_beating() {
     wait_until("it begins again", || hosts[1].status().linked == [1]);
 }
 
-/// Two hosts on a clock of the test. The second beats and answers hellos, and runs no node.
+/// Two hosts on a simulated clock. The second sends beats and answers hellos, but runs no node.
 struct Unanswered {
     hosts: [ManualHost<Lists>; 2],
     millis: Arc<AtomicU64>,
@@ -162,7 +162,7 @@ fn half_of_the_groups_campaign_first_on_each_of_two_hosts() {
 }
 
 #[test]
-fn at_most_512_groups_campaign_at_a_time_and_those_with_callers() {
+fn at_most_512_groups_without_callers_campaign_at_a_time() {
     let mut hosts = Unanswered::new(600);
     let candidates = hosts.candidates_after(7);
     assert_eq!(candidates.len(), 512, "(H8)");

@@ -10,7 +10,7 @@ use crate::support::{
 };
 
 #[test]
-fn a_host_that_lags_behind_several_splits_makes_them_itself_and_nothing_is_sent() {
+fn a_lagging_host_applies_several_splits_without_a_snapshot() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     for host in 1..=3 {
@@ -111,7 +111,7 @@ fn host_with_a_removed_child(sites: &Sites) -> Host<Lists> {
 }
 
 #[test]
-fn a_tombstone_counts_only_for_the_split_whose_child_it_was() {
+fn a_childs_tombstone_applies_only_to_its_own_split() {
     let sites = Sites::new(1);
     drop(host_with_a_removed_child(&sites));
     let host = sites.start(1);
@@ -155,7 +155,7 @@ fn record(sites: &Sites) -> Vec<u8> {
     log.open_group(0).expect("it exists").state().expect("no fault").metadata.to_vec()
 }
 
-/// Leaves the record as a start of such a version does: of version 1, and without the field 13.
+/// Rewrites the record as a release without a journal does: with version 1, and without field 13.
 fn rewrite_as_without_a_journal(sites: &Sites) {
     let record = record(sites);
     let fields = record[2..].strip_suffix(b"\x68\x01").expect("it has the mark");
@@ -288,7 +288,7 @@ fn a_renamed_child_that_has_lost_is_removed_although_the_winner_cannot_invite_it
 }
 
 #[test]
-fn hosts_hand_out_ids_that_differ_whatever_the_program_seeds() {
+fn new_group_ids_differ_although_the_program_seeds_fastrand() {
     let sites = Sites::new(1);
     let ids = [(); 2].map(|()| {
         fastrand::seed(1);

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a machine does with a group.
+/// A fault or special behaviour of a group's state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Quirk {
     HangsInApply,
@@ -36,7 +36,7 @@ pub(crate) enum Quirk {
     IsLarge,
 }
 
-/// The machines of one host.
+/// The state machines of one host.
 #[derive(Clone, Default)]
 pub(crate) struct Lists(Arc<Shared>);
 
@@ -204,7 +204,8 @@ pub(crate) fn config() -> Config {
         .request_timeout(PATIENCE)
 }
 
-/// For tests that need their leaders to stay: a busy machine can hold a host beyond the usual election timeout.
+/// A configuration for tests that need stable leaders. A busy machine can delay a host beyond the usual election
+/// timeout.
 pub(crate) fn steady(builder: HostBuilder) -> HostBuilder {
     builder.config(config().election_ticks(100))
 }
@@ -296,7 +297,8 @@ pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 /// Waits until all members of these hosts know a leader, and sleep.
 #[track_caller]
 pub(crate) fn wait_asleep(hosts: &[Host<Lists>]) {
-    // In full also under a planted bug, because a split vote of steady hosts takes up to ten seconds.
+    // Do not shorten this wait under a planted bug, because a split vote with the long election timeout takes up to ten
+    // seconds.
     wait_within(PATIENCE, "all groups sleep (H7)", || {
         hosts
             .iter()

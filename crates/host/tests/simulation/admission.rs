@@ -1,4 +1,4 @@
-//! Who founds and who gives way, one situation at a time.
+//! Directed tests of which host may bootstrap a group, and which host must stop.
 
 use oarlock_host::Error;
 use oarlock_host::raftnode::Levels;
@@ -8,7 +8,7 @@ use oarlock_host::raftnode::transport::Refusal;
 use crate::fleet::Fleet;
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
-/// Three listed hosts, of which these have met, and have founded group 1.
+/// Lists three hosts. The given ones have connected, and have bootstrapped group 1.
 fn founded(hosts: &[u32], seed: u64) -> Fleet {
     let mut fleet = Fleet::new(3, seed);
     fleet.start(hosts);
@@ -18,7 +18,7 @@ fn founded(hosts: &[u32], seed: u64) -> Fleet {
 }
 
 #[test]
-fn an_empty_directory_heeds_one_refusal_also_after_a_crash_and_does_not_start_again() {
+fn one_refusal_stops_an_empty_directory_for_good_even_after_a_crash() {
     let mut fleet = Fleet::new(3, 1);
     fleet.start(&[1, 2]);
     fleet.meet();
@@ -31,7 +31,7 @@ fn an_empty_directory_heeds_one_refusal_also_after_a_crash_and_does_not_start_ag
 }
 
 #[test]
-fn an_empty_directory_joins_only_when_all_hosts_are_tried_or_overdue() {
+fn an_empty_directory_joins_only_after_all_probes_end_or_time_out() {
     let mut fleet = founded(&[1], 1);
     fleet.start(&[2]);
     fleet.network.hang_dial((2, 3));
@@ -44,7 +44,7 @@ fn an_empty_directory_joins_only_when_all_hosts_are_tried_or_overdue() {
 }
 
 #[test]
-fn a_wiped_majority_founds_nothing_once_a_survivor_has_answered() {
+fn a_wiped_majority_bootstraps_nothing_once_a_survivor_has_answered() {
     let mut fleet = founded(&[1, 2, 3], 1);
     fleet.partition(&[3]);
     let _right = [1, 2].map(|host| fleet.wipe(host));
@@ -57,7 +57,7 @@ fn a_wiped_majority_founds_nothing_once_a_survivor_has_answered() {
 }
 
 #[test]
-fn a_wiped_host_that_has_founded_ends_when_most_others_object() {
+fn a_wiped_host_that_has_bootstrapped_stops_when_most_others_object() {
     let mut fleet = founded(&[1, 2, 3], 1);
     fleet.partition(&[1]);
     fleet.wipe(1);
@@ -72,7 +72,7 @@ fn a_wiped_host_that_has_founded_ends_when_most_others_object() {
 }
 
 #[test]
-fn a_stranger_ends_no_host_whichever_handshake_comes_first() {
+fn a_foreign_directory_stops_no_other_host_in_any_handshake_order() {
     for cut_off_first in [2, 3] {
         let mut fleet = founded(&[1, 2], 1);
         fleet.mount(3, founded(&[1, 2, 3], 2).copy(3));
@@ -110,7 +110,7 @@ fn with_two_copies() -> Fleet {
 }
 
 #[test]
-fn one_host_ends_an_old_copy_at_its_start_also_if_its_handshake_comes_last() {
+fn one_objection_stops_a_starting_old_copy_even_if_it_comes_last() {
     let mut fleet = with_two_copies();
     fleet.network.hang_dial((1, 3));
     fleet.until("it has a majority", |it| it.host(1).status().linked == [2]);
@@ -120,7 +120,7 @@ fn one_host_ends_an_old_copy_at_its_start_also_if_its_handshake_comes_last() {
 }
 
 #[test]
-fn a_host_that_has_met_a_copy_does_not_end_one_that_runs_with_a_majority() {
+fn one_objection_does_not_stop_a_host_that_runs_with_a_majority() {
     let mut fleet = with_two_copies();
     fleet.steps(10);
     fleet.partition(&[]);
@@ -172,7 +172,7 @@ fn a_deletion_in_another_history_destroys_no_member() {
 }
 
 #[test]
-fn a_removed_member_does_not_wait_for_a_namesake_of_another_history() {
+fn a_removed_member_does_not_wait_for_a_peer_of_another_history() {
     let mut fleet = Fleet::new(3, 1);
     fleet.start(&[1, 2]);
     fleet.found(1, &[1]);
@@ -217,7 +217,7 @@ fn the_members_of_a_child_derive_one_history_from_their_parents() {
 }
 
 #[test]
-fn two_of_three_founders_reach_their_machine_level_and_the_third_brings_the_history() {
+fn two_of_three_founders_raise_the_machine_level_but_the_history_id_needs_all() {
     let mut fleet = Fleet::new(3, 1);
     fleet.start(&[1, 2]);
     let [node, _] = [1, 2].map(|host| fleet.create(host, 1, &[1, 2, 3]).expect("it is admitted"));

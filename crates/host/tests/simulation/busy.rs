@@ -1,4 +1,4 @@
-//! What a write costs among busy groups, and what these still notice (H25); the order after a restart (H26).
+//! The cost of a write and failure detection among busy groups (H25), and the order of wakeups after a restart (H26).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::fleet::{Fleet, PATIENCE, STEP};
 use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
-/// The steps of an election timeout, and of a heartbeat interval.
+/// The number of steps in an election timeout, and in a heartbeat interval.
 const TIMEOUT: u32 = 20;
 const TICK: u32 = 4;
 
@@ -78,7 +78,7 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
     let (first_terms, far) = (terms(), *fleet.clock.lock() + STEP * 100 * PATIENCE);
     let propose = |leader: &NodeHandle<u64>| leader.propose_by(encode(ORIGINAL, 7), far);
     let mut calls: Vec<_> = leaders.iter().map(propose).collect();
-    // Returns the messages for each of so many writes of each group.
+    // Runs the given number of writes in each group, and returns the messages per write.
     let mut run = |fleet: &mut Fleet, rounds: u64| {
         let sent = |fleet: &Fleet| HOSTS.map(|it| fleet.host(it).status().rows_sent).iter().sum();
         let (before, mut writes): (u64, u64) = (sent(fleet), 0);
@@ -105,7 +105,7 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
     until_all_sleep(&mut fleet);
 }
 
-/// The leader's patience grows only with round trips that keep being slow.
+/// The leader waits longer only if the round trips stay slow.
 #[test]
 fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout() {
     let (mut fleet, leaders) = asleep(1);
@@ -200,7 +200,7 @@ fn a_busy_leader_learns_which_follower_could_not_lead() {
     }
 }
 
-/// Also if one host has run alone for so long that it has woken all its members.
+/// This also holds if one host has run alone for so long that it has woken all its members.
 #[test]
 fn after_a_restart_a_group_with_a_caller_goes_first_and_all_others_follow() {
     const GROUPS: u64 = 360;

@@ -1,4 +1,4 @@
-//! What must hold after each step, and on each disk after a crash.
+//! The invariants that are checked after each step, and on each disk after a crash.
 
 use oarlock_host::Error;
 use oarlock_host::grouplog::LogStore;
@@ -52,7 +52,8 @@ impl World {
         }
     }
 
-    /// After a crash, and before the process is dropped: its log matches all others, and has what it has applied.
+    /// Checks that a crashed host's log matches all others, and has all applied entries. Call it before the process is
+    /// dropped.
     pub(crate) fn check_disk(&self, host: u32, copy: &SimDisk) {
         let log = open_log(copy).expect("the log opens after a crash");
         self.sites[&host].promises.lock().load(&log);

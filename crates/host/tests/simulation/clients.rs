@@ -1,4 +1,4 @@
-//! Callers that append and read, and note what they are told.
+//! Clients that append and read, and record their history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::world::World;
 
 enum Answer {
     Append(Pending<Applied<Option<u64>>, ProposeError>),
-    /// With the member that was asked, and the start of its host.
+    /// A read, with the start number of the host that was asked.
     Read(Pending<u64, ReadError>, u64),
 }
 
 #[derive(Default)]
 pub(crate) struct Clients {
     next: u64,
-    /// With the key.
+    /// The pending calls, each with its member and key.
     waiting: Vec<(Place, u64, ListCall, Answer)>,
-    /// By family and key.
+    /// The finished calls, by family and key.
     pub(crate) histories: BTreeMap<(u64, u64), Vec<ListCall>>,
 }
 
@@ -32,7 +32,7 @@ impl Clients {
 }
 
 impl World {
-    /// Some calls at any members, for keys that they have, or have had.
+    /// Sends some calls to a random member, for keys that it owns or once owned.
     pub(crate) fn call(&mut self) {
         let (place, is_burst) = (self.any_place(), self.random.u8(..100) == 0);
         for _ in 0..if is_burst { 12 } else { 1 } {
@@ -96,7 +96,7 @@ impl World {
                     ("answered reads", Some(len))
                 }
             };
-            // Before the calls of the next step.
+            // Order the answer before the calls of the next step.
             call.answered = len.map(|len| (self.now - Duration::from_nanos(1), len));
             self.count(what, 1);
             self.clients.histories.entry((family_of(group), key)).or_default().push(call);

@@ -66,7 +66,8 @@ impl World {
         );
     }
 
-    /// Lets the groups restore and apply what they have, under the witnesses. Returns those that end, and why.
+    /// Lets the groups restore their snapshots and replay their logs, with the safety checks on. Returns the groups
+    /// that fail, each with its error.
     fn run_alone(&mut self, host: u32, disk: &SimDisk) -> Vec<(u64, String)> {
         let lists = self.lists.blank();
         let swap_witnesses = |one: &mut Observed, other: &mut Observed| {

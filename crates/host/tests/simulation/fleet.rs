@@ -15,7 +15,7 @@ use crate::network::Network;
 use crate::world::log_options;
 
 pub(crate) const STEP: Duration = Duration::from_millis(50);
-/// The steps within which anything that is waited for must come about.
+/// The timeout of every wait, in steps.
 pub(crate) const PATIENCE: u32 = 2000;
 
 pub(crate) struct Directory {
@@ -32,12 +32,12 @@ pub(crate) struct Fleet {
     pub(crate) processes: BTreeMap<u32, ManualHost<Tallies>>,
     /// The hosts whose state machines get no turns.
     pub(crate) held: BTreeSet<u32>,
-    /// If set, each host's worker gets one turn in so many steps.
+    /// If set, each host's worker gets one turn in this many steps.
     pub(crate) worker_pause: Option<u32>,
 }
 
 impl Fleet {
-    /// So many hosts are listed, and none runs.
+    /// Lists the given number of hosts, and starts none.
     pub(crate) fn new(hosts: u32, seed: u64) -> Self {
         fastrand::seed(seed);
         let (now, ledger, directories, processes, held) = Default::default();
@@ -138,7 +138,7 @@ impl Fleet {
     }
 
     pub(crate) fn failure(&self, host: u32) -> Option<Arc<Error>> {
-        // Even a wait for no time is a system call.
+        // Even a wait with a zero timeout is a system call.
         let (host, is_stopped) =
             (self.host(host), matches!(self.host(host).group(0), Err(Error::Stopped)));
         is_stopped.then(|| host.wait_failure(Duration::ZERO))?
@@ -203,7 +203,7 @@ impl Fleet {
         });
     }
 
-    /// Calls `create` when a host with threads would end its wait.
+    /// Calls `create` once the host has probed its peers, as a host with threads does.
     pub(crate) fn create(
         &mut self,
         host: u32,
@@ -214,7 +214,7 @@ impl Fleet {
         self.host(host).create(group, founders.iter().copied())
     }
 
-    /// Founds a group, and waits until all founders know its history.
+    /// Bootstraps a group, and waits until all founders know its history.
     pub(crate) fn found(&mut self, group: u64, founders: &[u32]) {
         let nodes: Vec<_> = founders
             .iter()

@@ -11,7 +11,7 @@ const HOSTS: [u32; 3] = [1, 2, 3];
 const SEGMENT: usize = 32 << 10;
 const FULL: ProposeError = ProposeError::Busy(Busy::DiskFull);
 
-/// Three hosts with the groups 1 and 2, whose logs get the work of their threads.
+/// Three hosts with the groups 1 and 2. The test runs the background maintenance of their logs.
 struct Disks(Fleet);
 
 impl Disks {
@@ -27,7 +27,7 @@ impl Disks {
         disks
     }
 
-    /// Leaves a host this many more bytes.
+    /// Limits the free space on a host's disk, in bytes.
     fn limit(&self, host: u32, bytes: Option<usize>) {
         let disk = &self.0.directories[&host].disk;
         disk.set_capacity(bytes.map(|bytes| disk.used() + bytes));
@@ -61,7 +61,7 @@ impl Disks {
         self.answer(self.node(host, group).propose(command())).map(drop)
     }
 
-    /// Writes until that is refused.
+    /// Writes until a write is refused.
     #[track_caller]
     fn fill(&mut self, host: u32, group: u64) {
         assert_eq!((0..500).find_map(|_| self.write(host, group).err()), Some(FULL), "(O50)");
@@ -82,7 +82,7 @@ fn command() -> Vec<u8> {
 }
 
 #[test]
-fn full_disks_refuse_by_name_elect_read_and_go_on_when_a_group_is_removed() {
+fn full_disks_refuse_only_writes_and_recover_when_a_group_is_removed() {
     let mut disks = Disks::new();
     for host in HOSTS {
         disks.limit(host, Some(4 * SEGMENT)); // nothing is left for a snapshot
@@ -202,7 +202,7 @@ fn join_after(limit: u64) -> u64 {
 }
 
 #[test]
-fn a_new_member_starts_wherever_in_its_boot_the_space_has_run_out() {
+fn a_new_member_recovers_from_a_full_disk_at_any_point_of_its_boot() {
     let most = join_after(u64::MAX);
     for limit in most - 12..most {
         _ = join_after(limit);

@@ -33,7 +33,7 @@ impl Holdings {
         }
     }
 
-    /// Catches up with a `log` whose latest records were not followed.
+    /// Reloads the holdings from a `log` whose latest records were not tracked.
     pub(crate) fn load(&mut self, log: &GroupLog) {
         let mut gone: Vec<Member> = self.held.keys().copied().collect();
         for group in log.groups() {

@@ -19,7 +19,7 @@ pub(crate) const SECOND_CHILD: u64 = u64::MAX - 1;
 /// A group, and the label of one of its histories.
 pub(crate) type Labelled = (u64, u64);
 
-/// What all members of a run have applied.
+/// The commands and removals that the members of a run have applied.
 #[derive(Default)]
 pub(crate) struct Ledger {
     pub(crate) commands: BTreeMap<Labelled, Vec<u64>>,
@@ -40,9 +40,9 @@ pub(crate) struct Tally {
 /// The state machines of one directory.
 #[derive(Clone)]
 pub(crate) struct Tallies {
-    /// The label of its founders. Other members take that of their first snapshot.
+    /// The history label of the directory's founders. Other members take the label of their first snapshot.
     label: u64,
-    /// By group. The labels outlive restarts.
+    /// The states, by group. Their labels survive restarts.
     states: Arc<Mutex<BTreeMap<u64, Tally>>>,
     /// The groups that have applied a split in this directory.
     parents: Arc<Mutex<BTreeSet<u64>>>,

@@ -78,8 +78,8 @@ impl World {
         self.live_groups().into_iter().all(|group| self.leader(group).is_some())
     }
 
-    /// Adds the groups that continue from one survivor to `rescued`. Returns the error of the call. No remedy that
-    /// gives data up is followed, and those for members that are down are the operator's routine.
+    /// Runs a rescue, adds the groups that continue from one survivor to `rescued`, and returns its error. It follows
+    /// no remedy that discards data. The operator's routine restarts the members that are down.
     fn rescue(&mut self, lost: u32, rescued: &mut BTreeSet<u64>) -> Option<Error> {
         self.settle(|world| {
             let stopped = world.hosts().into_iter().find(|host| world.host(*host).is_none());

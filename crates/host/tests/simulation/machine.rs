@@ -19,10 +19,10 @@ use crate::splits::Splits;
 use crate::state::{KEYS, State, family_of, group_at, key_of, overlap};
 use crate::store::{Change, Store};
 
-/// With this, a snapshot does not fit into a row.
+/// Padding that makes a snapshot too large to be sent inline.
 static PADDING: [u8; MAX_FRAME / 2] = [0; _];
 
-/// How a state machine reports a fault that the run has given it.
+/// The error message of an injected state machine fault.
 pub(crate) const MACHINE_FAULT: &str = "a fault of the state machine";
 
 /// A host and a group.
@@ -31,10 +31,10 @@ pub(crate) type Place = (u32, u64);
 /// How the state machines of a run differ, with a bit for each family.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Kinds {
-    /// Its snapshots are padded.
+    /// The families whose snapshots are padded.
     pub(crate) large: u64,
     pub(crate) own_data: u64,
-    /// Only its first founder is called, and invites the others.
+    /// The families that are created by `create_everywhere` on their first founder.
     pub(crate) invites: u64,
 }
 
@@ -48,7 +48,7 @@ impl Kinds {
     }
 }
 
-/// What all state machines of a run share.
+/// The observations that all state machines of a run share.
 #[derive(Default)]
 pub(crate) struct Observed {
     pub(crate) kinds: Kinds,
@@ -71,8 +71,8 @@ pub(crate) struct Observed {
     pub(crate) broken: BTreeSet<Place>,
     /// Machines that cannot make a child.
     pub(crate) failing_forks: BTreeSet<Place>,
-    /// The members that were opened and not destroyed, that have run, and that were destroyed after that; by group and
-    /// member.
+    /// Three sets of group and member ids: the members that have data, those that have started, and those that were
+    /// destroyed after a start.
     pub(crate) with_data: BTreeSet<(u64, u64)>,
     started: BTreeSet<(u64, u64)>,
     pub(crate) destroyed: BTreeSet<(u64, u64)>,
@@ -266,7 +266,7 @@ impl List {
         read(&self.lists.0.lock().states[&self.place])
     }
 
-    /// Changes the state; own data in one commit with that of a `child`.
+    /// Changes the state. A state machine with its own data commits the change atomically with that of a `child`.
     fn commit(&self, change: Change, child: Option<(u64, Change)>) {
         let observed = &mut *self.lists.0.lock();
         if self.keeps_own_data {
@@ -282,7 +282,7 @@ impl List {
         }
     }
 
-    /// Keys that were given up stay so after a crash.
+    /// Flushes the store, so that a crash cannot restore the old bounds.
     fn sync_bounds(&self) {
         if self.keeps_own_data {
             self.lists.0.lock().store(self.place.0).flush();

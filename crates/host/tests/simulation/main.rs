@@ -46,7 +46,7 @@ const LIFE_SEEDS: u64 = 20;
 
 type Seen = BTreeMap<&'static str, u64>;
 
-/// `usual` is their number in the ordinary tests.
+/// The seeds to run. `usual` is their default number.
 fn seeds(usual: u64) -> Range<u64> {
     let default = if std::env::var_os("OARLOCK_LONG").is_some() { 2000 } else { usual };
     let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.to_string());
@@ -69,7 +69,7 @@ impl log::Log for Printer {
     fn flush(&self) {}
 }
 
-/// Runs the seeds, and returns how often each thing was seen.
+/// Runs the seeds, and returns the coverage counters.
 fn run_seeds(seeds: impl Iterator<Item = u64>, run: fn(u64) -> Seen) -> Seen {
     if std::env::var_os("OARLOCK_LOG").is_some() && log::set_logger(&Printer).is_ok() {
         log::set_max_level(log::LevelFilter::Info);
@@ -90,8 +90,8 @@ fn run_seeds(seeds: impl Iterator<Item = u64>, run: fn(u64) -> Seen) -> Seen {
     seen
 }
 
-/// Runs the seeds, which must show all that is `expected`. Unless `OARLOCK_SEEDS` chooses them, the seeds `rare` run
-/// too, which show what the usual ones lack.
+/// Runs the seeds, and checks that they cover each `expected` event. Unless `OARLOCK_SEEDS` is set, the `rare` seeds
+/// run too, which cover the events that the usual ones miss.
 fn assert_covers(usual: u64, rare: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
     let is_chosen = std::env::var_os("OARLOCK_SEEDS").is_some();
     let rare = rare.iter().copied().filter(|seed| !is_chosen && *seed >= usual);
@@ -164,7 +164,7 @@ fn a_majority_serves_whatever_an_absent_or_stuck_voter_has_missed() {
 }
 
 #[test]
-fn hosts_keep_their_history_whatever_the_operator_mistakes() {
+fn hosts_keep_their_history_despite_operator_mistakes() {
     let expected = [
         "changed lists of founders",
         "later histories with writes",

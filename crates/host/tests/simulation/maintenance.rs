@@ -1,4 +1,4 @@
-//! Drains, even leaders, and groups that are short of copies, one situation at a time.
+//! Directed tests of drains, leader balancing, and groups that are short of copies.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use crate::ledger::{CHILD, ORIGINAL, encode};
 
 const LONG: Duration = Duration::from_secs(90);
 
-/// So many hosts run, and those up to `founders` have the groups, which sleep.
+/// Starts the hosts, and creates quiesced groups on the hosts up to `founders`.
 fn fleet_of(hosts: u32, founders: u32, groups: RangeInclusive<u64>, seed: u64) -> Fleet {
     let (mut fleet, all) = (Fleet::new(hosts, seed), Vec::from_iter(1..=hosts));
     fleet.start(&all);
@@ -70,7 +70,7 @@ fn moving(fleet: &Fleet) -> usize {
 }
 
 #[test]
-fn a_drain_has_few_moves_under_way_and_resumes_after_a_crash() {
+fn a_drain_limits_concurrent_moves_and_resumes_after_a_crash() {
     let mut fleet = fleet_of(5, 3, 1..=80, 1);
     let _lost = fleet.host(3).drain(3, |_| vec![4], LONG);
     fleet.until("the first moves have begun", |it| moving(it) > 0);
@@ -98,7 +98,7 @@ fn a_drain_has_few_moves_under_way_and_resumes_after_a_crash() {
 }
 
 #[test]
-fn a_drain_names_what_has_stayed_and_why() {
+fn a_drain_reports_each_remaining_group_with_a_reason() {
     let mut fleet = fleet_of(5, 3, 1..=6, 2);
     drop(fleet.node(3, 2).expect("it runs").request_shutdown(Duration::ZERO));
     for host in [1, 2] {
@@ -169,7 +169,7 @@ fn a_lost_host_is_drained_from_another_evenly_over_the_targets() {
 }
 
 #[test]
-fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_groups_sleep_on() {
+fn balancing_from_any_hosts_takes_the_fewest_transfers_and_wakes_no_other_group() {
     for (seed, callers) in [&[1][..], &[4], &[1, 2, 3, 4], &[4, 3, 2, 1]].into_iter().enumerate() {
         let mut fleet = fleet_of(4, 4, 1..=42, seed as u64);
         hand_over(&mut fleet, 3);
@@ -177,7 +177,7 @@ fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_gr
         let (led, before) = (leading(&fleet), terms(&fleet, 1));
         let (mut calls, mut woken) = (Vec::new(), BTreeSet::new());
         for step in 0..100 {
-            // All at once, or each in the middle of the others' transfers.
+            // The hosts call either all at once, or each during the others' transfers.
             let is_due = |rank: &usize| step == rank * (seed % 2);
             let due = (0..callers.len()).filter(is_due).map(|rank| fleet.host(callers[rank]));
             calls.extend(due.map(|host| host.balance_leaders(LONG)));
@@ -207,7 +207,7 @@ fn leaders_even_out_by_the_fewest_transfers_whichever_hosts_ask_and_the_other_gr
 }
 
 #[test]
-fn leaders_go_to_no_silent_host_no_ended_member_and_no_lower_priority() {
+fn balancing_skips_silent_hosts_stopped_members_and_lower_priorities() {
     let mut fleet = fleet_of(3, 3, 1..=12, 6);
     hand_over(&mut fleet, 3);
     hand_over(&mut fleet, 2);
@@ -249,7 +249,7 @@ fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none(
     let short = |fleet: &Fleet, host| fleet.host(host).status().short_of_copies;
     assert!((1..=3).all(|host| short(&fleet, host).is_empty()));
 
-    // Only its leader learns of a member that ends on a host that runs.
+    // If a member stops on a running host, only its leader notices.
     let leader = host_of(fleet.node(1, 2).expect("it runs").leader());
     let other = leader % 3 + 1;
     drop(fleet.node(other, 2).expect("it runs").request_shutdown(Duration::ZERO));

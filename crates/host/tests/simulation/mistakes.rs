@@ -1,4 +1,5 @@
-//! An operator who wipes, swaps and rolls back directories, and repeats or changes the calls that founded the groups.
+//! An operator who wipes, swaps and rolls back directories, and repeats or changes the calls that bootstrapped the
+//! groups.
 //!
 //! A run grows a cluster, makes one kind of mistake, lets both sides go on, apart and then together, and puts the right
 //! directories back. Clients call every host. Mistakes begin at level 5, since lower levels have no history id.
@@ -20,7 +21,7 @@ const HOSTS: [u32; 5] = [1, 2, 3, 4, 5];
 const FOUNDERS: [u32; 3] = [1, 2, 3];
 /// In most runs, these start only after the mistake, and so admit any directory.
 const SPARES: [u32; 2] = [4, 5];
-/// The group that host 1 founds alone, and the one of all founders.
+/// The group that host 1 bootstraps alone, and the group that all founders share.
 const GROWN: u64 = 1;
 const SHARED: u64 = 2;
 
@@ -59,7 +60,7 @@ impl Run {
         *self.seen.entry(what).or_default() += u64::from(happened);
     }
 
-    /// Founds the groups. Host 2 then has a voter of each.
+    /// Bootstraps the groups. Host 2 then has a voter of each.
     fn grow(&mut self, hosts: &[u32], may_move: bool) {
         self.fleet.start(hosts);
         self.fleet.found(GROWN, &[1]);
@@ -273,7 +274,7 @@ impl Run {
                     pending.wait().ok().and_then(|_| Some(machines.state(group)?.len))
                 }
             };
-            // Before the calls of the next step.
+            // Order the answer before the calls of the next step.
             call.answered = len.map(|len| (self.fleet.now - Duration::from_nanos(1), len));
             self.calls.entry(history).or_default().push(call);
         }

@@ -1,4 +1,4 @@
-//! The faults.
+//! Fault injection.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl World {
         (self.any_host(), groups[self.random.usize(..groups.len())])
     }
 
-    /// One fault.
+    /// Injects one random fault.
     pub(crate) fn strike(&mut self) {
         let ((host, group), other) = (self.any_place(), self.any_host());
         let (until, few) =

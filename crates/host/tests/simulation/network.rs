@@ -1,4 +1,4 @@
-//! A transport in one thread: handshakes, and lanes that keep their order, delay, lose and break.
+//! A simulated transport with handshakes. Its lanes keep their order, but delay and drop messages, and disconnect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Read};
@@ -19,7 +19,8 @@ pub(crate) type Pair = (u64, u64);
 
 const REDIAL: Duration = Duration::from_millis(150);
 pub(crate) const CALM_DELAY_MS: u64 = 10;
-/// A snapshot of more than half of this does not travel in a row. Small, since large files are slow to simulate.
+/// A snapshot of more than half this size is not sent inline. The limit is small, since large files are slow to
+/// simulate.
 pub(crate) const MAX_FRAME: usize = 16 << 10;
 
 /// One start of a host.
@@ -31,7 +32,7 @@ struct Process {
     clock: Arc<dyn Fn() -> Instant + Send + Sync>,
 }
 
-/// A snapshot on its way.
+/// A snapshot in flight.
 struct Transfer {
     due: Duration,
     group: u64,
@@ -54,14 +55,14 @@ pub(crate) struct State {
     now: Duration,
     processes: BTreeMap<u64, Process>,
     connections: BTreeMap<Pair, Connection>,
-    /// Directions in which everything is lost without a word.
+    /// The directions in which all messages are silently dropped.
     pub(crate) cuts: BTreeSet<Pair>,
     pub(crate) loss_percent: u32,
     pub(crate) max_delay_ms: u64,
     /// The groups whose large snapshots do not arrive for now, and the number of snapshots that this has held up.
     pub(crate) congested: BTreeSet<u64>,
     pub(crate) held_up: u64,
-    /// The start of the second host that the first has admitted last, on its own disk.
+    /// For each pair of hosts, the second one's last start that the first has admitted while on its own disk.
     pub(crate) met: BTreeMap<Pair, u64>,
 }
 

@@ -24,7 +24,8 @@ fn lasting_voters(cluster: &Cluster) -> usize {
     cluster.voters().filter(|it| !successor(cluster, it.id).is_some_and(Member::is_voter)).count()
 }
 
-/// Whether a member has failed for a cause that its operator has to deal with. A lack of space is none (H21).
+/// Whether a member has failed for a cause that its operator has to deal with. The host handles a lack of space itself
+/// (H21).
 fn needs_operator(failure: &str) -> bool {
     failure.contains(MACHINE_FAULT) || failure.contains("Input/output error")
 }
@@ -40,7 +41,7 @@ fn joint_replacement(cluster: &Cluster, old: u64, host: Option<u32>) -> Option<C
 }
 
 impl World {
-    /// One call of the operator, now and then.
+    /// Makes at most one random call as the operator.
     pub(crate) fn operate(&mut self) {
         let ((id, group), what, is_rare) =
             (self.any_place(), self.random.u8(..100), self.random.u8(..4) == 0);
@@ -165,7 +166,7 @@ impl World {
         let drops: Vec<_> = self.drops.extract_if(.., |(.., it)| it.is_ready()).collect();
         for ((id, group), has_history, call) in drops {
             match call.wait() {
-                // From here on, the operator does nothing for it, unless that host is lost.
+                // The operator does not repeat this deletion, unless that host is lost.
                 Ok(()) if has_history => {
                     self.dropped.insert(group, Some(id));
                     self.count("deletions", 1);

@@ -1,6 +1,6 @@
 //! Checks each message against its sender's disk, as a power cut at that moment would leave it.
 //!
-//! Opening the log for each message would take most of a run. So this follows the records that the log below has
+//! Opening the log for each message would take most of a run. So this follows the records that the underlying log has
 //! synced, and opens the disk only for a message that they do not justify.
 
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ impl Promises {
         }
     }
 
-    /// Takes all of `log` for durable.
+    /// Loads the state of `log`, and treats all of it as durable.
     pub(crate) fn load(&mut self, log: &GroupLog) {
         self.durable.clear();
         self.holdings.load(log);
@@ -155,7 +155,7 @@ impl Promises {
     fn follow(&mut self, Sender { wal, dirty, .. }: &Sender) {
         let records = self.next.max(1)..wal.last_index() + 1;
         if !records.is_empty() && !dirty.0.load(Relaxed) {
-            // It fails without power, or if a sweep has freed the records. Then the disk decides.
+            // The read fails after a power cut, or if a sweep has freed the records. The check then opens the disk.
             let _ = wal.visit(records, |record| {
                 match record.kind {
                     REMOVE => self.read_removal(record.data),

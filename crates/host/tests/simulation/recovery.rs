@@ -1,4 +1,4 @@
-//! What must come about once the faults have ended.
+//! The liveness checks that run after the faults have ended.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::world::{ELECTION_TIMEOUT, STEP, World};
 
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(180);
-/// The operator looks at all groups once in so many steps.
+/// The operator looks at all groups once in this many steps.
 const ROUTINE_STEPS: u32 = 8;
 
 impl World {
-    /// Runs until `is_unmet` finds nothing. The operator only does its routine, and rescues what is stranded.
+    /// Runs until `is_unmet` returns `None`. The operator only does its routine, and rescues stranded groups.
     pub(crate) fn settle(&mut self, mut is_unmet: impl FnMut(&mut Self) -> Option<String>) {
         let mut deadline = self.now + RECOVERY;
         while let Some(unmet) = is_unmet(self) {
@@ -107,7 +107,7 @@ impl World {
         nodes.filter(|it| it.vitals().role == Role::Leader).max_by_key(|it| it.vitals().term)
     }
 
-    /// Why a group is not at rest: asleep, with the same state on all members, and no data of others.
+    /// Why a group has not settled. A settled group is quiesced, its members agree, and no removed member has data.
     fn unrest(&self, group: u64) -> Option<&'static str> {
         let mut members = BTreeSet::new();
         if !self.is_deleted(group) {
@@ -185,7 +185,8 @@ impl World {
         });
     }
 
-    /// Takes a host, or one leader, from groups that sleep. Those with a majority elect another leader in time (H7).
+    /// Fails a host or one leader while the groups are quiesced. Each group with a majority must elect a leader in time
+    /// (H7).
     fn check_failover(&mut self) {
         let ((host, group), how) = (self.any_place(), self.random.u8(..5));
         let lost_leader = self.leader(group).filter(|_| how == 0);
@@ -283,7 +284,7 @@ impl World {
         self.groups().into_iter().filter(|it| !self.is_deleted(*it)).collect()
     }
 
-    /// Reads all keys. Each has one owner, whose list fits what the callers of all its ranges were told.
+    /// Reads all keys. Checks that each has one owner, and that its history is linearizable across splits.
     fn check_histories(&mut self) {
         let mut owned = BTreeSet::new();
         for group in self.live_groups() {

@@ -1,4 +1,4 @@
-//! Disks that are slow everywhere cause no election, and one that hangs or trails does (H20, O49, O51).
+//! Uniformly slow disks cause no election, but one disk that hangs or is slower than the others does (H20, O49, O51).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
 const GROUPS: u64 = 6;
-/// The steps of an election timeout, and of a heartbeat interval.
+/// The number of steps in an election timeout, and in a heartbeat interval.
 const TIMEOUT: u32 = 20;
 const TICK: u32 = 4;
 
@@ -19,7 +19,7 @@ struct Slow {
     fleet: Fleet,
     /// The steps that a sync takes on each host.
     sync_steps: [u32; 3],
-    /// For how many steps each has been in its sync.
+    /// The number of steps that each host has spent in its current sync.
     syncing: [Option<u32>; 3],
     writes: Vec<Pending<Applied<u64>, ProposeError>>,
 }
@@ -119,7 +119,7 @@ fn disks_that_are_slow_everywhere_fail_no_write_and_cause_no_election() {
 }
 
 #[test]
-fn one_disk_that_hangs_costs_its_leaderships_at_once_also_after_all_were_slow() {
+fn a_hung_disk_causes_a_prompt_failover_even_after_all_disks_were_slow() {
     for seed in 0..4 {
         let mut slow = Slow::new(seed);
         slow.sync_steps = [14 * (seed as u32 % 2); 3];
@@ -135,7 +135,7 @@ fn one_disk_that_hangs_costs_its_leaderships_at_once_also_after_all_were_slow() 
 }
 
 #[test]
-fn one_disk_that_hangs_among_slow_ones_costs_its_leaderships() {
+fn a_hung_disk_among_slow_ones_causes_a_failover() {
     for seed in 0..4 {
         let mut slow = Slow::new(seed);
         slow.sync_steps = [14; 3];
@@ -146,7 +146,7 @@ fn one_disk_that_hangs_among_slow_ones_costs_its_leaderships() {
 }
 
 #[test]
-fn a_leader_whose_disk_keeps_trailing_hands_over_and_one_long_sync_moves_nothing() {
+fn a_leader_hands_over_for_a_persistently_slow_disk_but_not_for_one_slow_sync() {
     for seed in 0..4 {
         let mut slow = Slow::new(seed);
         let (terms, leader) =
@@ -173,7 +173,7 @@ fn a_leader_whose_disk_keeps_trailing_hands_over_and_one_long_sync_moves_nothing
 }
 
 #[test]
-fn balancing_gives_no_leader_back_to_a_host_whose_disk_trails() {
+fn balancing_skips_a_host_with_a_slow_disk() {
     let mut slow = Slow::new(1);
     let leader = slow.fleet.leader(&HOSTS, 1).expect("it has a leader");
     let trailing = host_of(leader.id());

@@ -1,7 +1,7 @@
 //! The state of a range: a list of commands for each of its keys.
 //!
-//! Each founded group is a *family* with the keys 0 to 7. The range that begins at key `k` is the group
-//! `family + 8 * k`, so each split has a child of its own.
+//! Each bootstrapped group is a *family* with the keys 0 to 7. The range that begins at key `k` is the group `family +
+//! 8 * k`, so each split has a child of its own.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ pub(crate) const fn group_at(family: u64, key: u64) -> u64 {
     family + KEYS * key
 }
 
-/// A command is a number that no other has.
+/// Each command is a unique number, which also determines its key.
 pub(crate) const fn key_of(command: u64) -> u64 {
     command % KEYS
 }

@@ -27,9 +27,9 @@ pub(crate) type Commit = Vec<(u64, Change)>;
 #[derive(Clone, Default)]
 pub(crate) struct Store {
     durable: BTreeMap<u64, State>,
-    /// With all commits.
+    /// The states, including the unflushed commits.
     pub(crate) current: BTreeMap<u64, State>,
-    /// Oldest first.
+    /// The unflushed commits, oldest first.
     unflushed: Vec<Commit>,
 }
 

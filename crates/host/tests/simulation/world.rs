@@ -60,7 +60,7 @@ pub(crate) struct Site {
     /// The microseconds of its own clock, and how many of them a step takes.
     micros: Arc<AtomicU64>,
     speed: u64,
-    /// Until when it is down or paused, its disk stalls, and a group's state machine hangs.
+    /// The ends of three faults: the host is down or paused, its disk stalls, and a group's state machine hangs.
     pub(crate) idle_until: Duration,
     pub(crate) stalled_until: Duration,
     pub(crate) hung: (u64, Duration),
@@ -73,7 +73,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// The disk, for a fault to be set on it.
+    /// Returns the disk for fault injection.
     pub(crate) const fn faulty_disk(&mut self) -> &SimDisk {
         self.had_disk_fault = true;
         &self.disk
@@ -103,15 +103,15 @@ pub(crate) struct World {
     pub(crate) proposed: BTreeSet<(u64, u64)>,
     /// The members that the operator has shut down.
     pub(crate) stopped: BTreeSet<Place>,
-    /// The operator's calls that wait, with what they count as.
+    /// The operator's pending calls, each with the name of its coverage counter.
     pub(crate) operations: Vec<(&'static str, Pending<(), Error>)>,
     /// The group that is being removed from all hosts, if one is.
     pub(crate) deleted: Option<u64>,
-    /// The groups that the operator deletes by one call, each with the host on which one has succeeded for certain.
+    /// The groups that are deleted by `remove_everywhere`, each with the host on which that call has succeeded, if any.
     pub(crate) dropped: BTreeMap<u64, Option<u32>>,
-    /// Such calls, and whether their member knew its history.
+    /// The pending calls of `remove_everywhere`, and whether their member knew its history id.
     pub(crate) drops: Vec<(Place, bool, Pending<(), Error>)>,
-    /// The operator's changes of members that wait, with what they count as.
+    /// The operator's pending membership changes, each with the name of its coverage counter.
     pub(crate) changes: Vec<(&'static str, PendingChange)>,
     /// The outgoing voters and the commit index of each group that the present check has seen in a joint configuration.
     pub(crate) joint: BTreeMap<u64, (Vec<u64>, u64)>,
@@ -126,9 +126,9 @@ struct Settings {
     snapshot_count: u64,
     memory: Memory,
     log_bytes: u64,
-    /// The most turns of a host in a step.
+    /// The maximum number of turns of a host in a step.
     turns: usize,
-    /// The state machines run in one of so many steps, so that batches queue up.
+    /// The state machines run in one of this many steps, so that batches queue up.
     apply_every: u32,
     has_leases: bool,
 }
@@ -143,7 +143,7 @@ pub(crate) fn open_log(disk: &SimDisk) -> Result<GroupLog, grouplog::Error> {
 }
 
 impl World {
-    /// Returns how often each thing was seen.
+    /// Runs one seed, and returns its coverage counters.
     pub(crate) fn run(seed: u64) -> BTreeMap<&'static str, u64> {
         fastrand::seed(seed);
         let mut random = Rng::with_seed(!seed);
@@ -181,8 +181,8 @@ impl World {
     }
 
     fn run_faults(&mut self, kind: Kind) {
-        // A fault, a call of the operator and a call of a client each come in one of so many steps. With few calls,
-        // the faults meet groups that sleep.
+        // The mean numbers of steps between faults, between operator calls, and between client calls. With few calls,
+        // the faults hit quiesced groups.
         let (calm, leisure, idleness) = match kind {
             Kind::Focused => (self.random.u32(60..400), self.random.u32(4..40), 8),
             Kind::Outage => (self.random.u32(200..2000), self.random.u32(4..40), 16),
@@ -374,7 +374,7 @@ impl World {
     pub(crate) fn builder(&self, host: u32, disk: &SimDisk) -> HostBuilder {
         let Settings { snapshot_count, memory, log_bytes, has_leases, .. } = self.settings;
         let timed = match has_leases {
-            // A lease needs more than five ticks. The fastest clock is half as fast again as the slowest.
+            // A lease needs more than five ticks. The fastest clock is 1.5 times as fast as the slowest.
             true => {
                 group_config().heartbeat_interval(HEARTBEAT / 2).election_ticks(10).lease_reads(50)
             }
@@ -399,7 +399,7 @@ impl World {
         let (epoch, network) = (self.epoch, self.network.clone());
         let (disk, dirty) = (self.sites[&host].disk.clone(), Arc::<Dirty>::default());
         let builder = self.builder(host, &disk).log(log_options(&disk, Some(Arc::clone(&dirty))));
-        // The checks do not see the members of a wrong disk, which nobody may hear.
+        // The checks ignore the members on a wiped or old disk, because no peer may accept their messages.
         let lists = if self.sites[&host].set_aside.is_some() {
             self.lists.blank()
         } else {

@@ -1,4 +1,4 @@
-//! One story for each rule of restores and rescues.
+//! One directed test for each rule of restores and rescues.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) fn backup(keys: &[u64]) -> Shard {
     Shard { range: 0..100, keys: keys.iter().copied().collect() }
 }
 
-/// So many hosts, with group 1 on the first `voters` of them.
+/// Starts `hosts` hosts, with group 1 on the first `voters` of them.
 pub(super) fn site(hosts: u32, voters: u32) -> Site {
     let mut site = Site::new(hosts, 1);
     site.found(1, &Vec::from_iter(1..=voters), &backup(&[]));
@@ -48,7 +48,7 @@ fn two_survivors() -> Site {
     site
 }
 
-/// Begins a rescue on host 1, and cuts its power as soon as this `holds`.
+/// Begins a rescue on host 1, and cuts its power as soon as the condition `holds`.
 fn interrupt(site: &mut Site, holds: impl Fn(&Site) -> bool) {
     let plan = site.plan(1).expect("all survivors answer");
     let call = site.host(1).rescue(&plan, TIMEOUT);
@@ -74,7 +74,7 @@ fn founders_with_different_backups_refuse_each_other() {
 }
 
 #[test]
-fn a_plan_changes_nothing_and_a_refused_rescue_never_fires() {
+fn a_plan_changes_nothing_and_a_refused_rescue_has_no_later_effect() {
     let mut site = two_survivors();
     let plan = site.plan(1).expect("all survivors answer");
     assert_eq!((winners(&plan), &plan.groups[0].rejoining[..]), (vec![(1, 2)], &[1][..]));
@@ -109,7 +109,7 @@ fn a_survivor_that_the_callers_log_does_not_know_is_asked_too() {
 }
 
 #[test]
-fn a_later_term_goes_before_a_longer_log() {
+fn a_rescue_prefers_a_later_term_to_a_longer_log() {
     let mut site = site(5, 5);
     lead(&mut site, 1);
     site.partition(&[1]);
@@ -136,7 +136,7 @@ fn a_write_that_the_survivor_does_not_know_to_be_committed_is_kept() {
 }
 
 #[test]
-fn survivors_stay_stopped_across_crashes_until_a_call_goes_on() {
+fn survivors_stay_held_across_crashes_until_the_rescue_is_resumed() {
     let mut site = two_survivors();
     interrupt(&mut site, |it| it.is_held(1, 1));
     site.steps(200);
@@ -167,7 +167,7 @@ fn the_other_survivor_keeps_its_data_for_a_disaster_in_the_middle_of_a_rescue() 
 }
 
 #[test]
-fn held_members_go_on_as_they_were_if_a_named_host_returns_in_time() {
+fn held_members_restart_unchanged_if_a_host_named_as_lost_returns_in_time() {
     let mut site = two_survivors();
     interrupt(&mut site, |it| it.is_held(1, 1));
     site.lost.remove(&3);
@@ -240,7 +240,7 @@ fn a_parent_that_lacks_the_split_of_its_child_is_refused_by_name() {
 
 /// As after the limit of H10: the old voter is gone, and the new one does not know that its removal was committed.
 #[test]
-fn a_group_whose_other_voter_was_removed_is_freed_without_a_lost_host() {
+fn a_group_whose_other_voter_was_removed_is_rescued_without_a_lost_host() {
     let mut site = site(2, 2);
     site.command(1, 1, &[7]);
     site.host(1).remove(1).expect("it exists");
@@ -333,7 +333,7 @@ fn a_child_that_a_rescued_copy_splits_off_gives_way_to_its_newer_copy() {
 }
 
 #[test]
-fn a_call_ends_when_another_one_has_reached_a_host() {
+fn a_rescue_is_interrupted_when_another_rescue_reaches_a_host() {
     let mut site = two_survivors();
     let plan = site.plan(1).expect("both answer");
     let first = site.host(1).rescue(&plan, TIMEOUT);
@@ -374,7 +374,7 @@ fn record_version(site: &Site, host: u32) -> u8 {
 }
 
 #[test]
-fn a_directory_that_a_rescue_binds_is_closed_to_earlier_releases() {
+fn a_directory_with_rescue_state_is_closed_to_earlier_releases() {
     let mut site = two_survivors();
     interrupt(&mut site, |it| it.is_held(1, 1));
     assert_eq!(record_version(&site, 1), 2, "with a mark (H17)");
@@ -390,7 +390,7 @@ fn a_directory_that_a_rescue_binds_is_closed_to_earlier_releases() {
     assert_eq!(record_version(&site, 3), 2, "as a lost host (H17)");
 }
 
-/// Group 1 is founded on three hosts. Then host 1 restarts from a copy, and the others have empty directories.
+/// Group 1 is bootstrapped on three hosts. Then host 1 restarts from a copy, and the others have empty directories.
 fn one_copy() -> Site {
     let mut site = site(3, 3);
     site.command(1, 1, &[7]);
@@ -404,7 +404,7 @@ fn one_copy() -> Site {
 }
 
 #[test]
-fn hosts_with_empty_directories_found_nothing_during_a_restore() {
+fn hosts_with_empty_directories_bootstrap_nothing_during_a_restore() {
     let mut site = one_copy();
     let is_refused =
         |site: &Site, host| matches!(site.host(host).create(1, 1..=3), Err(Error::Restoring));
@@ -428,7 +428,7 @@ fn hosts_with_empty_directories_found_nothing_during_a_restore() {
 }
 
 #[test]
-fn absent_founders_do_not_found_a_group_again_after_a_resumed_rescue() {
+fn absent_founders_do_not_bootstrap_a_group_again_after_a_resumed_rescue() {
     let mut site = one_copy();
     for host in 1..=3 {
         site.start(host);
@@ -504,9 +504,9 @@ fn a_plan_leaves_a_member_alone_that_was_restarted_after_a_rescue_had_stopped_it
     assert!(node.end().is_none() && !site.is_held(2, 1));
 }
 
-/// More groups than one message has orders or reports for.
+/// The orders and reports for these groups do not fit into one message.
 #[test]
-fn many_groups_share_their_letters_and_syncs() {
+fn a_rescue_of_many_groups_batches_its_messages_and_syncs() {
     let mut site = Site::new(2, 1);
     for (host, group) in (1..=2).flat_map(|host| (1..=300).map(move |group| (host, group))) {
         let mut backup = Shard { range: group..group + 1, keys: [group].into() };
@@ -522,7 +522,7 @@ fn many_groups_share_their_letters_and_syncs() {
     assert!(syncs(&site) - before < 100, "{} syncs", syncs(&site) - before);
 }
 
-/// So many voters split at key 50, onto an id of which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes
+/// A group splits at key 50, with a child id for which host 1 has a tombstone. Host 1 pauses, host 2 splits and goes
 /// on, and the others are lost before they have split.
 fn a_paused_survivor(voters: u32) -> Site {
     let (mut site, others) = (site(voters, voters), Vec::from_iter(3..=voters));

@@ -1,4 +1,4 @@
-//! What removed groups cost, in bytes and rows (H27).
+//! The cost of removed groups, in bytes and messages (H27).
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ fn delete(site: &mut Site, groups: Range<u64>) {
 }
 
 #[test]
-fn removals_append_as_much_each_however_many_are_under_way() {
+fn the_bytes_per_removal_do_not_grow_with_concurrent_removals() {
     let [few, many] = [40, 400].map(|count| {
         let (mut site, groups) = (Site::new(1, 1), CREATED..CREATED + count);
         create(&mut site, &groups);
@@ -42,7 +42,7 @@ fn removals_append_as_much_each_however_many_are_under_way() {
 }
 
 #[test]
-fn a_removal_that_only_the_journal_has_goes_on_after_a_power_cut() {
+fn a_journaled_removal_resumes_after_a_power_cut() {
     let mut site = Site::new(1, 1);
     create(&mut site, &(CREATED..CREATED + 1));
     site.host(1).remove(CREATED).expect("it exists");

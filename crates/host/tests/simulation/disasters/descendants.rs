@@ -9,7 +9,7 @@ use super::cases::{keys, lead, site};
 use super::shards::{CREATED, Shard};
 use super::site::{Site, TIMEOUT};
 
-/// The steps of an election timeout.
+/// The number of steps in an election timeout.
 const ELECTION_TIMEOUT: u32 = 20;
 
 /// Splits each group at the next key, from group 1 on. The last child has the id `generations + 1`.
@@ -181,7 +181,7 @@ fn a_host_that_was_away_has_its_groups_within_ten_election_timeouts() {
 }
 
 #[test]
-fn a_member_that_has_not_applied_its_log_does_not_refuse_a_host_that_has_left() {
+fn a_replaying_member_can_add_a_member_on_a_former_host() {
     let mut site = site(3, 3);
     site.steps(200); // removals wait until the members have been connected for a while
     lead(&mut site, 1);

@@ -125,7 +125,7 @@ fn a_removed_member_stays_while_a_host_of_an_earlier_release_needs_it() {
 }
 
 #[test]
-fn a_member_of_an_earlier_release_is_needed_until_this_one_has_read() {
+fn a_peer_of_an_earlier_release_is_needed_until_the_read_index_arrives() {
     let mut site = with_key(3, 3);
     let (cluster, listener) = (cluster_id(&site), listen(&mut site));
     site.stalled.insert(1);

@@ -16,7 +16,7 @@ pub(super) const CHILD: u64 = 2;
 /// The child gets the keys from `MIDDLE` on, and has `KEY` from its parent.
 pub(super) const MIDDLE: u64 = 50;
 const KEY: u64 = 57;
-/// The steps of ten seconds.
+/// The number of steps in ten seconds.
 pub(super) const LONG: u32 = 200;
 
 /// Host 1 leads the parent, and all voters have `KEY`.
@@ -112,7 +112,7 @@ fn a_member_applies_its_split_before_it_installs_a_snapshot() {
     assert_eq!(site.node(2, PARENT).expect("it runs").stats().snapshots_installed, 1);
 }
 
-/// Host 2 would make no child, because it is no member at the split's entry.
+/// Host 2 would make no child, because it is not a member at the split's entry.
 #[test]
 fn a_voter_that_is_being_replaced_does_not_commit_a_split_in_place_of_its_successor() {
     let mut site = with_key(4, 3);

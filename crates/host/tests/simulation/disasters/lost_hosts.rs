@@ -44,14 +44,14 @@ fn a_host_that_the_caller_does_not_list_cannot_be_declared_lost() {
 }
 
 #[test]
-fn a_caller_that_names_itself_is_told_so() {
+fn a_host_cannot_declare_itself_lost() {
     let mut site = site(2, 2);
     let refused = site.wait(site.host(2).plan_rescue([1, 2], TIMEOUT));
     assert!(matches!(refused, Err(Error::NamesItself { host: 2 })), "{refused:?}");
 }
 
 #[test]
-fn a_host_that_is_recorded_as_lost_is_named_again_without_a_listing() {
+fn a_later_rescue_accepts_a_lost_host_that_is_no_longer_listed() {
     let mut site = rescued();
     restart_alone(&mut site);
     assert_eq!(site.rescue(1).expect("both are recorded").lost, [2, 3]);
@@ -97,7 +97,7 @@ fn a_lost_host_gets_no_member_whether_it_is_listed_or_not() {
 }
 
 #[test]
-fn a_program_repeats_its_foundings_after_a_rescue() {
+fn a_program_can_repeat_its_bootstrap_calls_after_a_rescue() {
     let mut site = rescued();
     site.start(1);
     let found = |site: &Site| site.host(1).restore(1, 1..=3, 0, &mut backup(&[])).map(drop);

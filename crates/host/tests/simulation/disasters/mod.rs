@@ -27,7 +27,7 @@ use self::shards::{Shard, encode};
 use self::site::{PATIENCE, Site, TIMEOUT};
 use crate::Seen;
 
-/// The first two groups have so many keys each.
+/// The number of keys in each of the first two groups.
 const WIDTH: u64 = 1 << 32;
 const SEEDS: u64 = 30;
 
@@ -60,7 +60,7 @@ fn rescues_keep_all_that_a_survivor_has_whatever_crashes() {
 }
 
 #[test]
-fn a_seed_repeats_its_disasters() {
+fn the_disaster_simulation_is_deterministic() {
     for seed in 0..2 {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
@@ -174,7 +174,7 @@ impl Run {
         self.count("hosts that ended as lost", lost.len());
     }
 
-    /// All that any copy has applied must be there afterwards.
+    /// Restarts all hosts from copies. Every key that any copy has applied must survive.
     fn restart_from_copies(&mut self, name: u32) {
         let (mut hosts, mut copies, mut copied) =
             (self.site.hosts(), BTreeMap::new(), BTreeSet::new());
@@ -293,7 +293,7 @@ impl Run {
         }
     }
 
-    /// Each host has each key once, and all that were acknowledged.
+    /// Checks that each key has one owner on each host, and that no acknowledged key is missing.
     fn check(&mut self) {
         let (hosts, acknowledged) = (self.site.hosts(), self.acknowledged.clone());
         let shards = |site: &Site, host| site.host(host).machines().shards.lock().clone();

@@ -41,7 +41,7 @@ fn diverged() -> Site {
 }
 
 #[test]
-fn a_member_in_quarantine_completes_no_majority() {
+fn a_member_in_quarantine_does_not_count_towards_a_majority() {
     for restarts in [false, true] {
         let mut site = reverted(&[3]);
         site.start(3);

@@ -49,7 +49,7 @@ impl SnapshotView for Shard {
 #[derive(Clone)]
 pub(super) struct Shards {
     pub(super) shards: Arc<Mutex<BTreeMap<u64, Shard>>>,
-    /// The ranges that were promised to members without a state.
+    /// The ranges that were reserved for members without a state.
     reserved: Arc<Mutex<BTreeMap<u64, Vec<Range<u64>>>>>,
     applied: Applied,
     damage: Damage,
@@ -123,7 +123,7 @@ impl StateMachine for Machine {
     /// Whether the key is in the range.
     type Output = bool;
 
-    /// A key to add, or a key and the child that gets the range from there on.
+    /// A command is either a key to add, or a split key and the child's id.
     fn apply(&mut self, entry: &Committed<'_>) -> Result<bool, ApplyError> {
         let (command, mut shard) = (decode(entry.data), self.get());
         let place = (self.1.id, entry.index);

@@ -18,7 +18,7 @@ use crate::network::Network;
 use crate::world::log_options;
 
 pub(super) const STEP: Duration = Duration::from_millis(50);
-/// The steps within which anything that is waited for must come about.
+/// The timeout of every wait, in steps.
 pub(super) const PATIENCE: u32 = 3000;
 pub(super) const TIMEOUT: Duration = STEP.saturating_mul(PATIENCE / 2);
 
@@ -30,9 +30,9 @@ pub(super) struct Site {
     pub(super) damage: Damage,
     pub(super) disks: BTreeMap<u32, SimDisk>,
     pub(super) processes: BTreeMap<u32, ManualHost<Shards>>,
-    /// What these hosts apply is their own matter.
+    /// The lost hosts. The checks ignore the commands that they apply.
     pub(super) lost: BTreeSet<u32>,
-    /// Only lost hosts have these in their list when they start.
+    /// The hosts that only lost hosts still list when they start.
     pub(super) unlisted: BTreeSet<u32>,
     /// The name of the last restart from copies.
     pub(super) restore: Option<String>,
@@ -56,7 +56,7 @@ fn is_pause(error: &NodeError) -> bool {
 }
 
 impl Site {
-    /// Starts so many hosts.
+    /// Starts the given number of hosts.
     pub(super) fn new(hosts: u32, seed: u64) -> Self {
         fastrand::seed(seed);
         let (now, applied, processes, lost, unlisted, restore, stalled) = Default::default();
@@ -176,7 +176,7 @@ impl Site {
     }
 
     pub(super) fn failure(&self, host: u32) -> Option<Arc<Error>> {
-        // Even a wait for no time is a system call.
+        // Even a wait with a zero timeout is a system call.
         let is_stopped = matches!(self.host(host).group(0), Err(Error::Stopped));
         is_stopped.then(|| self.host(host).wait_failure(Duration::ZERO))?
     }
@@ -233,7 +233,7 @@ impl Site {
         }
     }
 
-    /// Whether something comes about within so many steps.
+    /// Whether the condition `holds` within the given number of steps.
     pub(super) fn within(&mut self, steps: u32, holds: impl Fn(&Self) -> bool) -> bool {
         (0..steps).any(|_| {
             holds(self) || {

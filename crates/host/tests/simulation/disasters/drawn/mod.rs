@@ -1,5 +1,5 @@
-//! Disasters that strike hosts with any past: chains of splits, moves, deletions, groups on some hosts only, hosts that
-//! were away, copies of different ages, and damaged members. The operator follows the remedy of each refusal.
+//! Disasters after a random history: chains of splits, moves, deletions, groups on some hosts only, hosts that were
+//! away, copies of different ages, and damaged members. The operator follows the remedy of each refusal.
 //!
 //! After each call of a rescue, no key has two owners. After one that succeeds, each group takes writes, and has the
 //! keys that its survivors had.
@@ -101,7 +101,7 @@ impl Run {
         let (mut hosts, has_copies) = (self.site.hosts(), self.random.u8(..5) < 2);
         self.random.shuffle(&mut hosts);
         if self.random.u8(..4) > 0 {
-            hosts.sort_by_key(|host| away.contains(host)); // those that know least survive
+            hosts.sort_by_key(|host| away.contains(host)); // the most outdated hosts survive
         }
         let lost = self.random.usize(if has_copies { 0..2 } else { 1..4 });
         self.site.lose(&hosts[..lost]);

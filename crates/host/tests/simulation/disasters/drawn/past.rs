@@ -1,4 +1,5 @@
-//! What the hosts have done before the disaster. A step that the hosts which run cannot complete is left as it is.
+//! Generates the hosts' history before the disaster. An operation that the running hosts cannot complete stays
+//! unfinished.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use super::super::shards::{CREATED, Shard, encode, first_range};
 use super::super::site::STEP;
 use super::Run;
 
-/// The steps for which an election, a command or a move is waited for.
+/// The timeout of an election, a command or a move, in steps.
 const WAIT: u32 = 100;
 
 impl Run {

@@ -1,4 +1,4 @@
-//! Does what the message of each obstacle advises, and checks that the obstacle is true.
+//! Follows the advice of each obstacle, and checks that the obstacle really exists.
 
 use oarlock_host::{Error, Obstacle};
 
