@@ -1,4 +1,4 @@
-//! The records of all groups in their one order: staged in memory, and then written in rounds.
+//! Orders the records of all groups. They are staged in memory, and then written in batches, called rounds.
 
 use std::{
     collections::VecDeque,
@@ -17,13 +17,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::format::{Kind, RecordBuffer, TERM, unshared};
 
-/// The bytes of an entry's header in the log below, as [`Wal::batch_limit`] counts them.
+/// The bytes of an entry's header in the underlying log, as [`Wal::batch_limit`] counts them.
 pub(crate) const RECORD_OVERHEAD: u64 = 32;
 /// The bytes of a segment that hold no records; see [`oarlock_wal::Options::segment_size`].
 const SEGMENT_OVERHEAD: u64 = 13 << 10;
-/// The size of a round that is written without waiting for a sync.
+/// Once this many bytes are staged, they are written without waiting for a sync.
 const ROUND_BYTES: u64 = 1 << 20;
-/// The size at which records are cut, since reading one entry verifies its whole record.
+/// Batches are split into records of this size, since reading one entry verifies the checksum of its whole record.
 const RECORD_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
@@ -31,47 +31,47 @@ pub(crate) struct Journal {
     pub(crate) wal: Wal,
     /// The first record that opening has read.
     replayed_from: u64,
-    /// The limit for records that are written together.
+    /// The size limit for records that are written atomically.
     pub(crate) unit_limit: u64,
     round_bytes: u64,
     pub(crate) record_bytes: usize,
     pub(crate) buffer: RecordBuffer,
     staged: Mutex<Staged>,
-    /// Held while rounds are written, so that they keep their order. Taken before `staged`, and never with a group.
+    /// Serializes the writes. Lock it before `staged`, and never while holding a group's lock.
     writing: Mutex<Vec<Entry>>,
     /// The records before this number are known to be durable.
     durable: AtomicU64,
     /// The first failure after which the disk's contents are unknown.
     poison: OnceLock<Arc<Error>>,
     is_closed: AtomicBool,
-    /// Cleared only when segments could be prepared: one that was freed is not enough to end a full disk.
+    /// Cleared only after segments were prepared, because one freed segment does not prove that the disk has room.
     may_be_full: AtomicBool,
     reserve: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Staged {
-    /// The records that the log below lacks, and whether a round may end behind each.
+    /// The unwritten records, each with a flag that says whether a write may end after it.
     records: VecDeque<(Entry, bool)>,
     bytes: u64,
     /// The number of the next record.
     next: u64,
     /// [`Wal::space_left`] after the last round.
     space: u64,
-    /// The space for records that are about to be staged.
+    /// The space that is reserved for records that are about to be staged.
     admitted: u64,
     /// The size of all records since the log was opened, by [`Origin`].
     totals: [u64; 2],
 }
 
-/// Who has written a record.
+/// The writer of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Group,
     Sweep,
 }
 
-/// Space that no other record gets. Keep it until the records are staged.
+/// A reservation of disk space. Keep it until the records are staged.
 #[must_use]
 pub(crate) struct Admitted<'a> {
     journal: &'a Journal,
@@ -108,7 +108,7 @@ impl Journal {
             unit_limit,
             round_bytes: ROUND_BYTES.min(unit_limit / 4),
             record_bytes: RECORD_BYTES.min(unit_limit / 8) as usize,
-            durable: staged.next.into(), // opening has synced what it found
+            durable: staged.next.into(), // opening the log has synced its records
             buffer: RecordBuffer::default(),
             staged: Mutex::new(staged),
             writing: Mutex::default(),
@@ -129,7 +129,7 @@ impl Journal {
         }
     }
 
-    /// Passes on a result of the log below, and remembers if that is poisoned now.
+    /// Returns `result`, and records whether its error has poisoned the underlying log.
     fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Ok(_) => {}
@@ -143,7 +143,7 @@ impl Journal {
         result
     }
 
-    /// Sets space aside for `bytes` of records. On a full disk, it refuses them unless `floor` bytes stay free.
+    /// Reserves `bytes` for records. On a full disk, this fails unless `floor` bytes stay free.
     pub(crate) fn admit(&self, bytes: u64, floor: u64) -> Result<Admitted<'_>, Error> {
         self.check()?;
         let mut staged = self.staged.lock();
@@ -179,26 +179,28 @@ impl Journal {
         prepared.map(|()| self.may_be_full.store(false, Relaxed))
     }
 
-    /// The prepared space that no record has yet.
+    /// The preallocated space that is neither used nor reserved.
     pub(crate) fn free(&self) -> u64 {
         let staged = self.staged.lock();
         staged.space.saturating_sub(staged.bytes + staged.admitted)
     }
 
-    /// About [`free`](Self::free), if a segment could not be prepared for lack of space. It never waits for the disk.
+    /// An estimate of [`free`](Self::free), if a segment could not be prepared for lack of space. It never waits for
+    /// the disk.
     pub(crate) fn free_on_full_disk(&self) -> Option<u64> {
         let space = self.wal.space_on_full_disk()?;
         let staged = self.staged.lock();
         Some(space.saturating_sub(staged.bytes + staged.admitted))
     }
 
-    /// The space that entries leave on a full disk: a segment and a half, to copy one and to write tables. With more,
-    /// appends would wait for the maintainer of the log below, which keeps two prepared.
+    /// The space that appends must leave free on a full disk: a segment and a half, so that a sweep can copy one
+    /// segment and write its tables. With a larger reserve, appends would wait for the underlying log's maintainer,
+    /// which prepares only two segments.
     pub(crate) fn reserve(&self) -> u64 {
         self.reserve.load(Relaxed)
     }
 
-    /// Reads the free space anew. The caller holds `writing`.
+    /// Refreshes the cached free space. The caller holds `writing`.
     fn measure(&self) {
         let space = self.wal.space_left();
         if space > std::mem::replace(&mut self.staged.lock().space, space) {
@@ -235,8 +237,8 @@ impl Journal {
         self.staged.lock().totals[origin as usize]
     }
 
-    /// Writes what is staged now: in one write, or in several if that is more than four rounds. Returns the number
-    /// after the last record.
+    /// Writes the staged records, in several writes if they exceed four times `round_bytes`. Returns the last record's
+    /// number plus one.
     fn write(&self) -> Result<u64, Error> {
         let mut round = self.writing.lock();
         self.check()?;
@@ -270,7 +272,7 @@ impl Journal {
         }
     }
 
-    /// Writes what is staged, if that is `bytes` or more.
+    /// Writes the staged records if their size is at least `bytes`.
     pub(crate) fn write_from(&self, bytes: u64) -> Result<(), Error> {
         if self.staged.lock().bytes >= bytes {
             self.write()?;
@@ -278,7 +280,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes what is staged now durable.
+    /// Writes and syncs the staged records.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let end = self.write()?;
         self.noted(self.wal.sync())?;
@@ -286,7 +288,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes the records before `end` durable. If they are, it leaves later ones to the next round.
+    /// Makes the records before `end` durable. If they already are, nothing is written or synced.
     pub(crate) fn sync_before(&self, end: u64) -> Result<(), Error> {
         if end <= self.durable.load(Acquire) { self.check() } else { self.sync() }
     }
@@ -309,8 +311,8 @@ impl Journal {
         self.wal.entry(number)
     }
 
-    /// Makes replay begin at the record `start`, and then frees the records before `keep`. The mark follows all that is
-    /// staged now, so it is durable only together with that (G3).
+    /// Makes replay begin at the record `start`, and then frees the records before `keep`. The snapshot mark is written
+    /// after the staged records, so it is never durable without them (G3).
     pub(crate) fn restart_at(&self, start: u64, keep: u64) -> Result<(), Error> {
         self.write()?; // the tables come first
         let _ticket =

@@ -1,7 +1,7 @@
 //! Rebuilds the groups from the records since the start of the last finished sweep.
 //!
-//! A group begins with its first table, creation or tombstone. Later tables are those of unfinished sweeps: they repeat
-//! what the records before them say, and so they are skipped (G3).
+//! A group begins with its first table, creation or tombstone. Later tables come from unfinished sweeps. They are
+//! redundant, so replay skips them (G3).
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -20,16 +20,16 @@ use crate::{
 
 const OTHER_MEMBER: Malformed = Malformed("it is not of its group's member");
 
-/// What the records so far say about a group.
+/// The state of a group during replay.
 enum Known {
-    /// It has records, whose effect its table will show. These are the parts of that so far, and the record that
-    /// continues them.
+    /// The group's table is not complete yet, so its other records are skipped. Holds the table's fragments so far, and
+    /// the record number of the next fragment.
     Awaited(Vec<u8>, u64),
     Live(u64, Box<Group>),
 }
 
 pub(crate) struct Replayed {
-    /// In no order.
+    /// The groups, unsorted.
     pub(crate) groups: Vec<(Owner, Group)>,
     /// By group, the member that was removed.
     pub(crate) tombstones: BTreeMap<u64, u64>,
@@ -92,7 +92,7 @@ fn apply(
     };
     match (kind, &mut *known) {
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
-            state.extents.reserve(1); // by doubling, which copies less; the rest is given back at the end
+            state.extents.reserve(1); // doubling copies less, and replay frees the spare capacity at its end
             state.apply(Change::decode(&mut input)?, record.index, cost(record.data) as u32)?;
         }
         (Kind::Copy, Known::Live(own, state)) if *own == member => {

@@ -1,8 +1,8 @@
-//! Sweeps, which bound the time of a replay and the size of the files.
+//! Sweeps: the garbage collection that bounds the replay time and the size of the files.
 //!
-//! A sweep writes a table for each group, moves the start of replay to its own start, and frees the segments that no
-//! table needs. If much of the files is unused, it first copies the entries of the oldest segments to the end of
-//! the log. On a full disk, sweeps without tables do that for one segment at a time.
+//! A sweep writes a table (a checkpoint) for each group, moves the start of replay to its own start, and frees the
+//! segments that no table needs. If much of the files is unused, it first copies the entries of the oldest segments to
+//! the end of the log. On a full disk, sweeps without tables do that for one segment at a time.
 
 mod schedule;
 mod thread;
@@ -28,9 +28,9 @@ use crate::{
     table::encode_table,
 };
 
-/// The least work of one slice, in bytes written. A sync of any group may have to wait for one slice.
+/// The minimum work of one slice, in bytes written. A sync of any group may have to wait for one slice.
 const SLICE_BYTES: u64 = 256 << 10;
-/// The extents that one step looks at while it holds a group's lock.
+/// The maximum number of extents that one step scans while it holds a group's lock.
 const STEP_EXTENTS: usize = 4096;
 
 #[derive(Debug)]
@@ -42,18 +42,18 @@ pub(crate) struct Sweeps {
 #[derive(Debug)]
 struct Sweep {
     plan: Plan,
-    /// Where replay begins afterwards: at its first record, unless it writes no tables.
+    /// The start of replay after this sweep: the sweep's first record, or the old start if it writes no tables.
     start: u64,
     /// The lowest record that a group needs, or `start`.
     keep: u64,
-    /// Cleared when the disk has no space for more.
+    /// Whether the sweep still copies entries. Cleared when the disk is full.
     copies: bool,
     /// The last group that is finished.
     done: Option<u64>,
-    /// The first index of the next group that may need a copy.
+    /// The entry index at which copying continues in the current group.
     next_index: u64,
     table_bytes: u64,
-    /// What the groups had appended at the last slice.
+    /// The total bytes that the groups had appended at the last slice.
     appended: u64,
 }
 
@@ -84,7 +84,7 @@ impl Sweeps {
             });
         }
         let Some(sweep) = &mut self.running else { return Ok(false) };
-        // It keeps pace with the groups, or the files would grow while it runs.
+        // The sweep must keep pace with the appends, or the files would grow while it runs.
         let since = appended - std::mem::replace(&mut sweep.appended, appended);
         let mut bytes = 0;
         while bytes < SLICE_BYTES.min(journal.unit_limit / 4) + since {
@@ -106,7 +106,7 @@ impl Sweeps {
                 None => sweep.finish_group(shared, group)?,
             };
         }
-        // Otherwise the next round would wait for all slices since the last one.
+        // Sync each slice, or the next group commit would have to sync all slices since the previous one.
         journal.sync()?;
         Ok(true)
     }
@@ -150,8 +150,8 @@ impl Sweep {
             });
             match read {
                 Ok(_) => {}
-                // The record would keep all later segments for ever. Its entries stay unreadable (G4). It is out
-                // of range if a rotation found that before the last start.
+                // Drop the damaged record, or it would pin all later segments for ever. Its entries stay unreadable
+                // (G4). `OutOfRange` means that a rotation has dropped it before the last restart.
                 Err(
                     error
                     @ (Error::Corrupt { .. } | Error::Wal(Corrupt { .. } | OutOfRange { .. })),
@@ -170,7 +170,7 @@ impl Sweep {
             return Ok(Some(bytes)); // written with larger segments: it stays until it is released
         }
         let purpose = if self.plan.is_rotation {
-            // Small rounds, since the end of a segment stays empty if the next round does not fit there.
+            // Keep the writes small, since the end of a segment stays empty if the next write does not fit there.
             shared.journal.write_from(self.plan.copy_bytes.saturating_sub(cost(&data)))?;
             Purpose::Sweep
         } else {
@@ -178,7 +178,7 @@ impl Sweep {
         };
         match shared.admit(cost(&data), purpose) {
             Ok(_space) if relocate(shared, slot, &run, Some(data)) => {}
-            // The group has released or replaced some of them. Those that are left get another try.
+            // The group has released or replaced some of the entries. Retry the remaining ones.
             Ok(_) => self.next_index = first.first,
             Err(Error::Wal(error)) if error.is_shortage() => self.copies = false,
             Err(error) => return Err(error),
@@ -186,11 +186,11 @@ impl Sweep {
         Ok(Some(bytes))
     }
 
-    /// Notes which records a group needs and, except in a rotation, stages its table or its tombstone. Returns the size
-    /// of that.
+    /// Notes which records a group needs and, except in a rotation, stages its table or its tombstone. Returns the
+    /// staged bytes.
     fn finish_group(&mut self, shared: &Shared, group: u64) -> Result<u64, Error> {
         drop(shared.admit(0, Purpose::Sweep)?);
-        // A later member must not be created meanwhile. Beside a tombstone, only the lock of the map prevents that.
+        // A later member must not be created meanwhile. For a removed group, only the map's lock prevents that.
         let groups = shared.groups.read();
         let slot = groups.slots.get(&group).cloned();
         let owner = slot
@@ -224,8 +224,8 @@ impl Sweep {
     }
 }
 
-/// Stages `copy`, and makes the index name it in place of `run`, unless the group no longer has exactly that run (G2).
-/// Without a copy, the entries are lost. Returns whether it did.
+/// Stages `copy`, and points the index at it instead of `run`. Without a copy, marks the entries as lost. Returns
+/// `false`, and changes nothing, if the group no longer has exactly that run (G2).
 fn relocate(shared: &Shared, slot: &Slot, run: &[(u64, Span)], copy: Option<Bytes>) -> bool {
     let mut state = slot.state.write();
     let first = run[0].1.first;
@@ -258,7 +258,7 @@ mod tests {
 
     use super::*;
 
-    /// No call of the API gets between the two halves of a copy.
+    /// A test of the public API cannot place a write between the read and the relocation of a copy.
     #[test]
     fn a_copy_of_entries_that_were_replaced_meanwhile_is_dropped() {
         let wal = oarlock_wal::Options::new().vfs(Arc::new(SimDisk::new())).segment_size(32 << 10);

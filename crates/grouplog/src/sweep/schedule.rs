@@ -8,17 +8,17 @@ use crate::{
     shared::Shared,
 };
 
-/// Sweeps are this many times as far apart as their tables are large.
+/// The interval between two sweeps is at least this multiple of the size of their tables.
 const TABLE_RATIO: u64 = 16;
-/// The oldest entries are copied only while the records take this many times the space of the live ones. So an entry
-/// is copied again only after twice the live bytes were appended, and at most 1.5 bytes are written for each.
+/// The space amplification above which the oldest entries are copied. An entry is copied again only after twice the
+/// live bytes were appended, so the write amplification is at most 1.5.
 const SPACE_RATIO: u64 = 3;
-/// An estimate of what a removed group leaves for a replay to read. A sweep is due once all removals since the last one
-/// have left more than its tables take, and more than the minimum.
+/// The estimated bytes that replay reads for a removed group. A sweep is due once the total since the last sweep
+/// exceeds both the size of the tables and the minimum.
 const REMOVED_BYTES: u64 = 2 << 10;
 const MIN_REMOVED_BYTES: u64 = 256 << 10;
 
-/// What a sweep does.
+/// The parameters of one sweep.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     /// The entries in records before this one are copied.
@@ -32,24 +32,24 @@ pub(super) struct Plan {
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// The least distance between two sweeps, in bytes.
+    /// The minimum interval between two sweeps, in bytes.
     interval: u64,
     /// The size of the last tables.
     table_bytes: u64,
-    /// What the log held beyond the start of replay when it was opened, and what rotations have added, until the next
-    /// tables.
+    /// The bytes that were replayed at the start, plus those that rotations have copied. A sweep with tables resets it.
     replayed: u64,
     /// The bytes that groups had appended and freed when the last sweep with tables began.
     appended: u64,
     freed: u64,
     /// The number of removals at that time.
     removals: u64,
-    /// Whether the last sweep has copied, and not freed the segments for which it did.
+    /// Whether the last sweep has failed to free all segments before its horizon.
     is_stuck: bool,
-    /// A full disk begins a *lap* of rotations, unless no group has appended since the last one began. The bound is
-    /// needed since tables and the ends of segments look like space to be freed. These are the bytes appended then.
+    /// The total of appended bytes when the last *lap* (a series of rotations on a full disk) began. A new lap needs a
+    /// new append. Otherwise rotations would never end, because tables and the unused ends of segments look like
+    /// garbage.
     lap_began: Option<u64>,
-    /// The lap ends at this record. It outlasts the full disk, which an ordinary sweep would only fill again.
+    /// The lap ends at this record, even if the disk has room earlier, because an ordinary sweep would fill it again.
     lap_end: u64,
 }
 
@@ -68,7 +68,8 @@ impl Schedule {
         }
     }
 
-    /// The sweep that is due. Its horizon is at most an interval away, which bounds the sweep, and the next replay.
+    /// Plans a sweep, if one is due. It copies from at most one interval of the log, which bounds the sweep and the
+    /// next replay.
     pub(super) fn begin(&mut self, shared: &Shared) -> Option<Plan> {
         let Shared { journal, counters, .. } = shared;
         let (appended, freed) = (journal.total(Origin::Group), counters.freed.load(Relaxed));
@@ -121,7 +122,8 @@ impl Schedule {
     }
 }
 
-/// The rotation of the oldest segment and the bytes that it copies, if these fit and are worth it (G5).
+/// Plans the rotation of the oldest segment, and returns the bytes to copy. `None` if they do not fit, or the log has
+/// too little garbage (G5).
 fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let journal = &shared.journal;
     let horizon = Some(journal.wal.release_point(1)).filter(|horizon| *horizon > 0)?;
@@ -139,7 +141,7 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let is_worthwhile = used > live + live / 2 + journal.unit_limit;
     let needs_tables = horizon > replay_start(&journal.wal);
     let tables = if needs_tables { shared.counters.tables.load(Relaxed) } else { 0 };
-    // One copy may not fit at the end of a segment, and admitting the last one asks for as much again.
+    // Allow for two more records: one for the unused end of a segment, and one for the margin that `admit` demands.
     let fits = tables + bytes + 2 * largest <= journal.free();
     (bytes == 0 || (is_worthwhile && fits))
         .then_some((Plan { horizon, is_rotation: true, copy_bytes }, bytes))

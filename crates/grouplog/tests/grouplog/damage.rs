@@ -1,4 +1,4 @@
-//! Damaged files, and records that make no sense.
+//! Damaged files, and malformed records.
 
 use std::{path::Path, sync::Arc};
 
@@ -69,7 +69,7 @@ fn filled(disk: &SimDisk) -> GroupLog {
 }
 
 #[test]
-fn damage_to_a_record_that_is_replayed_refuses_all_groups() {
+fn a_corrupt_record_in_the_replay_fails_the_open() {
     let disk = SimDisk::new();
     filled(&disk).close().expect("no fault");
     spoil(&disk, "<1/2@1>");
@@ -99,7 +99,7 @@ fn an_unreadable_block_is_damage_whether_it_is_replayed_or_older() {
 }
 
 #[test]
-fn older_damage_fails_only_its_own_entries_and_keeps_no_segment() {
+fn an_older_corrupt_record_fails_only_its_own_reads_and_pins_no_segment() {
     let disk = SimDisk::new();
     let log = filled(&disk);
     churn(&log, || log.stats().sweeps == 1);
@@ -128,7 +128,7 @@ fn older_damage_fails_only_its_own_entries_and_keeps_no_segment() {
 }
 
 #[test]
-fn damage_that_is_freed_on_a_full_disk_stays_refused_and_keeps_no_segment() {
+fn corrupt_entries_stay_unreadable_after_a_full_disk_frees_their_segment() {
     let disk = SimDisk::new();
     let log = full_behind_live(&disk, SEGMENT, 3, 700, false);
     while log.stats().sweeps == 0 {
@@ -170,9 +170,9 @@ fn a_rotten_sector_is_refused_or_harmless_and_never_changes_an_answer() {
     assert!(refused > 30, "only {refused} were refused");
 }
 
-/// Another writer, or a bug, can give wrong bytes a right checksum.
+/// Another writer, or a bug, can produce a malformed record with a valid checksum.
 #[test]
-fn no_record_is_too_strange() {
+fn malformed_records_cause_no_panic() {
     let disk = SimDisk::new();
     let (log, mut work) = (create(&disk), Workload::new(2, Model::new()));
     while log.stats().sweeps == 0 {
@@ -215,7 +215,7 @@ fn no_record_is_too_strange() {
 }
 
 #[test]
-fn another_log_and_a_newer_one_are_named() {
+fn a_foreign_log_and_a_newer_format_get_their_own_errors() {
     for (metadata, text) in
         [("member 1", "not the log of many"), ("oarlock-grouplog\x02", "format 2")]
     {

@@ -15,13 +15,13 @@ use super::upkeep::VISIT_INTERVAL;
 use crate::Machines;
 use crate::permits::Permits;
 
-/// The most groups that one visit asks to compact.
+/// The maximum number of groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;
 /// A full disk triggers compactions and restarts only once in this many visits, because their snapshots may find no
 /// space either.
 const FULL_DISK_VISITS: u64 = 10;
 
-/// What one visit leaves for the next.
+/// The state that is kept from one visit to the next.
 #[derive(Default)]
 pub(super) struct LogSpace {
     /// The applied index of each group that had entries to apply.
@@ -65,9 +65,9 @@ impl<M: Machines> Groups<M> {
     /// `ended` are the groups that may have ended since the last visit.
     ///
     /// A node whose log found no space is restarted at once: a burst can outrun the refusal of commands, and such a
-    /// group still has reads to answer and a log to compact. Any other would repeat its write, such as the snapshot of
-    /// a child. Only a try shows whether that fits, so those groups are tried at intervals, while the log has room.
-    /// A removed member is tried without room too, because it frees its space only after it has run.
+    /// group still has reads to answer and a log to compact. Any other node would repeat its failed write, such as the
+    /// snapshot of a child. Only a retry shows whether that fits, so those groups are tried at intervals, while the log
+    /// has room. A removed member is tried without room too, because it frees its space only after it has run.
     pub(super) fn restart_without_space(
         self: &Arc<Self>,
         space: &mut LogSpace,
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_found_behind_a_state_machines_error() {
+    fn a_full_disk_is_detected_in_the_sources_of_a_state_machine_error() {
         let failed = |source: io::Error| NodeError::Apply { index: 1, source: source.into() };
         let quota = || io::Error::from(io::ErrorKind::QuotaExceeded);
         assert!(lacks_space(&failed(quota())));

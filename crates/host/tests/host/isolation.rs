@@ -141,13 +141,14 @@ fn a_short_log_is_not_compacted_for_a_long_one_that_cannot_shrink() {
 }
 
 #[test]
-fn groups_that_hang_leave_a_sound_one_a_backlog() {
+fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
     let sites = Sites::new(1);
     let (lists, budgets) = (sites.lists(1), Memory::new(1 << 20, 1 << 20));
     let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
     let sound = host.create(100, [1]).expect("it is founded");
     append(&host, 100, 5);
-    // All are founded first: without a share, a group that still writes its first entries would refuse the proposal.
+    // All are bootstrapped first: without a share, a group that still writes its first entries would refuse the
+    // proposal.
     for group in 1..=20 {
         host.create(group, [1]).expect("it is founded");
         append(&host, group, 1);
