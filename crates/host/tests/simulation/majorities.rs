@@ -90,7 +90,7 @@ impl World {
         !self.is_away(host) && !self.hangs(host, group) && !self.is_kept_off(host, group)
     }
 
-    fn hangs(&self, host: u32, group: u64) -> bool {
+    pub(crate) fn hangs(&self, host: u32, group: u64) -> bool {
         self.sites[&host].hung == (group, Duration::MAX)
     }
 

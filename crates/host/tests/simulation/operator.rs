@@ -220,7 +220,9 @@ impl World {
         } else if matches!(host.group(group), Err(Error::NotFound { .. })) {
             let Some(founders) = self.families.get(&group).cloned() else { return };
             if self.lists.0.lock().kinds.invites(group) {
-                let _ = (founders.iter().find(|founder| !self.is_away(**founder)) == Some(&id))
+                // A founder that hangs before it has applied its first entries knows no peer to invite.
+                let can_invite = |host: &&u32| !self.is_away(**host) && !self.hangs(**host, group);
+                let _ = (founders.iter().find(can_invite) == Some(&id))
                     .then(|| host.create_everywhere(group, founders));
             } else if matches!(host.create(group, founders), Err(Error::Removed { .. })) {
                 // The keys were kept for a group that was deleted before this host has created it.
