@@ -106,7 +106,9 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Adds a peer and starts to connect to it. For a known peer, updates its URLs.
+    /// Adds a peer and starts to connect to it. For a known peer, updates its URLs. A connection to a URL that an
+    /// earlier call has given stays in use until it fails, or until a new URL completes a handshake, so the peer may
+    /// move later. [`update_peer`](Self::update_peer) closes it at once.
     ///
     /// # Errors
     /// The id or a URL is invalid, or the transport has stopped. Nothing was changed.

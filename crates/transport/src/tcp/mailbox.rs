@@ -283,17 +283,16 @@ impl Mailbox {
         self.state.lock().is_replaced()
     }
 
-    pub(super) fn urls_changed(&self, urls: &Urls) {
-        let mut state = self.state.lock();
-        state.dial_now = true;
-        match &state.dialled {
-            Some((url, stream)) if !urls.contains(url) => {
-                let _ = stream.shutdown(Shutdown::Both);
-            }
-            _ => {}
-        }
-        drop(state);
+    pub(super) fn urls_changed(&self) {
+        self.state.lock().dial_now = true;
         self.wake();
+    }
+
+    /// The dialled connection, if its URL is not among `urls`.
+    pub(super) fn outdated_connection(&self, urls: &Urls) -> Option<Arc<Wire>> {
+        let state = self.state.lock();
+        let (url, stream) = state.dialled.as_ref()?;
+        (!urls.contains(url)).then(|| Arc::clone(stream))
     }
 
     pub(super) fn finish(&self, end: Instant) {

@@ -13,6 +13,7 @@ mod inbound;
 mod lane;
 mod log_limiter;
 mod mailbox;
+mod moved;
 mod net;
 mod output;
 mod peer;
@@ -299,8 +300,12 @@ impl TcpTransport {
         let shared = &self.shared;
         let mut peers = shared.peers.lock();
         if let Some(peer) = peers.get(&id) {
-            if is_listed || !peer.is_listed() {
+            if !peer.is_listed() {
                 peer.update(urls);
+                peer.close_outdated(); // only the peer itself has vouched for that URL (C1)
+            } else if is_listed {
+                peer.update(urls);
+                moved::follow(shared, peer);
             }
             return Ok(Arc::clone(peer));
         }
@@ -480,7 +485,9 @@ impl Transport for TcpTransport {
 
     fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), PeerError> {
         let urls = self.check_peer(id, urls)?;
-        self.shared.peer(id).ok_or(PeerError::Unknown { id })?.update(urls);
+        let peer = self.shared.peer(id).ok_or(PeerError::Unknown { id })?;
+        peer.update(urls);
+        peer.close_outdated();
         Ok(())
     }
 

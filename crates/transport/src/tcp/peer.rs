@@ -1,6 +1,7 @@
 //! A peer to send to: its URLs, and the queue of each lane.
 
 use std::fmt;
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -29,6 +30,8 @@ pub(super) struct Peer {
     pub(super) reverse_dials: ReverseDialLimiter,
     /// Since when another member of the cluster answers at the peer's URLs.
     pub(super) displaced_since: Mutex<Option<Instant>>,
+    /// Whether a thread tries the peer's new URLs. Locked before `urls`.
+    pub(super) is_probed: Mutex<bool>,
     removed: AtomicBool,
     /// Whether the URLs come from the owner (`add_peer`), and not from the peer's own greeting.
     listed: AtomicBool,
@@ -48,6 +51,7 @@ impl Peer {
             reverse_snapshot: ReverseSnapshotSlot::default(),
             reverse_dials: ReverseDialLimiter::default(),
             displaced_since: Mutex::default(),
+            is_probed: Mutex::new(false),
             removed: AtomicBool::new(false),
             listed: AtomicBool::new(false),
             lanes: [mailbox(), mailbox()],
@@ -58,11 +62,25 @@ impl Peer {
         &self.lanes[lane as usize]
     }
 
+    /// Replaces the URLs for the next connections.
     pub(super) fn update(&self, urls: Vec<PeerUrl>) {
-        let mut current = self.urls.lock();
-        *current = Urls::new(urls);
+        *self.urls.lock() = Urls::new(urls);
         for lane in &self.lanes {
-            lane.urls_changed(&current);
+            lane.urls_changed();
+        }
+    }
+
+    /// A lane that is connected at a URL which the peer no longer has.
+    pub(super) fn outdated_lane(&self) -> Option<Lane> {
+        let urls = self.urls.lock();
+        Lane::ALL.into_iter().find(|lane| self.lane(*lane).outdated_connection(&urls).is_some())
+    }
+
+    /// Closes the connections of such lanes, which then dial again.
+    pub(super) fn close_outdated(&self) {
+        let urls = self.urls.lock();
+        for stream in self.lanes.iter().filter_map(|lane| lane.outdated_connection(&urls)) {
+            let _ = stream.shutdown(Shutdown::Both); // an error means that it has ended already
         }
     }
 

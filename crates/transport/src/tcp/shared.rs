@@ -24,7 +24,7 @@ use crate::completion::InFlight;
 use crate::counters::{Counters, increment};
 use crate::reporter::Reporter;
 use crate::threads::Threads;
-use crate::{Envelope, Handler, Identity, Refusal};
+use crate::{Envelope, Handler, Identity, Lane, Refusal};
 
 /// How long another member may answer at a peer's URL without a warning. A replaced member is dialled until its removal
 /// is applied, also when a log is replayed.
@@ -180,6 +180,28 @@ impl TransportState {
             DialError::Insecure(TlsFailure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
         }
         Err(error)
+    }
+
+    /// Whether the peer completes a handshake at one of its URLs. The handler hears of no refusal, because the lane is
+    /// still connected elsewhere.
+    pub(super) fn probe(&self, peer: &Peer, lane: Lane) -> bool {
+        let Some(handler) = self.handler.get() else { return false };
+        let Some(url) = peer.urls.lock().pick() else { return false };
+        match self.handshake(handler, peer, &url, Purpose::Lane(lane)) {
+            Ok(_) => peer.urls.lock().contains(&url),
+            Err(_) if self.threads.is_stopping() => false,
+            Err(error) => {
+                peer.urls.lock().failed(&url);
+                self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
+                if self.may_log("moved", peer.id) {
+                    log::warn!(
+                        "cannot connect to {peer} yet: {error}; the connection to its former URL stays in use, but \
+                         is not made again: restart that member at its new URL, or correct the URL"
+                    );
+                }
+                false
+            }
+        }
     }
 
     /// Warns of a failed attempt, unless it is a normal part of a start, a join or a repair. Those have labels of their

@@ -72,12 +72,54 @@ fn a_peer_that_moves_while_it_is_being_dialled_is_followed() {
     for stream in &waiting {
         SlowAcceptor::welcome(stream);
     }
-    eventually("both lanes at the new address", || {
+    deliver(&one, &inbox, "both lanes at the new address");
+}
+
+/// Sends to member 2 until `inbox` has the `word` from both lanes.
+#[track_caller]
+fn deliver(from: &TcpTransport, inbox: &Recorder, word: &'static str) {
+    eventually(word, || {
         for lane in Lane::ALL {
-            one.send(vec![envelope(2, lane, "here?")]);
+            from.send(vec![envelope(2, lane, word)]);
         }
-        Lane::ALL.iter().all(|lane| !inbox.heads(*lane).is_empty())
+        Lane::ALL.iter().all(|lane| inbox.heads(*lane).iter().any(|head| head == word))
     });
+}
+
+/// New URLs cut no working connection (M8).
+#[test]
+fn add_peer_keeps_the_old_connection_until_a_new_url_completes_a_handshake() {
+    let [(one, _), (old, at_old), (new, at_new), (other, _)] = [1, 2, 2, 3].map(member);
+    one.add_peer(2, &[url(&old)]).expect("a good url");
+    deliver(&one, &at_old, "before");
+    *at_new.admit.lock() = Box::new(|_| Err(Refusal::Busy));
+    one.add_peer(2, &[NOWHERE.into(), url(&other), url(&new)]).expect("good urls");
+    eventually("an attempt at each URL", || one.stats().peers[&2].connect_failures > 3);
+    deliver(&one, &at_old, "M8: at the old URL");
+
+    *at_new.admit.lock() = Box::new(|_| Ok(()));
+    deliver(&one, &at_new, "at the new URL");
+    one.add_peer(2, &[url(&old)]).expect("a good url");
+    deliver(&one, &at_old, "after a second move");
+}
+
+#[test]
+fn update_peer_closes_a_connection_that_add_peer_has_kept() {
+    let [(one, _), (two, inbox)] = [1, 2].map(member);
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    deliver(&one, &inbox, "before");
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+    one.update_peer(2, &[NOWHERE.into()]).expect("known");
+    eventually("the end of the connection", || one.active_since(2).is_none());
+}
+
+#[test]
+fn add_peer_keeps_no_connection_to_a_url_that_only_the_peer_has_named() {
+    let [(one, _), (two, inbox)] = [1, 2].map(member);
+    one.add_unlisted_peer(2, &[url(&two)]).expect("a good url");
+    deliver(&one, &inbox, "before");
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+    eventually("the end of the connection", || one.active_since(2).is_none());
 }
 
 /// Blocks every caller until the test opens the gate.
