@@ -161,6 +161,8 @@ pub struct Recovered {
     /// promise may still be in force. The member keeps that promise after the start, whatever its present configuration
     /// is.
     pub promised: Duration,
+    /// The cluster at the stored commit index. It is empty after a bootstrap, a join or a rescue.
+    committed_cluster: Cluster,
     /// The conf changes after the snapshot. They were collected while the log was checked, so that it need not be read
     /// again.
     pub(crate) changes: ConfChangeIndex,
@@ -202,6 +204,20 @@ impl Recovered {
     #[must_use]
     pub fn known_births(&self) -> BTreeMap<u64, u64> {
         self.births.clone().into_iter().chain(self.ids.births.iter().copied()).collect()
+    }
+
+    /// The members with the latest URLs that are known before the replay (M8). A joiner's contacts are newer than its
+    /// log, until that has its addition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn latest_members(&self) -> Vec<Member> {
+        let log = &self.committed_cluster;
+        let is_known = |id| log.member(id).is_some() || log.is_removed(id);
+        if !is_known(self.id) {
+            return self.contacts.clone();
+        }
+        let added_later = self.contacts.iter().filter(|contact| !is_known(contact.id));
+        log.members().chain(added_later).cloned().collect()
     }
 
     /// The history of the log. It is not final in a member that may still be joining.

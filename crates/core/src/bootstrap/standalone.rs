@@ -187,6 +187,7 @@ pub(super) fn rescue(
     recovered.incarnation = metadata.incarnation;
     recovered.rescue_epoch = metadata.rescue_epoch;
     recovered.contacts = metadata.contacts;
+    recovered.committed_cluster = oarlock_membership::Cluster::new(plan.cluster_id);
     recovered.rescued = Some(plan);
     Ok(recovered)
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
-use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels};
+use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotMark, SnapshotStore, convert};
+use oarlock_membership::{ChangeRequest, Cluster, Configuration, DEFAULT_MAX_LEARNERS, Levels};
 use oarlock_wire::levels::{self, Rises};
-use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window};
+use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window, is_command};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
@@ -164,7 +164,13 @@ pub(super) fn recover(
     ids.install(head.as_ref().and_then(|head| head.cluster.history()));
     let mut summary = head.as_ref().and_then(SnapshotHead::summary).cloned().unwrap_or_default();
     let mut previous_term = mark.as_ref().map_or(0, |mark| mark.term);
+    let mut library_entries = Vec::new();
     let mut on_entry = |entry: Entry| {
+        if entry.index <= state.hard_state.commit && !is_command(&entry) {
+            // A copy, because the data may share its buffer with many commands.
+            let data = convert::to_raft(entry.data.to_vec().into());
+            library_entries.push(Entry { data, ..entry.clone() });
+        }
         summary.extend(previous_term, std::slice::from_ref(&entry));
         previous_term = entry.term;
         ids.append(std::slice::from_ref(&entry));
@@ -185,8 +191,10 @@ pub(super) fn recover(
     let kept_max_learners =
         max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));
     let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
+    let cluster = cluster.with_max_learners(limit);
     Ok(Recovered {
-        cluster: cluster.with_max_learners(limit),
+        committed_cluster: cluster_after(cluster.clone(), mark.as_ref(), library_entries),
+        cluster,
         kept_max_learners,
         snapshot: mark,
         snapshot_len,
@@ -204,6 +212,25 @@ pub(super) fn recover(
         rescue_proof: rescue_proof(&state.metadata),
         ..fresh(metadata.clone())
     })
+}
+
+/// Applies `entries` to the `cluster` of the snapshot at `mark`. Like the apply loop, it skips the refused ones.
+fn cluster_after(
+    mut cluster: Cluster,
+    mark: Option<&SnapshotMark>,
+    entries: Vec<Entry>,
+) -> Cluster {
+    let conf = mark.map(|mark| convert::conf_state_to_record(&mark.conf_state)).unwrap_or_default();
+    let Ok(mut configuration) = Configuration::from_conf_state(&conf) else { return cluster };
+    for entry in entries {
+        if let Ok(Some(request)) = ChangeRequest::read(&convert::entry_view(&entry)) {
+            configuration =
+                cluster.apply_request(&configuration, &request).unwrap_or(configuration);
+        } else if let Ok(Payload::Attributes { update, .. }) = Payload::from_entry(entry) {
+            let _ = update.apply_to(&mut cluster);
+        }
+    }
+    cluster
 }
 
 /// Writes everything that a boot has to write, atomically and durably.
@@ -287,6 +314,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
     Recovered {
         id: metadata.id,
         cluster: Cluster::new(metadata.cluster_id),
+        committed_cluster: Cluster::new(metadata.cluster_id),
         contacts: metadata.contacts,
         snapshot: None,
         head: None,

@@ -558,15 +558,8 @@ impl NodeParts {
         let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));
         let threads = Threads { writer, reader, apply, apply_done, stop, _watcher: watcher };
         let table = Arc::clone(&waiters);
-        let node = Node::new(
-            core,
-            Arc::clone(&shared),
-            table,
-            transport,
-            threads,
-            recovered.contacts,
-            applied,
-        );
+        let node =
+            Node::new(core, Arc::clone(&shared), table, transport, threads, &recovered, applied);
         Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue))
     }
 }

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_core::driver::ticker::Ticker;
 use oarlock_core::{Busy, Config, Core, Held, NodeError, ProposeError, Role, Status};
-use oarlock_membership::Member;
 use oarlock_transport::Transport;
 use oarlock_wire::Framer;
 
@@ -115,16 +115,20 @@ impl Node {
         waiters: Arc<dyn WaiterTable>,
         transport: Arc<dyn Transport>,
         threads: Threads,
-        contacts: Vec<Member>,
+        recovered: &Recovered,
         state_applied: u64,
     ) -> Self {
         let now = shared.now();
         let interval = shared.config.heartbeat_interval;
         let mut out = Outbox::new(Arc::clone(&shared), transport);
-        let others = contacts.iter().any(|member| member.id != shared.id);
+        let others = recovered.contacts.iter().any(|member| member.id != shared.id);
         let shorten = others && shared.config.initial_tick_advance && !interval.is_zero();
         let (own, transport) = (shared.id, Arc::clone(out.transport()));
-        out.peers.add(own, &*transport, contacts.into_iter());
+        if shared.is_hosted {
+            out.peers.add(own, &*transport, recovered.contacts.iter().cloned()); // a host dials no member's URL
+        } else {
+            out.peers.begin_replay(&*transport, recovered);
+        }
         let mut node = Self {
             settings: shared.config.clone(),
             backlog: backlog::Backlog::default(),
@@ -166,6 +170,9 @@ impl Node {
         self.flow.awaits_tick = false;
         self.publish_counters();
         self.raise_levels();
+        if self.out.peers.is_replaying() {
+            self.update_peers();
+        }
         self.reconnect_disputed_peers();
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // once it has caught up (M4)
         self.compaction.request();

@@ -188,12 +188,20 @@ impl Node {
         }
     }
 
+    /// Gives the transport the applied members. During the replay, it only removes peers (M8).
+    pub(super) fn update_peers(&mut self) {
+        let (own, transport) = (self.shared.id, Arc::clone(self.out.transport()));
+        let mut vitals = self.core.vitals();
+        vitals.applied = self.core.applied();
+        self.out.peers.follow(own, &*transport, self.core.cluster(), self.core.gone());
+        self.out.peers.track_replay(own, &*transport, self.core.cluster(), &vitals);
+    }
+
     pub(super) fn publish_members(&mut self) {
         let cluster = Arc::clone(self.core.cluster());
-        let transport = Arc::clone(self.out.transport());
         self.publish_directory_ids();
         let removed = self.core.gone().clone();
-        self.out.peers.follow(self.shared.id, &*transport, &cluster, &removed);
+        self.update_peers();
         self.shared.links.keep(|id| self.out.peers.contains(id));
         // Forget only removed peers, and not all unknown ones: a peer may connect before this node has applied its
         // addition.

@@ -24,10 +24,9 @@ impl Node {
         if is_off || !self.peer_discovery.is_due(has_leader, timeout, now) {
             return;
         }
-        let others = self.core.cluster().members().filter(|member| member.id != self.shared.id);
-        let url_overrides = &self.shared.url_overrides;
+        let members = self.core.cluster().members().map(|member| member.id);
         let others: Vec<_> =
-            others.map(|member| (member.id, url_overrides.urls_to_dial(member))).collect();
+            members.filter_map(|id| Some((id, self.out.peers.urls(id)?.to_vec()))).collect();
         if others.is_empty() || !self.core.is_driven() {
             return;
         }

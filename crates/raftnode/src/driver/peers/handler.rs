@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use oarlock_admission::Fitness;
+use oarlock_core::Vitals;
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::{Acknowledged, handshake};
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::{Cluster, Member};
@@ -292,6 +294,17 @@ pub(crate) struct TransportPeers {
     /// This member's own URLs, as last applied.
     own_urls: Vec<String>,
     url_overrides: UrlOverrides,
+    replay: Option<Replay>,
+}
+
+/// The time in which the applied members may be older than those known at the start. Their URLs are not dialled, since
+/// another cluster may be there by now, or the original of a cloned one (M8).
+#[derive(Debug)]
+struct Replay {
+    /// The last applied record of each member, also of an outgoing voter, which the cluster no longer lists.
+    deferred: BTreeMap<u64, Member>,
+    /// The commit index at the time when this member's own addition was applied.
+    end: Option<u64>,
 }
 
 impl TransportPeers {
@@ -305,6 +318,47 @@ impl TransportPeers {
 
     pub(crate) fn contains(&self, id: u64) -> bool {
         self.peers.contains_key(&id)
+            || self.replay.as_ref().is_some_and(|replay| replay.deferred.contains_key(&id))
+    }
+
+    /// The URLs at which a peer is dialled.
+    pub(crate) fn urls(&self, id: u64) -> Option<&[String]> {
+        self.peers.get(&id).map(Vec::as_slice)
+    }
+
+    pub(crate) const fn is_replaying(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    /// Adds the latest members that are known at the start, and defers those that the log is about to list.
+    pub(crate) fn begin_replay(&mut self, transport: &dyn Transport, recovered: &Recovered) {
+        self.add(recovered.id, transport, recovered.latest_members().into_iter());
+        let deferred = recovered.contacts.iter().map(|member| (member.id, member.clone()));
+        self.replay = Some(Replay { deferred: deferred.collect(), end: None });
+    }
+
+    /// Adds the deferred members if the replay, which has led to `cluster` so far, has ended.
+    pub(crate) fn track_replay(
+        &mut self,
+        own: u64,
+        transport: &dyn Transport,
+        cluster: &Cluster,
+        vitals: &Vitals,
+    ) {
+        let Some(mut replay) = self.replay.take() else { return };
+        if cluster.member(own).is_some() || cluster.is_removed(own) {
+            replay.end.get_or_insert(vitals.commit);
+        }
+        if replay.end.is_some_and(|end| vitals.applied >= end) {
+            return self.add(own, transport, replay.deferred.values().cloned());
+        }
+        // A joiner's contacts may lack the member that leads, or that needs its vote.
+        if vitals.applied >= vitals.commit && !self.peers.contains_key(&vitals.leader) {
+            let mut missing: Vec<_> = cluster.members().cloned().collect();
+            missing.retain(|member| !self.peers.contains_key(&member.id));
+            self.add(own, transport, missing.into_iter());
+        }
+        self.replay = Some(replay);
     }
 
     /// Adds these members to the transport, or updates their URLs. Skips a member that has this member's own URLs: this
@@ -346,7 +400,7 @@ impl TransportPeers {
         }
     }
 
-    /// Adds the members to the transport, and removes the removed ones.
+    /// Adds the members to the transport, or defers them during the replay, and removes the removed ones.
     pub(crate) fn follow(
         &mut self,
         own: u64,
@@ -354,14 +408,17 @@ impl TransportPeers {
         cluster: &Cluster,
         removed: &BTreeSet<u64>,
     ) {
-        self.add(own, transport, cluster.members().cloned());
-        self.peers.retain(|id, _| {
-            let keep = !removed.contains(id);
-            if !keep {
+        let members = cluster.members().cloned();
+        match &mut self.replay {
+            Some(replay) => replay.deferred.extend(members.map(|member| (member.id, member))),
+            None => self.add(own, transport, members),
+        }
+        for id in removed {
+            let deferred = self.replay.as_mut().and_then(|replay| replay.deferred.remove(id));
+            if self.peers.remove(id).is_some() || deferred.is_some() {
                 transport.remove_peer(*id);
             }
-            keep
-        });
+        }
     }
 }
 
@@ -422,6 +479,37 @@ mod tests {
             known.follow(1, &transport, &cluster, &BTreeSet::new());
             assert_eq!(known.peers[&a].join(","), dialled, "M8");
         }
+    }
+
+    #[test]
+    fn a_joiner_dials_a_member_that_its_contacts_lack_only_if_it_cannot_go_on_otherwise() {
+        let cluster = |members: &[(u64, &str)]| {
+            let mut cluster = Cluster::new(1);
+            for (id, url) in members {
+                cluster.apply(&Change::AddVoter(Member::new(*id, [*url]))).expect("a new member");
+            }
+            cluster
+        };
+        let join =
+            Boot::Join { id: 7, cluster: cluster(&[(1, "http://new:1"), (7, "http://own:1")]) };
+        let recovered = boot(&mut MemStore::new(), &MemSnapshots::new(), &join).expect("it boots");
+        let transport = MemNetwork::new(1).endpoint(Identity::new(7, 1));
+        let mut known = TransportPeers::default();
+        known.begin_replay(&transport, &recovered);
+        let mut dialled = |members: &[(u64, &str)], leader, applied, commit| {
+            let mut vitals = Vitals::default();
+            (vitals.leader, vitals.applied, vitals.commit) = (leader, applied, commit);
+            known.follow(7, &transport, &cluster(members), &BTreeSet::new());
+            known.track_replay(7, &transport, &cluster(members), &vitals);
+            known.peers.values().flatten().cloned().collect::<Vec<_>>()
+        };
+        let early = [(1, "http://old:1"), (2, "http://other:1")];
+        assert_eq!(dialled(&early, 1, 2, 2), ["http://new:1"], "M8");
+        assert_eq!(dialled(&early, 2, 2, 3), ["http://new:1"], "M8");
+        assert_eq!(dialled(&early, 2, 3, 3), ["http://new:1", "http://other:1"]);
+        let late = [(1, "http://later:1"), (7, "http://own:1")];
+        assert_eq!(dialled(&late, 1, 4, 6)[0], "http://new:1", "M8");
+        assert_eq!(dialled(&late, 1, 6, 9)[0], "http://later:1", "the replay ends under load too");
     }
 
     /// The questions and answers of members at library level 0, byte for byte.
