@@ -17,7 +17,7 @@ fn the_client_port_is_reserved_and_closed_until_the_member_is_admitted() {
         let member = &mut cluster.members[2];
         member.kill();
         fs::remove_dir_all(&member.flags.data_dir)?;
-        member.spawn()?.wait_for_log("waiting to join or found a cluster", BOUND)?;
+        member.spawn()?.wait_for_log("waiting to join or bootstrap a cluster", BOUND)?;
 
         let address = (Ipv4Addr::LOCALHOST, member.flags.client_port);
         assert!(TcpStream::connect(address).is_err(), "a probe passes before the admission");

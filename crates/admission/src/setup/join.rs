@@ -59,12 +59,15 @@ impl StartingMember<'_> {
     /// Repeats [`try_members`](Self::try_members) until a member grants the `request`.
     pub(super) async fn until_granted<T>(
         &self,
-        rounds: Rounds<'_>,
+        mut rounds: Rounds<'_>,
         applicant: Applicant,
         request: impl AsyncFn(&str, &Evidence) -> Result<T, SetupError>,
     ) -> Result<T, SetupError> {
         if rounds.urls.is_empty() {
             return Err(SetupError::NoMembers);
+        }
+        if self.intent.goal == Goal::JoinAsListed && applicant == Applicant::Joiner {
+            rounds.timeout = rounds.timeout.min(DEFAULT_TIMEOUT); // as in etcd, a wrong list fails soon
         }
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
@@ -117,7 +120,7 @@ impl StartingMember<'_> {
             }
         }
         reasons.extend(advice.map(String::from));
-        let text = format!("waiting to join or found a cluster: {}", reasons.join("; "));
+        let text = format!("waiting to join or bootstrap a cluster: {}", reasons.join("; "));
         // A plain join reports one peer's error. An answer says more than a member that is down.
         let failure =
             failures.into_iter().min_by_key(|it| matches!(it, SetupError::Unreachable(_)));

@@ -52,7 +52,7 @@ pub(super) struct LogEnd {
     /// Why the member takes no part in its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) out: Option<Exclusion>,
-    /// A random number by which a member that waits for its rescue tells its own answer from that of a copy.
+    /// A random number by which a starting member tells its own answer from that of a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) nonce: Option<u64>,
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Answer, Recovered};
+use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogStore, WalStore};
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, Member};
 
 use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
@@ -12,7 +13,8 @@ use crate::rounds::{Evidence, Next, Peer};
 
 impl StartingMember<'_> {
     /// Waits until no peer of the list or of the data runs, or was restored for, a cluster that could serve beside this
-    /// member's. Founders without data do not count, because they wait for this member.
+    /// member's. Founders without data do not count, because they wait for this member. A member that was restored
+    /// alone also waits for a cluster that dials it and has a majority.
     pub(super) async fn check_restored(
         &self,
         own: &Recovered,
@@ -24,15 +26,27 @@ impl StartingMember<'_> {
         let mut rounds = self.rounds(LONG_TIMEOUT).planning(own.id, ours);
         let is_list_longer = rounds.urls.iter().any(|url| ours.member_by_peer_url(url).is_none());
         self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
+        let (listed, nonce) = (rounds.urls.clone(), Some(random_id()));
         if let Some(mut end) = LogEnd::of(ours.id(), own.id, &*log.reader(), commit) {
             end.birth = Some(own.birth); // or a survivor with the same cluster id would count it for its majority
+            end.nonce = nonce; // the list may have this member's address under another name
             rounds.log = Some((Bytes::new(), end.responder(log.reader(), commit)));
         }
         let is_alone = ours.members().len() == 1;
+        let mut diallers = Vec::new();
         let decide = async |evidence: Evidence, urls: &mut Vec<String>| {
             if is_alone && !delay.is_zero() {
-                self.intent.learn(urls, evidence.diallers.misdirected_urls.iter());
+                self.intent.learn(&mut diallers, evidence.diallers.misdirected_urls.iter());
+                let dialling = evidence.peers.iter().filter(|peer| peer.is_at(&diallers));
+                let voters = dialling.filter_map(Peer::cluster).flat_map(Cluster::voters);
+                self.intent
+                    .learn(urls, diallers.iter().chain(voters.flat_map(|voter| &voter.peer_urls)));
             }
+            let counts = |peer: &&Peer| {
+                let is_self = LogEnd::told_by(peer).is_some_and(|end| end.nonce == nonce);
+                peer.is_at(&listed) && !is_self
+                    || peer.is_at(&diallers) && has_majority(peer, &evidence.peers)
+            };
             // The old cluster is expected to stop. Any other rival that falls silent may only be restarting.
             let is_replaced = |old: &Cluster| old.members().any(|member| self.intent.is_at(member));
             let departed =
@@ -41,6 +55,7 @@ impl StartingMember<'_> {
                 .peers
                 .iter()
                 .chain(departed)
+                .filter(counts)
                 .filter(|peer| is_rival(peer, ours, is_rescue));
             let rivals: Vec<_> = rivals.map(|peer| peer.url.clone()).collect();
             let error = SetupError::RestoredBesideOther { urls: rivals.clone() };
@@ -59,6 +74,21 @@ impl StartingMember<'_> {
         };
         rounds.run(decide).await
     }
+}
+
+/// Whether a majority of the voters of the dialler's cluster is among the `peers`, and runs that cluster.
+fn has_majority(dialler: &Peer, peers: &[Peer]) -> bool {
+    let Some(theirs) = dialler.cluster() else { return false };
+    let answers_as = |peer: &Peer, voter: &Member| {
+        let is_voter = match LogEnd::told_by(peer) {
+            Some(end) => end.member == voter.id,
+            None => peer.is_at(&voter.peer_urls), // an earlier release
+        };
+        is_voter && peer.cluster().is_some_and(|known| !waits::differ(theirs, known))
+    };
+    let answering =
+        theirs.voters().filter(|voter| peers.iter().any(|peer| answers_as(peer, voter)));
+    2 * answering.count() > theirs.voters().count()
 }
 
 /// Whether the peer's cluster is of another history, and both it and `ours` could have a majority.

@@ -13,14 +13,14 @@ use oarlock_raftnode::bootstrap::{Remedy, Standalone, Survey};
 use super::{force, founding};
 use crate::exit::{Failure, Kind};
 
-/// How long a founder waits while the machines of an old cluster are replaced one by one, and a repair for a majority.
+/// How long a founder or a restored member waits while the machines of an old cluster are replaced one by one, and a
+/// repair for a majority.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// What the flags ask for. With existing data, the `--initial-*` flags are ignored, as in etcd.
 pub(crate) fn of(config: &Config) -> Intent {
-    let goal = goal(config);
     Intent {
-        goal,
+        goal: goal(config),
         name: config.name.clone(),
         urls: own_urls(config),
         members: config.initial_cluster.clone(),
@@ -38,7 +38,7 @@ pub(crate) fn of(config: &Config) -> Intent {
         },
         rescue_guard: RescueGuard::Ignore,
         founding_delay: config.founding_delay.unwrap_or(Survey::FOUNDING_DELAY),
-        timeout: (goal != Goal::JoinAsListed).then_some(REPLACEMENT_TIMEOUT),
+        timeout: Some(REPLACEMENT_TIMEOUT),
         answer_timeout: answer_timeout(config.election_timeout()),
     }
 }

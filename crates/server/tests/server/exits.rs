@@ -188,7 +188,7 @@ fn who_cannot_join_yet_says_whom_it_asks() {
         let mut member = Member::new(scratch, flags)?;
         member.spawn()?;
         let expected =
-            format!("waiting to join or found a cluster: http://{nobody} does not answer");
+            format!("waiting to join or bootstrap a cluster: http://{nobody} does not answer");
         eventually("it says whom it asks", BOUND, || {
             member.log_text().contains(&expected).then_some(())
         })?;
