@@ -55,6 +55,8 @@ pub(super) struct Directory {
     pub(super) follows_rescue: bool,
     /// Whether that rescue was refused, and the member runs at URLs that its log does not record.
     pub(super) is_refused_copy: bool,
+    /// Whether the member follows a rescue, has peers, runs at such URLs, and has yet to probe the recorded ones.
+    pub(super) may_be_rescued_copy: bool,
     /// Whether the member was restored, has never had a leader, and has yet to ask its peers.
     pub(super) is_newly_restored: bool,
     /// Whether a repair was interrupted.

@@ -304,8 +304,8 @@ pub enum SetupError {
     },
     /// The rescue was refused, and the member may be a copy, which must not restart. `NodeSetup` never returns this.
     #[error(
-        "the rescue is refused, because other members have answered at this start or an earlier one. This directory \
-         may be a copy: it runs at {url}, and its log records {}",
+        "the rescue is refused, because {reason}. This directory may be a copy: it runs at {url}, and its log \
+         records {}",
         recorded.join(", ")
     )]
     #[non_exhaustive]
@@ -314,6 +314,8 @@ pub enum SetupError {
         url: String,
         /// The member's URLs in its log.
         recorded: Vec<String>,
+        /// What forbids the rescue.
+        reason: String,
     },
     /// A restored member has not begun to serve, because a second cluster could then acknowledge writes.
     #[error(
@@ -327,6 +329,20 @@ pub enum SetupError {
     RestoredBesideOther {
         /// The URLs of the other cluster's members.
         urls: Vec<String>,
+    },
+    /// The order to rescue may be left over from an earlier rescue, and the member may be a copy. So it is neither
+    /// rescued nor restarted. `NodeSetup` never returns this.
+    #[error(
+        "this member was rescued before, or was ordered to be, and is not rescued again. It does not restart either, \
+         because this directory may be a copy: it runs at {url}, and does not reach itself at its recorded URL {}",
+        recorded.join(", ")
+    )]
+    #[non_exhaustive]
+    CopyAfterRescue {
+        /// This member's URL.
+        url: String,
+        /// The member's URLs in its log.
+        recorded: Vec<String>,
     },
 }
 
@@ -372,7 +388,9 @@ impl SetupError {
             | Self::SurvivorsDiverged { .. }
             | Self::SurvivorDamaged { .. }
             | Self::OtherHistoryAnswers { .. } => Remedy::StopOthers,
-            Self::RescueRepeated { .. } | Self::RescueOfCopy { .. } => Remedy::Rescue,
+            Self::RescueRepeated { .. }
+            | Self::RescueOfCopy { .. }
+            | Self::CopyAfterRescue { .. } => Remedy::Rescue,
             _ => return None,
         })
     }

@@ -45,7 +45,8 @@ pub struct Intent {
     pub rescue_guard: RescueGuard,
     /// How long the member listens before it founds a cluster, or is rescued.
     pub founding_delay: Duration,
-    /// How long it waits for the others; `None` for the default of each question.
+    /// How long it waits for the others; `None` for the default of each question. The join of
+    /// [`Goal::JoinAsListed`] takes at most its default.
     pub timeout: Option<Duration>,
     /// How long one member may take to answer; see [`answer_timeout`].
     pub answer_timeout: Duration,
@@ -99,7 +100,8 @@ pub enum RescueGuard {
     /// The member restarts once a majority answers, and is refused otherwise. A sole voter is never rescued.
     AwaitMajority,
     /// The order is ignored, and the member restarts at once. If the last order was refused, a member at URLs that its
-    /// log does not record is refused again, unless the order asks no peer.
+    /// log does not record is refused again, unless the order asks no peer. After a rescue, such a member is refused
+    /// if it has peers. Neither is refused if it reaches itself at a recorded URL.
     Ignore,
 }
 

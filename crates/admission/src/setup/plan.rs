@@ -68,6 +68,8 @@ pub(super) enum Question {
     Belongs,
     /// Is the majority lost, and is this the survivor to rescue (M18)?
     NeedsRescue,
+    /// Does a URL that the log records lead to this process, so that it is not a copy (M18)?
+    IsOriginal,
     /// Is this the directory of the member at this URL, and does the cluster have its entries (M22)?
     ConfirmOwner,
     /// Will a member replace the directory's owner by a new member (M16)?
@@ -216,6 +218,9 @@ fn restart_as_standalone_node(
     progress: &Progress,
 ) -> Step {
     if guard == RescueGuard::Ignore && directory.follows_rescue {
+        if directory.may_be_rescued_copy {
+            return Step::Ask(Question::IsOriginal);
+        }
         return restart_node(directory);
     }
     if !progress.is_checked {

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, Verdict, inspect, stored_verdict};
 use oarlock_core::driver::replay::ReplayError;
@@ -47,7 +48,7 @@ struct Survivors {
     split: Vec<String>,
     /// A peer that cannot read its log, which may be the newest.
     damaged: Option<String>,
-    /// Whether the member has reached itself at a URL that its log records, so that it is no copy.
+    /// Whether the member has reached itself at a URL that its log records, so that it is not a copy.
     is_at_home: bool,
 }
 
@@ -150,13 +151,22 @@ impl Survivor {
         theirs.contradicts || is_contradicted || newer_lacks_commit || has_verdict || is_unexplained
     }
 
-    /// The refusal for a member that runs at none of the URLs that its log records for it, as a copy does.
-    pub(super) fn as_copy(&self, intent: &Intent) -> Option<SetupError> {
+    /// The member's own URLs, at its commit index and at the end of its log.
+    fn recorded_urls(&self) -> Vec<String> {
         let records = self.last.all().chain(self.committed.all());
-        let records: Vec<_> = records.filter(|member| member.id == self.end.member).collect();
-        let recorded = records.first()?.peer_urls.clone();
-        let is_elsewhere = !records.iter().any(|member| intent.is_at(member));
-        is_elsewhere.then(|| SetupError::RescueOfCopy { url: intent.url(), recorded })
+        let own = records.filter(|member| member.id == self.end.member);
+        let urls: BTreeSet<_> = own.flat_map(|member| &member.peer_urls).collect();
+        urls.into_iter().cloned().collect()
+    }
+
+    /// Whether the member runs at none of the URLs that its log records for it, as a copy does.
+    pub(super) fn is_elsewhere(&self, intent: &Intent) -> bool {
+        let recorded = self.recorded_urls();
+        !recorded.is_empty() && !recorded.iter().any(|url| intent.is_own(url))
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        self.last.all().chain(self.committed.all()).any(|member| member.id != self.end.member)
     }
 
     /// The levels at the end of the log.
@@ -166,6 +176,30 @@ impl Survivor {
 }
 
 impl StartingMember<'_> {
+    /// Refuses a member that does not reach itself at a URL that its log records. It asks no other member.
+    pub(super) async fn check_original(&self, own: &Survivor) -> Result<(), SetupError> {
+        let (mut rounds, mut end) = (self.rounds(LONG_TIMEOUT), own.end);
+        end.rescues = false;
+        rounds.urls = own.recorded_urls();
+        rounds.identity = Some(Identity::new(end.member, end.cluster));
+        rounds.log = Some((Bytes::new(), end.responder(Arc::clone(&own.log), own.commit)));
+        let time = self.intent.founding_delay.max(self.asker.timeout); // a proxy may notice the port late
+        let decide = async |evidence: Evidence, recorded: &mut Vec<String>| {
+            let mut answers = evidence.peers.iter().filter_map(LogEnd::told_by);
+            if answers.any(|answer| answer.nonce == end.nonce) {
+                Ok(Next::Done(()))
+            } else if evidence.listened < time {
+                Ok(Next::Listen)
+            } else {
+                Err(SetupError::CopyAfterRescue {
+                    url: self.intent.url(),
+                    recorded: recorded.clone(),
+                })
+            }
+        };
+        rounds.run(decide).await
+    }
+
     /// Asks the members of the survivor's log, and the listed ones. With the marker of an `earlier` order, the answer
     /// is never a rescue. Nor is it if the member `was_refused`, and may be a copy.
     pub(super) async fn check_rescue(
@@ -222,9 +256,8 @@ impl StartingMember<'_> {
             Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
         };
         rounds.run(gather).await?;
-        let copy = own
-            .as_copy(&self.intent)
-            .filter(|_| guard == RescueGuard::Ignore && !survivors.is_at_home);
+        let may_be_copy =
+            guard == RescueGuard::Ignore && own.is_elsewhere(&self.intent) && !survivors.is_at_home;
         let need = if is_repeated && has_majority(&survivors) {
             log::warn!(
                 target: LOG_TARGET,
@@ -265,13 +298,35 @@ impl StartingMember<'_> {
                 own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
             Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
         };
-        match (need, copy) {
-            (_, None) if was_refused => Ok(RescueNeed::Restart),
-            // An ordinary start, which this error advises, would let a copy take its member's place.
-            (Err(SetupError::MajorityAnswers { .. }), Some(copy)) => Err(copy),
-            (Ok(_), Some(copy)) if was_refused => Err(copy),
-            (need, _) => need,
+        // The other refusals advise an ordinary start, or to stop members. Either would harm a copy's real cluster.
+        if may_be_copy && (was_refused || need.is_err()) {
+            let (url, recorded) = (self.intent.url(), own.recorded_urls());
+            return Err(SetupError::RescueOfCopy { url, recorded, reason: finding(need.err()) });
         }
+        if was_refused { Ok(RescueNeed::Restart) } else { need }
+    }
+}
+
+/// The cause of a refusal without its advice. A real survivor that has moved must still learn of a newer log.
+fn finding(refusal: Option<SetupError>) -> String {
+    match refusal {
+        Some(SetupError::MajorityAnswers { .. }) => "a majority of the members answers".into(),
+        Some(SetupError::RescuedElsewhere { url }) => {
+            format!("the member at {url} has been rescued already")
+        }
+        Some(SetupError::SurvivorAhead { url }) => {
+            format!("the member at {url} has a newer log, or is being rescued")
+        }
+        Some(SetupError::SurvivorDiverged { url, .. } | SetupError::SurvivorDamaged { url }) => {
+            format!("the member at {url} may hold writes that this one lacks")
+        }
+        Some(SetupError::SurvivorsDiverged { urls } | SetupError::OtherHistoryAnswers { urls }) => {
+            format!("the members at {} may hold writes that this one lacks", urls.join(", "))
+        }
+        Some(SetupError::SurvivorNotAsked { url, reason }) => {
+            format!("a process runs at {url}, and cannot be asked ({reason})")
+        }
+        _ => "it was refused at an earlier start".into(),
     }
 }
 

@@ -149,7 +149,7 @@ impl<'a, P: Program> Start<'a, P> {
         }
         if intent.rescue_guard == RescueGuard::Ignore && markers.is_rescue_refused(&state)? {
             let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
-            self.directory.is_refused_copy = survivor.as_copy(intent).is_some();
+            self.directory.is_refused_copy = survivor.is_elsewhere(intent);
         }
         self.directory.follows_rescue = match intent.rescue_guard {
             RescueGuard::AwaitMajority => markers.is_rescue_marked()?,
@@ -157,7 +157,14 @@ impl<'a, P: Program> Start<'a, P> {
                 !self.directory.is_refused_copy && !markers.has_restarted(&state)?
             }
         };
-        if self.directory.follows_rescue {
+        if self.directory.follows_rescue && intent.rescue_guard == RescueGuard::Ignore {
+            self.survivor = match Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
+                Err(SetupError::NothingToRescue { .. }) => None, // a joiner's log records no URL for it yet
+                read => Some(read?).filter(|own| own.has_peers() && own.is_elsewhere(intent)),
+            };
+            self.directory.may_be_rescued_copy = self.survivor.is_some();
+        }
+        if self.directory.follows_rescue && !self.directory.may_be_rescued_copy {
             self.program.rescue_is_repeated();
         }
         Ok(())
@@ -256,6 +263,12 @@ impl<'a, P: Program> Start<'a, P> {
                     self.mark_refusal()?;
                 }
                 self.progress.rescue_need = Some(need?);
+            }
+            Question::IsOriginal => {
+                // No refusal is recorded: it would let a forgotten order without checks rescue the member again.
+                member.check_original(&self.survivor.take().expect(IN_ORDER)).await?;
+                self.directory.may_be_rescued_copy = false;
+                self.program.rescue_is_repeated();
             }
             Question::ConfirmOwner => {
                 let damage = self.damage.as_ref().expect(IN_ORDER);

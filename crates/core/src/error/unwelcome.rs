@@ -122,7 +122,8 @@ pub enum Unwelcome {
     /// A member with data runs without serving, so this founder bootstraps no cluster.
     #[error(
         "a member at {} has data, and does not serve yet, so no new cluster is bootstrapped: if its majority is lost, \
-         rescue it, and let this one join; for a new cluster, stop it, move its directory aside, and restart this one",
+         stop the members without data, rescue it, and let them join; for a new cluster, stop it, move its directory \
+         aside, and restart this one",
         url.as_deref().unwrap_or("an address that is not listed")
     )]
     #[non_exhaustive]

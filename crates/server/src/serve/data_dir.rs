@@ -31,7 +31,7 @@ pub(super) struct ServerProgram<'a> {
 
 impl<'a> ServerProgram<'a> {
     /// # Errors
-    /// `--data-dir` is no directory, or holds an unfinished restore.
+    /// `--data-dir` is not a directory, or holds an unfinished restore.
     pub(super) fn new(config: &'a Config, metrics: Metrics) -> Result<Self, Failure> {
         check_data_dir(&config.data_dir)?;
         tools::unfinished(&config.data_dir)?;
@@ -106,8 +106,8 @@ impl Program for ServerProgram<'_> {
         log::warn!(
             target: "oarlock_server::start",
             "--force-new-cluster is ignored: this member was rescued before, or its rescue was refused, and it has not \
-             started without the flag since. Take the flag out; if the majority is lost, stop the member, and run \
-             `oarlock rescue`"
+             started without the flag since. Until then, --skip-rescue-check has no effect either. Take the flag out; \
+             if the majority is lost, stop any members without data, then this one, and run `oarlock rescue`"
         );
     }
 
@@ -130,7 +130,7 @@ fn check_data_dir(dir: &Path) -> Result<(), Failure> {
     if dir.symlink_metadata().is_err() || dir.is_dir() {
         return Ok(());
     }
-    Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is no directory", dir.display()))
+    Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is not a directory", dir.display()))
         .at(dir, None)
         .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
 }

@@ -1,7 +1,7 @@
 //! Orders to rescue, and what may come of one that a supervisor repeats (M18).
 
-use oarlock_admission::setup::{Rescue, SetupError};
-use oarlock_core::bootstrap::Standalone;
+use oarlock_admission::setup::{Goal, Rescue, SetupError};
+use oarlock_core::bootstrap::{Recovered, Standalone};
 use oarlock_membership::UncommittedTail;
 
 use super::program::Kind;
@@ -83,6 +83,10 @@ impl World {
             self.machines[at].last_order.get_or_insert(Outcome::Refused);
             return; // it may go on waiting without the order
         }
+        if let SetupError::CopyAfterRescue { .. } = error {
+            assert!(self.is_misplaced(at), "machine {at} is taken for a copy (M18): {error}");
+            return self.note(at, "is refused as the copy of a rescued member");
+        }
         assert!(
             order.asks,
             "machine {at} is refused by a check that was to be skipped (M18): {error}"
@@ -98,13 +102,20 @@ impl World {
     }
 
     /// A member runs after a start with an order to rescue.
-    pub(super) fn check_launch_after_order(&mut self, at: usize) {
+    pub(super) fn check_launch_after_order(&mut self, at: usize, goal: Goal, own: &Recovered) {
         if self.machines[at].last_order == Some(Outcome::Refused) {
             assert!(
                 self.kind == Kind::Library || !self.is_misplaced(at),
                 "the refused rescue of the copy on machine {at} turns into a restart (M18)"
             );
             self.note(at, "restarts in spite of a forgotten order");
+        }
+        if self.kind == Kind::Server && matches!(goal, Goal::Rescue(_)) && self.is_misplaced(at) {
+            let members = own.latest_members();
+            assert!(
+                members.len() == 1 || members.iter().all(|member| member.id != own.id),
+                "the forced copy on machine {at} takes its member's place (M18)"
+            );
         }
     }
 }

@@ -361,6 +361,24 @@ fn the_refused_rescue_of_a_copy_stays_refused_until_the_checks_are_skipped() {
 }
 
 #[test]
+fn the_forced_copy_of_a_rescued_member_is_refused() {
+    let tally = Tally::of(0, "a drill after a rescue", |world| {
+        world.config = Config::new();
+        world.install_program(Kind::Server, false);
+        world.prepare(Past::New, 3);
+        world.switch_off(1);
+        world.switch_off(2);
+        world.order_rescue(0, orders::asking());
+        world.settle();
+        world.bring_back(0, 1, None);
+        world.settle();
+        world.with_copy(0, World::drill);
+        assert_eq!(world.counts["is refused as the copy of a rescued member"], 4);
+    });
+    tally.conclude(&["is rescued"]);
+}
+
+#[test]
 fn an_order_in_shared_settings_keeps_no_cluster_down() {
     play(false, &[Force(0b111)], &["restarts in spite of a forgotten order"]);
 }

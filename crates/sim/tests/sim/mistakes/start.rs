@@ -379,7 +379,7 @@ impl World {
     fn launch(&mut self, at: usize, Started { log, recovered, is_replacement, .. }: Started) {
         let rivals = self.rivals_of_restored(at);
         let intent = self.end_attempt(at).expect("it was under way");
-        self.check_launch_after_order(at);
+        self.check_launch_after_order(at, intent.goal, &recovered);
         let history = self.label(at).expect("a start leaves a member");
         if is_replacement {
             self.note(at, "repairs itself");
