@@ -78,7 +78,15 @@ impl From<SetupError> for Failure {
                 return Self::from_error(Kind::NotMember, &error).help(
                     "to make a cluster of its own from this directory, as in a drill, add --skip-rescue-check. Take \
                      --force-new-cluster out only if this is the real member: a copy would take \
-                     that member's place in its cluster",
+                     that member's place in its cluster. If the real cluster has lost its majority, run `oarlock \
+                     rescue` on the survivor with the newest log",
+                );
+            }
+            (SetupError::CopyAfterRescue { .. }, _) => {
+                return Self::from_error(Kind::NotMember, &error).help(
+                    "if this is the real member, and it has moved, drop the flag: start without --force-new-cluster \
+                     and --skip-rescue-check. Never do that with a copy, which would take that member's place. To \
+                     make a cluster of its own from a copy, as in a drill, run `oarlock rescue` on it, and start again",
                 );
             }
             (SetupError::RestoredBesideOther { .. }, _) => {
@@ -326,8 +334,9 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::Verdict { id, verdict: found, .. } => return verdict(*id, *found),
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it holds writes that this member has served \
-             alone, save them with `oarlock snapshot export`; if most members have lost their data, first run \
-             `oarlock rescue` on a survivor"
+             alone, save them with `oarlock snapshot export`; if most members have lost their data, first stop the \
+             members without data and keep them from restarting, or they bootstrap an empty cluster, and only then \
+             stop a survivor and run `oarlock rescue` on it"
         }
         Unwelcome::Dialled { .. } => {
             let help = "for a new cluster, remove that member from the old one (etcdctl member remove), or skip this \
@@ -335,8 +344,10 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
             return failure.help(help).remedy(error.remedy());
         }
         Unwelcome::PeerHasData { .. } => {
-            return failure
-                .help("that member's log says what it waits for; `oarlock rescue` rescues it");
+            return failure.help(
+                "that member's log says what it waits for; to rescue it, first stop the members without data and keep \
+                 them from restarting, and only then stop it and run `oarlock rescue` on it",
+            );
         }
         Unwelcome::ListedElsewhere { .. } => {
             "to found a cluster, give all founders the same --initial-cluster and --initial-cluster-token"
