@@ -5,10 +5,12 @@ use crate::repair::{copy, damage};
 use crate::util::{EX_CONFIG, EX_USAGE, SOON, accepted, has_applied, joiner, put_eventually};
 use oarlock_tests::{Cluster, Flags, Member, Outcome, Scratch, free_port, scenario, server_binary};
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 use std::time::Duration;
 
 const REPAIR: &str = "--self-repair";
+const SKIP_CHECK: &str = "--skip-rescue-check";
 
 fn wipe(member: &mut Member) -> Outcome {
     member.kill();
@@ -31,18 +33,27 @@ fn keeps_waiting(member: &mut Member) -> Outcome {
 /// Three stopped members, each restored from one backup with the members that `list_of` gives it.
 fn restored(scratch: &Scratch, list_of: fn(&Flags) -> String) -> Outcome<Cluster> {
     let mut cluster = settled(scratch, &[])?;
-    let backup = scratch.path().join("backup.db").to_string_lossy().into_owned();
-    cluster.members[0].kill();
-    tool(&["snapshot", "export", &backup], &cluster.members[0])?;
+    let backup = export(scratch, &mut cluster.members[0])?;
     for member in &mut cluster.members {
-        wipe(member)?;
-        let flags = &member.flags;
-        let name = format!("--name={}", flags.name);
-        let url = format!("--initial-advertise-peer-urls={}", flags.peer_url());
-        let list = format!("--initial-cluster={}", list_of(flags));
-        tool(&["snapshot", "restore", &backup, &name, &url, &list], member)?;
+        restore(&backup, &list_of(&member.flags), member)?;
     }
     Ok(cluster)
+}
+
+/// Stops the member, and returns the path of its backup.
+fn export(scratch: &Scratch, member: &mut Member) -> Outcome<String> {
+    let backup = scratch.path().join("backup.db").to_string_lossy().into_owned();
+    member.kill();
+    tool(&["snapshot", "export", &backup], member)?;
+    Ok(backup)
+}
+
+fn restore(backup: &str, list: &str, member: &mut Member) -> Outcome {
+    wipe(member)?;
+    let name = format!("--name={}", member.flags.name);
+    let url = format!("--initial-advertise-peer-urls={}", member.flags.peer_url());
+    let list = format!("--initial-cluster={list}");
+    tool(&["snapshot", "restore", backup, &name, &url, &list], member)
 }
 
 /// A founder does not found beside its own cluster (M9).
@@ -161,12 +172,11 @@ fn the_refused_rescue_of_a_copy_never_becomes_a_restart() {
         let marker = drill.flags.data_dir.join("member/rescued");
         assert_eq!(fs::read_to_string(&marker)?, "0");
         fs::write(&marker, "")?; // as earlier releases write it
-        drill.spawn()?.wait_for_log("restarted from its log", SOON)?;
-        drill.kill();
+        is_refused(&mut drill, EX_CONFIG, "is not rescued again")?;
         fs::write(&marker, "0")?;
 
         cluster.start_all()?;
-        with_flags(&mut drill, &[FORCE, "--skip-rescue-check"]).start()?;
+        with_flags(&mut drill, &[FORCE, SKIP_CHECK]).start()?;
         put_eventually(&drill.client()?, "drill", "x", SOON)?;
         let rescued = drill.client()?.status()?.cluster_id;
         drill.kill();
@@ -175,6 +185,107 @@ fn the_refused_rescue_of_a_copy_never_becomes_a_restart() {
         put_eventually(&cluster.client(0)?, "real", "x", SOON)?;
         assert_eq!(cluster.client(0)?.get_serializable("drill")?, None);
         Ok(())
+    });
+}
+
+/// A cluster that is founded from a backup is a new one (M3).
+#[test]
+fn an_unlisted_dialler_holds_a_restored_member_back_only_with_a_majority() {
+    scenario("restored beside survivors", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        restore(&export(scratch, a)?, &a.flags.as_initial(), a)?;
+        (a.flags.initial_cluster, a.flags.has_founding_delay) = (a.flags.as_initial(), true);
+        waits(with_flags(a, &["--founding-delay=1m"]), "does not serve beside the other cluster")?;
+        c.kill();
+        with_flags(a, &[]).start()?;
+        assert!(b.process()?.ended().is_none(), "the survivor has to dial throughout");
+        has_applied(&a.client()?, "own/19", "x")
+    });
+}
+
+#[test]
+fn a_restored_member_waits_as_long_with_existing_as_with_new_and_never_for_itself() {
+    scenario("restored as existing", |scratch| {
+        let mut cluster = restored(scratch, Flags::as_initial)?;
+        let [a, b, _] = &mut cluster.members[..] else { unreachable!("three members") };
+        a.flags.initial_cluster += &format!(",alias=http://localhost:{}", a.flags.peer_port);
+        a.start()?;
+        for state in ["new", "existing"] {
+            b.flags.initial_cluster_state = state;
+            b.spawn()?.wait_for_log("restart this member; trying again for ", SOON)?;
+            let log = b.process()?.log_text();
+            let (_, rest) = log.split_once("trying again for ").expect("it was awaited");
+            let seconds: u64 = rest.split(' ').next().unwrap_or_default().parse()?;
+            assert!(seconds > 14 * 60, "with {state}, it waits for {seconds} s");
+        }
+        Ok(())
+    });
+}
+
+/// A rescue by the start call takes no member from a cluster that can go on (M18).
+#[test]
+fn the_forced_copy_of_a_rescued_member_is_refused_at_three_starts_in_a_row() {
+    scenario("drill after a rescue", |scratch| {
+        let mut cluster = Cluster::start(scratch, 1)?;
+        let real = &mut cluster.members[0];
+        with_flags(real, &[FORCE]).start()?;
+        let client = real.client()?;
+        accepted("a learner", || client.member_add("http://127.0.0.1:1", true))?;
+        let mut drill = Member::new(scratch, Flags::new(scratch.path(), "drill")?)?;
+        real.kill();
+        copy(&real.flags.data_dir, &drill.flags.data_dir)?;
+        let advice = "start without --force-new-cluster";
+        is_refused(with_flags(&mut drill, &[FORCE]), EX_CONFIG, advice)?;
+        is_refused(with_flags(&mut drill, &[FORCE, SKIP_CHECK]), EX_CONFIG, advice)?;
+
+        // The real member reaches itself, whatever it advertises. The copy reaches only the real member.
+        let stale = format!("--initial-advertise-peer-urls=http://127.0.0.1:{}", free_port()?);
+        with_flags(real, &[FORCE, SKIP_CHECK, &stale]).start()?;
+        assert_eq!(real.client()?.members()?.len(), 2, "M18: it is rescued twice");
+        is_refused(&mut drill, EX_CONFIG, "run `oarlock rescue` on it")?;
+
+        tool(&["rescue"], &drill)?;
+        drill.start()?;
+        assert_ne!(drill.client()?.status()?.cluster_id, real.client()?.status()?.cluster_id);
+        real.flags.peer_port = free_port()?;
+        with_flags(real, &[]).start()
+    });
+}
+
+/// Every refusal has a remedy that works (M21).
+#[test]
+fn a_copy_is_never_told_to_stop_the_real_members() {
+    scenario("advice for a copy", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
+        let mut drill = Member::new(scratch, Flags::new(scratch.path(), "drill")?)?;
+        a.kill();
+        b.kill();
+        c.kill();
+        let mut refuses = |cause: &str| -> Outcome {
+            copy(&a.flags.data_dir, &drill.flags.data_dir)?;
+            is_refused(with_flags(&mut drill, &[FORCE]), EX_CONFIG, "add --skip-rescue-check")?;
+            let log = drill.log_text();
+            let last = log.lines().last().unwrap_or_default();
+            assert!(last.contains(cause) && !last.contains("stop"), "M21: {last}");
+            wipe(&mut drill)
+        };
+        let mute = TcpListener::bind(("127.0.0.1", b.flags.peer_port))?;
+        refuses("cannot be asked")?;
+        drop(mute);
+        with_flags(c, &[FORCE]).start()?;
+        refuses("has been rescued already")
+    });
+}
+
+/// Every refusal has a remedy that works (M21).
+#[test]
+fn wiped_founders_are_told_to_stop_before_the_survivor_does() {
+    scenario("advice for wiped founders", |scratch| {
+        let mut cluster = settled(scratch, &[])?;
+        cluster.members[..2].iter_mut().try_for_each(wipe)?;
+        is_refused(&mut cluster.members[0], EX_CONFIG, "first stop the members without data")
     });
 }
 

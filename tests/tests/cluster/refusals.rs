@@ -86,6 +86,9 @@ fn the_flag_forces_only_without_a_majority_and_after_a_start_without_it() {
         is_refused(with_flags(a, &[FORCE]), EX_CONFIG, "oarlock rescue")?;
         with_flags(a, &[FORCE, "--skip-rescue-check"]).start()?;
         assert_eq!(count(a)?, 3, "M18: a refused rescue happens later");
+        let log = a.process()?.log_text();
+        let warning = log.lines().find(|line| line.contains("--skip-rescue-check has no effect"));
+        assert!(warning.is_some_and(|line| line.contains("`oarlock rescue`")), "{log}");
         with_flags(a, &[]).start()?;
         with_flags(a, &[FORCE, "--skip-rescue-check"]).start()?;
         exits(b, EX_CONFIG, "by the rescue")?;
