@@ -5,6 +5,7 @@
 //! - A member that a rescue has left out, or the copy of a sole voter, stops serving once the other side runs.
 //! - Clusters of Oarlock with different ids exchange no keys.
 //! - Where etcd ends healthy and has lost nothing, so does Oarlock, or the difference is a documented one.
+//! - In a runbook, which has no mistake, each member serves after every step after which it serves with etcd.
 
 mod action;
 mod differences;
@@ -15,6 +16,7 @@ mod machine;
 mod pace;
 mod plan;
 mod run;
+mod runbook;
 mod undetectable;
 
 use crate::failure::ensure;
@@ -27,6 +29,7 @@ use harm::{Cause, Harm};
 use machine::{Site, System};
 use parking_lot::Mutex;
 use run::Run;
+use runbook::Runbook;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -136,7 +139,9 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
         }
         drop(sender);
         for (seed, result) in results {
-            let actions = action::describe(&plan::generate(seed));
+            let actions =
+                Runbook::of(seed).map_or_else(|| plan::generate(seed), |book| book.actions);
+            let actions = action::describe(&actions);
             match result {
                 Ok(labels) => {
                     for label in labels {
@@ -179,9 +184,32 @@ impl Job<'_> {
     /// Runs the sequence of `seed`, and keeps its files if it fails.
     fn sequence(&self, seed: u64) -> Outcome<BTreeSet<String>> {
         let scratch = Scratch::new(&format!("procedures-{seed}"))?;
-        self.compare(seed, scratch.path()).map_err(|failure| {
+        let labels = match Runbook::of(seed) {
+            Some(book) => self.follow(book, scratch.path()),
+            None => self.compare(seed, scratch.path()),
+        };
+        labels.map_err(|failure| {
             Failure::new(format!("{failure}\nkept: {}", scratch.keep().display()))
         })
+    }
+
+    /// Plays a runbook on etcd, and then demands of Oarlock each write that etcd has acknowledged. Nothing is excused.
+    fn follow(&self, mut book: Runbook, dir: &Path) -> Outcome<BTreeSet<String>> {
+        for (system, site, name) in
+            [(System::Etcd, &self.etcds, "etcd"), (System::Oarlock, &self.ours, "oarlock")]
+        {
+            let mut run = Run::new(self.programs, system, site, &dir.join(name))?;
+            let end = run.play(&book.actions, |_| false)?;
+            ensure(end.is_healthy() && run.harms.is_empty(), || {
+                format!("{name} fails {}: {:?}\n{end}", book.kind, run.harms)
+            })?;
+            for (step, machines) in std::mem::take(&mut run.served) {
+                book.actions[step] = Action::Demand(machines);
+            }
+            drop(run);
+            remove_data(&dir.join(name))?;
+        }
+        Ok([format!("serves wherever etcd does: {}", book.kind)].into())
     }
 
     /// Returns the labels under which the sequence is counted: that of its ending, and those of its excuses.
@@ -229,15 +257,20 @@ impl Job<'_> {
         let mut run = Run::new(self.programs, System::Etcd, &self.etcds, dir)?;
         let outcome = (run.play(actions, is_enough)?, std::mem::take(&mut run.harms));
         drop(run);
-        // Only etcd's logs help to understand a failure, and each of its members allocates 128 MB.
-        for entry in std::fs::read_dir(dir)? {
-            let path = entry?.path();
-            if path.is_dir() {
-                std::fs::remove_dir_all(path)?;
-            }
-        }
+        remove_data(dir)?;
         Ok(outcome)
     }
+}
+
+/// Keeps only the logs of a run, which help to understand a failure. Each member of etcd allocates 128 MB.
+fn remove_data(dir: &Path) -> Outcome {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            std::fs::remove_dir_all(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns `None` if Oarlock falls short of etcd without a documented reason.

@@ -25,6 +25,12 @@ pub(super) enum Setting {
     MistypedToken,
     /// A restore keeps the token of the earlier cluster.
     OldToken,
+    /// The machine has a certificate for its peers, and so can dial `https`.
+    Certificate,
+    /// The peer URL has `https`. This implies the certificate.
+    Https,
+    /// The peer URL has the machine's second port.
+    NewAddress,
 }
 
 /// The disk with which a rollout starts each machine.
@@ -61,6 +67,8 @@ pub(super) enum Action {
     Drill,
     Add(usize),
     Remove(usize),
+    /// Records the peer URL of the machine's settings with `member update`, which must succeed.
+    Update(usize),
     Backup,
     /// Replaces the data directory by the last backup, as a founder among these machines.
     Restore(usize, Vec<usize>),
@@ -68,6 +76,10 @@ pub(super) enum Action {
     RestoreWithDefaults(usize),
     /// Writes a key through every running member.
     Write,
+    /// Writes until these machines acknowledge it, and fails if they do not.
+    Demand(Vec<usize>),
+    /// Does nothing for this many seconds.
+    Pause(u64),
     /// Waits until the machine passes its probe, or has exited.
     Probe(usize),
     /// Waits until these founders serve, and know each other.
@@ -105,6 +117,9 @@ impl fmt::Display for Action {
             Self::Drill => write!(f, "drill on {}", name(ELSEWHERE)),
             Self::Add(at) => write!(f, "add {}", name(*at)),
             Self::Remove(at) => write!(f, "remove {}", name(*at)),
+            Self::Update(at) => write!(f, "update {}", name(*at)),
+            Self::Demand(list) => write!(f, "demand writes of [{}]", names(list)),
+            Self::Pause(seconds) => write!(f, "pause for {seconds} s"),
             Self::Backup => f.write_str("back up"),
             Self::Restore(at, list) => write!(f, "restore {} of {}", name(*at), names(list)),
             Self::RestoreWithDefaults(at) => write!(f, "restore {} by directory", name(*at)),

@@ -6,8 +6,10 @@ use super::differences::{Fact, Start};
 use super::directory::{Directory, Event, Origin};
 use crate::failure::ensure;
 use crate::http::HttpClient;
+use crate::server::{Accepts, PeerTls};
 use crate::wait::retry;
-use crate::{Client, Flags, Member, Outcome, eventually};
+use crate::{Client, Flags, Member, Outcome, eventually, free_port};
+use oarlock_transport::tls::{Authority, Request};
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
@@ -41,7 +43,9 @@ pub(super) enum System {
 /// The names and ports of a run. A job keeps them for all its sequences, since ports are never given back.
 #[derive(Debug)]
 pub(super) struct Site {
-    pub(super) machines: Vec<Flags>,
+    machines: Vec<Flags>,
+    /// The peer ports for [`Setting::NewAddress`].
+    second_ports: Vec<u16>,
     /// The default flags, except that ports of the run stand in for 2379 and 2380, which may be someone else's.
     pub(super) defaults: Flags,
 }
@@ -51,13 +55,20 @@ impl Site {
         let flags = |name: &str| Flags::new(Path::new(""), name);
         Ok(Self {
             machines: (0..MACHINES).map(|at| flags(&action::name(at))).collect::<Outcome<_>>()?,
+            second_ports: (0..MACHINES).map(|_| free_port()).collect::<Result<_, _>>()?,
             defaults: Flags { token: "etcd-cluster".to_owned(), ..flags("default")? },
         })
     }
 
     /// The machine with these peer URLs.
     pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
-        self.machines.iter().position(|flags| urls == [flags.peer_url()])
+        let [url] = urls else { return None };
+        let port = url.rsplit(':').next()?.parse().ok()?;
+        (0..MACHINES).find(|&at| self.peer_ports(at).contains(&port))
+    }
+
+    fn peer_ports(&self, at: usize) -> [u16; 2] {
+        [self.machines[at].peer_port, self.second_ports[at]]
     }
 }
 
@@ -76,6 +87,8 @@ pub(super) struct Machine {
     pub(super) token: String,
     /// Whether the machine has served under an id that the operator has not replaced since.
     pub(super) has_served: bool,
+    peer_ports: [u16; 2],
+    tls: PeerTls,
     copy: Option<Directory>,
     starts: Vec<Start>,
 }
@@ -85,8 +98,14 @@ impl Machine {
         programs: &Programs,
         system: System,
         dir: &Path,
-        flags: &Flags,
+        site: &Site,
+        at: usize,
+        authority: &Authority,
     ) -> Outcome<Self> {
+        let flags = &site.machines[at];
+        let tls = PeerTls { accepts: Accepts::OnlyTls, ..PeerTls::new(dir, &flags.name) };
+        authority.write_ca(&tls.ca)?;
+        authority.issue(&Request::new(["127.0.0.1"]))?.write(&tls.cert, &tls.key)?;
         let binary = if system == System::Etcd { &programs.etcd } else { &programs.oarlock };
         let own = Flags { data_dir: dir.join(&flags.name), ..flags.clone() };
         let member = Member::with_binary(dir, own, binary.clone());
@@ -100,6 +119,8 @@ impl Machine {
             list: Vec::new(),
             token: flags.token.clone(),
             has_served: false,
+            peer_ports: site.peer_ports(at),
+            tls,
             copy: None,
             starts: Vec::new(),
         })
@@ -152,8 +173,19 @@ impl Machine {
         }
         extra.extend((is_ours && has(Setting::SelfRepair)).then_some("--self-repair"));
         let typo = if has(Setting::MistypedToken) { "x" } else { "" };
+        extra.extend(has(Setting::Https).then_some("--peer-client-cert-auth"));
+        let mut extra: Vec<_> = extra.into_iter().map(str::to_owned).collect();
+        // `Flags::peer_tls` would listen for both schemes on one port, which etcd cannot.
+        if has(Setting::Certificate) && !has(Setting::Https) {
+            let PeerTls { ca, cert, key, .. } = &self.tls;
+            for (kind, file) in [("trusted-ca", ca), ("cert", cert), ("key", key)] {
+                extra.push(format!("--peer-{kind}-file={}", file.display()));
+            }
+        }
         Flags {
-            extra: extra.into_iter().map(str::to_owned).collect(),
+            extra,
+            peer_port: self.peer_ports[usize::from(has(Setting::NewAddress))],
+            peer_tls: has(Setting::Https).then(|| self.tls.clone()),
             token: format!("{}{typo}", self.token),
             ..self.member.flags.clone()
         }

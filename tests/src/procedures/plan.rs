@@ -390,6 +390,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::super::action::describe;
+    use super::super::runbook::Runbook;
     use super::*;
 
     #[test]
@@ -400,7 +401,8 @@ mod tests {
 
     #[test]
     fn the_default_seeds_take_every_action() {
-        let all = describe(&(0..500).flat_map(generate).collect::<Vec<_>>());
+        let seeds = (0..500).filter(|seed| Runbook::of(*seed).is_none());
+        let all = describe(&seeds.flat_map(generate).collect::<Vec<_>>());
         let actions = ["stop", "wipe", "copy", "revert", "add m4", "remove", "restore", "drill"];
         let starts = ["as new", "as existing", "restart", "supervise", "Kept disks", "Empty disks"];
         let settings = ["Force", "SkipCheck", "SelfRepair", "MistypedToken", "OldToken"];

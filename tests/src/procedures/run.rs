@@ -3,7 +3,7 @@
 mod checks;
 
 use super::Programs;
-use super::action::{Action, Disk, ELSEWHERE, MACHINES, Setting, name};
+use super::action::{Action, Disk, ELSEWHERE, MACHINES, Setting, name, names};
 use super::differences::{self, Fact};
 use super::directory::{Event, Origin};
 use super::end::End;
@@ -13,6 +13,7 @@ use super::pace;
 use crate::failure::ensure;
 use crate::{Client, Failure, Flags, Outcome, etcdctl};
 use checks::Put;
+use oarlock_transport::tls::Authority;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
@@ -52,6 +53,8 @@ pub(super) struct Run<'a> {
     puts: BTreeMap<String, Put>,
     /// The machines that have acknowledged the last write.
     serving: Vec<usize>,
+    /// The machines that have acknowledged each [`Action::Write`], by its step.
+    pub(super) served: BTreeMap<usize, Vec<usize>>,
     /// The step of the last backup.
     backup: Option<usize>,
     /// The step at which each cluster has first answered.
@@ -67,7 +70,8 @@ impl<'a> Run<'a> {
         dir: &Path,
     ) -> Outcome<Self> {
         std::fs::create_dir_all(dir)?;
-        let machine = |flags| Machine::new(programs, system, dir, flags);
+        let authority = Authority::new("the members' CA")?;
+        let machine = |at| Machine::new(programs, system, dir, site, at, &authority);
         Ok(Self {
             programs,
             system,
@@ -75,12 +79,13 @@ impl<'a> Run<'a> {
             dir: dir.to_owned(),
             journal: File::create(dir.join("operator.log"))?,
             begin: Instant::now(),
-            machines: site.machines.iter().map(machine).collect::<Outcome<_>>()?,
+            machines: (0..MACHINES).map(machine).collect::<Outcome<_>>()?,
             step: 0,
             restarted: None,
             given_up: BTreeSet::new(),
             puts: BTreeMap::new(),
             serving: Vec::new(),
+            served: BTreeMap::new(),
             backup: None,
             first_answers: BTreeMap::new(),
             harms: Vec::new(),
@@ -182,7 +187,13 @@ impl<'a> Run<'a> {
             Action::Backup => self.back_up()?,
             Action::Restore(at, ref list) => self.restore(at, Some(list))?,
             Action::RestoreWithDefaults(at) => self.restore(at, None)?,
-            Action::Write => self.write()?,
+            Action::Update(at) => self.update(at)?,
+            Action::Write => {
+                self.write()?;
+                self.served.insert(self.step, self.serving.clone());
+            }
+            Action::Demand(ref machines) => self.demand(machines)?,
+            Action::Pause(seconds) => std::thread::sleep(Duration::from_secs(seconds)),
             Action::Probe(at) => _ = self.probe(at)?,
             Action::AwaitFounders(ref founders) => return self.await_founders(founders),
         }
@@ -257,7 +268,7 @@ impl<'a> Run<'a> {
     }
 
     fn initial_cluster(&self, list: &[usize]) -> String {
-        let members = list.iter().map(|&at| self.machines[at].member.flags.as_initial());
+        let members = list.iter().map(|&at| self.machines[at].flags().as_initial());
         members.collect::<Vec<_>>().join(",")
     }
 
@@ -420,7 +431,7 @@ impl<'a> Run<'a> {
     }
 
     fn add(&mut self, at: usize) -> Outcome {
-        let url = self.machines[at].member.flags.peer_url();
+        let url = self.machines[at].flags().peer_url();
         let mut is_new = false;
         self.change_members(at, |client, id| {
             if id.is_none() {
@@ -447,6 +458,37 @@ impl<'a> Run<'a> {
             self.read(&others)?; // they no longer dial that machine
         }
         Ok(())
+    }
+
+    fn update(&mut self, at: usize) -> Outcome {
+        let url = self.machines[at].flags().peer_url();
+        let update = |client: &Client, id: Option<u64>| {
+            client.member_update(id.ok_or_else(|| Status::not_found("it is not listed"))?, &url)
+        };
+        let is_done = self.insist(|run| run.change_members(at, update))?;
+        ensure(is_done, || "no member accepts the update".to_owned())
+    }
+
+    fn demand(&mut self, machines: &[usize]) -> Outcome {
+        let all_serve = self.insist(|run| {
+            run.write()?;
+            Ok(machines.iter().all(|at| run.serving.contains(at)))
+        })?;
+        ensure(all_serve, || format!("only [{}] serve", names(&self.serving)))
+    }
+
+    /// Repeats an `attempt` that has to succeed, and returns whether it has done so in time.
+    fn insist(&mut self, mut attempt: impl FnMut(&mut Self) -> Outcome<bool>) -> Outcome<bool> {
+        let mut waited = Duration::ZERO;
+        while waited < LONG_BOUND {
+            let begin = Instant::now();
+            if attempt(self)? {
+                return Ok(true);
+            }
+            let slowdown = pace::pause(PAUSE);
+            waited += begin.elapsed().div_f32(slowdown);
+        }
+        Ok(false)
     }
 
     fn back_up(&mut self) -> Outcome {
