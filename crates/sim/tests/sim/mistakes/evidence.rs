@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_membership::Cluster;
 
 use super::history::{Directory, Origin};
+use super::limits::Limit;
 use super::network::LONGEST_DIAL_PAUSE;
 use super::start::Attempt;
 use super::world::{MACHINES, World};
@@ -137,12 +138,16 @@ impl World {
         directories.filter(|theirs| theirs.history != own.history).collect()
     }
 
-    /// A rival without a majority has given way. If old disks give it one later, it restarts as any member does.
+    /// A rival without a majority has stopped at an objection of any kind, also at its removal. If old disks give it a
+    /// majority later, it restarts as any member does.
     pub(super) fn forget_rival(&mut self, at: usize) {
         let rival = self.machines[at].directory;
         for other in 0..MACHINES {
-            if let Some(node) = self.node_mut(other) {
+            if let Some(node) = self.node_mut(other)
+                && rival.is_some_and(|rival| node.process.rivals.contains(&rival))
+            {
                 node.process.rivals.retain(|it| Some(*it) != rival);
+                self.excuse(other, Limit::ReturningRival);
             }
         }
     }

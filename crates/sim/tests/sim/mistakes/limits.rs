@@ -13,10 +13,11 @@ pub(super) enum Limit {
     UnstoredCommit,
     SilentSurvivor,
     PartialKnowledge,
+    ReturningRival,
 }
 
 impl Limit {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::SecondBootstrap,
         Self::UnknownDirectory,
         Self::RevertedMajority,
@@ -26,6 +27,7 @@ impl Limit {
         Self::UnstoredCommit,
         Self::SilentSurvivor,
         Self::PartialKnowledge,
+        Self::ReturningRival,
     ];
 
     /// The beginning of its line in the documentation.
@@ -42,6 +44,7 @@ impl Limit {
                 "A rescue cannot ask a survivor that is down, cut off or unknown"
             }
             Self::PartialKnowledge => "A remedy rests on what one peer knows",
+            Self::ReturningRival => "An old cluster may return beside a restored member",
         }
     }
 }
