@@ -3,8 +3,11 @@
 use super::action::{Action, EXISTING, MACHINES, NEW, Setting};
 use fastrand::Rng;
 
-/// The last of each run of this many seeds plays a runbook.
+/// One of this many seeds plays a runbook.
 const SEEDS_PER_RUNBOOK: u64 = 10;
+
+/// The first such seed. It leaves the other seeds enough of each mistake, and all comparisons of ends.
+const FIRST_SEED: u64 = 4;
 
 /// The time that an operator takes for one machine. It is longer than the library's default timeouts.
 const SLOW_STEP_SECONDS: u64 = 35;
@@ -38,7 +41,7 @@ pub(super) struct Runbook {
 impl Runbook {
     /// Returns `None` if the seed is one for mistakes. The other seeds take the kinds in turn.
     pub(super) fn of(seed: u64) -> Option<Self> {
-        if seed % SEEDS_PER_RUNBOOK != SEEDS_PER_RUNBOOK - 1 {
+        if seed % SEEDS_PER_RUNBOOK != FIRST_SEED {
             return None;
         }
         let (kind, procedure) = KINDS[(seed / SEEDS_PER_RUNBOOK) as usize % KINDS.len()];
