@@ -99,7 +99,12 @@ pub struct NodeBuilder {
     url_overrides: UrlOverrides,
     data_dir: Option<PathBuf>,
     ends_at_lost_entries: bool,
+    apply_thread: Option<Spawn>,
 }
+
+type Spawn = Box<
+    dyn FnOnce(Box<dyn FnOnce() + Send>) -> std::io::Result<thread::JoinHandle<()>> + Send + Sync,
+>;
 
 impl std::fmt::Debug for NodeBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -132,6 +137,7 @@ impl NodeBuilder {
             configured_urls: Vec::new(),
             url_overrides: UrlOverrides::default(),
             data_dir: None,
+            apply_thread: None,
             ends_at_lost_entries: false,
         }
     }
@@ -254,6 +260,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets `spawn` provide the thread that runs the apply loop of [`start`](Self::start), and ends with it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn apply_thread(mut self, spawn: Spawn) -> Self {
+        self.apply_thread = Some(spawn);
+        self
+    }
+
     /// Sets the handler for the questions that any member asks the leader with
     /// [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader). Defaults to answering nothing.
     ///
@@ -277,15 +291,18 @@ impl NodeBuilder {
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
     /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
     pub fn start<S: StateMachine, T: Transport>(
-        self,
+        mut self,
         machine: S,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<NodeHandle<S::Output>, StartError> {
+        let spawn = self.apply_thread.take();
         let (start, machine) = self.restore(machine, None)?;
         let Launched { handle, queue, finished } = start.launch(connect)?;
-        let thread = thread::Builder::new()
-            .name("oarlock-apply".into())
-            .spawn(move || ApplyLoop::new(queue, machine).serve(finished));
+        let apply = move || ApplyLoop::new(queue, machine).serve(finished);
+        let thread = match spawn {
+            Some(spawn) => spawn(Box::new(apply)),
+            None => thread::Builder::new().name("oarlock-apply".into()).spawn(apply),
+        };
         match thread {
             Ok(thread) => {
                 handle.adopt(thread);
