@@ -35,8 +35,8 @@ pub use offline::write_backup;
 
 mod replica;
 pub use replica::{
-    CommandResult, KvMachine, MAX_LEVEL, Preload, PublishedState, expected_state_bytes,
-    quota::used_bytes, snapshot_content,
+    ApplyThread, CommandResult, KvMachine, MAX_LEVEL, Preload, PublishedState,
+    expected_state_bytes, quota::used_bytes, snapshot_content,
 };
 
 mod services;

@@ -27,7 +27,7 @@ pub(crate) use lease_deadlines::{LeaseDeadlines, LeaseStats, RenewalResult};
 mod peak;
 pub use peak::expected_state_bytes;
 mod preload;
-pub use preload::Preload;
+pub use preload::{ApplyThread, Preload};
 
 mod purge;
 pub(crate) use purge::Purger;
@@ -121,6 +121,11 @@ impl KvMachine {
     /// An empty machine. It restores the snapshot that `preload` has read without reading it again.
     pub fn with_preload(preload: Option<Preload>) -> Self {
         Self { preload, ..Self::default() }
+    }
+
+    /// Takes the thread on which this machine should apply its commands.
+    pub fn take_apply_thread(&mut self) -> ApplyThread {
+        self.preload.as_mut().map(|preload| std::mem::take(&mut preload.thread)).unwrap_or_default()
     }
 
     /// Gives the applied logins to `tokens`. Call it before [`published`](Self::published).

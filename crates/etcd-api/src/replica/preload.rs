@@ -2,29 +2,67 @@
 //!
 //! The log alone decides from which snapshot a member starts. This module changes no file and reports no damage: if it
 //! fails, or has read another snapshot, the node restores the right one as usual.
+//!
+//! That thread then becomes the apply thread. glibc reuses a free block only in the arena that it came from, so another
+//! thread could not put new values into the memory of those that they replace.
 
 use std::{
     io::{self, Read},
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, mpsc},
     thread::{self, JoinHandle},
 };
 
 use oarlock_kv::Store;
 use oarlock_raftnode::{SnapshotHead, SnapshotId};
 use oarlock_wal::snapshot;
+use parking_lot::Mutex;
 
 /// A snapshot that is being read.
 #[derive(Debug)]
 pub struct Preload {
     id: SnapshotId,
-    thread: JoinHandle<Option<(Store, u64)>>,
+    /// The lock only keeps this type `Sync`.
+    read: Mutex<mpsc::Receiver<Option<(Store, u64)>>>,
+    pub(super) thread: ApplyThread,
     /// Dropping it cancels the read.
     _wanted: Arc<()>,
 }
 
+type ApplyLoop = Box<dyn FnOnce() + Send>;
+
+/// The thread that will run the apply loop: that of a [`Preload`], or else a new one. It ends if this is dropped.
+#[derive(Debug, Default)]
+pub struct ApplyThread(Option<(JoinHandle<()>, mpsc::Sender<ApplyLoop>)>);
+
+impl ApplyThread {
+    /// Lets the thread run `apply`, and then end.
+    ///
+    /// # Errors
+    /// The system cannot start a thread.
+    pub fn run(self, apply: ApplyLoop) -> io::Result<JoinHandle<()>> {
+        let Some((thread, sender)) = self.0 else { return spawn(apply) };
+        match sender.send(apply) {
+            Ok(()) => Ok(thread),
+            Err(mpsc::SendError(apply)) => spawn(apply),
+        }
+    }
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name("oarlock-apply".into()).spawn(work)
+}
+
 /// Content that ends once its [`Preload`] is dropped.
 struct WhileWanted(snapshot::SnapshotReader, Weak<()>);
+
+impl WhileWanted {
+    /// Also closes the file, whose space would otherwise stay in use for as long as the thread runs.
+    fn read_store(mut self) -> Option<(Store, u64)> {
+        SnapshotHead::read_from(&mut self).ok()?;
+        Store::read_image(&mut self).ok()
+    }
+}
 
 impl Read for WhileWanted {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
@@ -38,19 +76,23 @@ impl Preload {
         let files = snapshot::Options::new().read_only(true).open(dir).ok()?;
         let newest = files.list().into_iter().max_by_key(|id| id.index)?;
         let (id, wanted) = (SnapshotId::new(newest.index, newest.term), Arc::new(()));
-        let mut content =
+        let content =
             WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
-        let read = move || {
-            SnapshotHead::read_from(&mut content).ok()?;
-            Store::read_image(&mut content).ok()
+        let (store_sender, read) = mpsc::channel();
+        let (loop_sender, apply_loop) = mpsc::channel::<ApplyLoop>();
+        let work = move || {
+            drop(store_sender.send(content.read_store()));
+            if let Ok(apply) = apply_loop.recv() {
+                apply();
+            }
         };
-        let thread = thread::Builder::new().name("oarlock-preload".into()).spawn(read).ok()?;
-        Some(Self { id, thread, _wanted: wanted })
+        let thread = ApplyThread(Some((spawn(work).ok()?, loop_sender)));
+        Some(Self { id, read: Mutex::new(read), thread, _wanted: wanted })
     }
 
     /// Waits for the verified store and its digest of entries, if the snapshot is `wanted`. Otherwise cancels the read.
     pub(crate) fn finish(self, wanted: SnapshotId) -> Option<(Store, u64)> {
-        if self.id == wanted { self.thread.join().ok()? } else { None }
+        if self.id == wanted { self.read.into_inner().recv().ok()? } else { None }
     }
 }
 

@@ -91,7 +91,8 @@ fn run(
             recovered.levels()
         );
     }
-    let machine = machine.replaying_through(recovered.hard_state.commit);
+    let mut machine = machine.replaying_through(recovered.hard_state.commit);
+    let apply_thread = machine.take_apply_thread();
     let published = machine.published();
     let (wal, snapshots) = (store.wal().clone(), store.snapshots());
     let identity = Identity::new(recovered.id, recovered.cluster.id())
@@ -117,6 +118,7 @@ fn run(
         .moved_members(move |member| moved_members::new_urls(&moved, member))
         .observer(Arc::new(moved_members::Advice { is_unexpectedly_alone }))
         .answer_questions(move |question| drop(asked.send(question)))
+        .apply_thread(Box::new(|apply| apply_thread.run(apply)))
         .start_admitting(joins, TcpNetwork::new(network), machine, |handler| {
             transport.start(handler)?;
             Ok(Arc::clone(&transport))
