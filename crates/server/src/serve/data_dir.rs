@@ -112,7 +112,11 @@ impl Program for ServerProgram<'_> {
     }
 
     fn import(&mut self, log: &mut WalStore) -> Result<(), Failure> {
-        self.import.take().map_or(Ok(()), |import| import.write(self.config, log))
+        if let Some(import) = self.import.take() {
+            import.write(self.config, log)?;
+            self.preload = Preload::begin(&self.config.member_dir().join("snap"));
+        }
+        Ok(())
     }
 }
 
