@@ -4,12 +4,65 @@
 //! the allocator alone.
 
 use std::{
-    fs, thread,
+    alloc::{GlobalAlloc, Layout, System},
+    cell::Cell,
+    fs,
+    sync::atomic::{AtomicI64, Ordering},
+    thread,
     time::{Duration, Instant},
 };
 
 use oarlock_etcd_api::expected_state_bytes;
 use rustix::time::{ClockId, clock_gettime};
+
+/// The bytes in use, without those that threads have not reported yet. `mallinfo2` would visit every free block under
+/// its arena's lock, as a trim does.
+static IN_USE: AtomicI64 = AtomicI64::new(0);
+
+/// `malloc`, which keeps [`IN_USE`] up to date.
+struct Counting;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+// SAFETY: each method passes its arguments to `System`, and returns the result. `count` neither allocates nor unwinds.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count(layout.size() as i64);
+        // SAFETY: the caller has the same contract.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count(layout.size() as i64);
+        // SAFETY: the caller has the same contract.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count(size as i64 - layout.size() as i64);
+        // SAFETY: the caller has the same contract, and `block` came from `System`.
+        unsafe { System.realloc(block, layout, size) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count(-(layout.size() as i64));
+        // SAFETY: the caller has the same contract, and `block` came from `System`.
+        unsafe { System.dealloc(block, layout) }
+    }
+}
+
+/// Adds `bytes` to [`IN_USE`], in steps of 64 KiB, so that threads seldom write to shared memory.
+fn count(bytes: i64) {
+    thread_local!(static UNREPORTED: Cell<i64> = const { Cell::new(0) });
+    UNREPORTED.with(|unreported| {
+        let sum = unreported.get().wrapping_add(bytes);
+        unreported.set(sum);
+        if sum.unsigned_abs() >= 64 << 10 {
+            IN_USE.fetch_add(unreported.take(), Ordering::Relaxed);
+        }
+    });
+}
 
 /// Lets `malloc` reuse the buffers of requests, and unmap larger blocks.
 ///
@@ -48,29 +101,44 @@ pub(crate) fn trim_periodically() {
     const PAUSE_FACTOR: u32 = 100;
     let trim = || {
         loop {
+            let in_use = IN_USE.load(Ordering::Relaxed);
             // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
             let took = cpu_time(ClockId::ThreadCPUTime, || _ = unsafe { libc::malloc_trim(0) });
-            wait_until_due(took * PAUSE_FACTOR);
+            log::debug!(target: "oarlock_server::allocator", "trimmed the heap in {took:?}");
+            // The trim may have missed the blocks that were freed while it ran.
+            wait_until_due(took * PAUSE_FACTOR, in_use.max(IN_USE.load(Ordering::Relaxed)));
         }
     };
     // Without the thread, the process only keeps more memory.
     drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
 }
 
-/// Returns when the heap has grown by a sixteenth and beyond the expected state, as it does after a restart while
-/// values move to another arena. After `pause`, it also returns when the process is idle, or far exceeds that state.
+/// Waits until the heap has more free memory than the last trim left, at which `was_in_use` bytes were in use. glibc
+/// does not remember what it has returned, so a trim that returns nothing delays writes too.
 ///
-/// So a busy member keeps what a regular compaction has freed. Writes would wait for the trim, and then fill it again.
-fn wait_until_due(pause: Duration) {
+/// The trim is then due if the heap has grown by a sixteenth and beyond the expected state. After `pause`, it is also
+/// due if the process is idle, or far exceeds that state. So a busy member keeps what a regular compaction has freed.
+/// Writes would wait for the trim, and then fill it again.
+fn wait_until_due(pause: Duration, was_in_use: i64) {
+    /// A trim is worth its delay for this many bytes, or for a 32nd of a larger heap.
+    const MIN_FREED: i64 = 2 << 20;
     const INTERVAL: Duration = Duration::from_secs(1);
     /// An interval with less processor time is idle. Heartbeats take less.
     const IDLE: Duration = Duration::from_millis(30);
-    let (begun, limit) = (Instant::now(), heap_bytes().map(|bytes| bytes + bytes / 16));
+    let (begun, trimmed) = (Instant::now(), heap_bytes().unwrap_or(was_in_use));
+    let mut heap = trimmed;
     loop {
         let is_idle = cpu_time(ClockId::ProcessCPUTime, || thread::sleep(INTERVAL)) < IDLE;
-        let (heap, expected) = (heap_bytes(), expected_state_bytes());
-        let has_grown = heap > limit && heap > Some(expected);
-        let has_excess = heap.is_none_or(|bytes| bytes > expected / 2 * 3);
+        let (in_use, expected) =
+            (IN_USE.load(Ordering::Relaxed), expected_state_bytes().cast_signed());
+        // Without the system's figure, the heap is taken to stay at its peak.
+        heap = heap_bytes().unwrap_or(heap.max(in_use));
+        let freed = (heap - in_use) - (trimmed - was_in_use);
+        if freed < MIN_FREED.max(heap / 32) {
+            continue;
+        }
+        let has_grown = heap > trimmed + trimmed / 16 && heap > expected;
+        let has_excess = heap > expected / 2 * 3;
         if has_grown || begun.elapsed() >= pause && (is_idle || has_excess) {
             return;
         }
@@ -86,8 +154,8 @@ fn cpu_time(clock: ClockId, action: impl FnOnce()) -> Duration {
 }
 
 /// The resident memory that belongs to no file (`RssAnon` in `proc(5)`).
-fn heap_bytes() -> Option<u64> {
+fn heap_bytes() -> Option<i64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    line.trim().strip_suffix(" kB")?.parse().ok().map(|kib: u64| kib << 10)
+    line.trim().strip_suffix(" kB")?.parse().ok().map(|kib: i64| kib << 10)
 }

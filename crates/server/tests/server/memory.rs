@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use oarlock_tests::{Flags, Member, Outcome, scenario};
+use oarlock_tests::{Flags, Member, Outcome, require, scenario};
 
 /// The number of keys. With values of 7 KiB on average, they take 28 MiB.
 const KEYS: u64 = 4_000;
@@ -34,6 +34,7 @@ fn value(rng: &mut fastrand::Rng) -> String {
 /// answers and written snapshots, which other threads free than those that allocated it.
 #[test]
 fn what_is_free_does_not_stay_with_the_process() {
+    let Some(_) = require("/proc/self/status") else { return };
     scenario("memory", |scratch| {
         let usual = if std::env::var_os("OARLOCK_LONG").is_some() { 20 } else { 10 };
         let seconds =
@@ -91,6 +92,7 @@ fn what_is_free_does_not_stay_with_the_process() {
 #[test]
 #[cfg(target_env = "gnu")]
 fn a_member_that_is_never_idle_gives_memory_back() {
+    let Some(_) = require("/proc/self/status") else { return };
     scenario("busy-memory", |scratch| {
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.start()?;
@@ -108,6 +110,81 @@ fn a_member_that_is_never_idle_gives_memory_back() {
             assert!(Instant::now() < deadline, "{} of {full} bytes stay", held(&mut member)?);
             client.put("busy", "")?;
         }
+        Ok(())
+    });
+}
+
+/// Each trim holds up writes, also one that returns nothing.
+#[test]
+#[cfg(target_env = "gnu")]
+fn the_heap_is_trimmed_only_after_memory_was_freed() {
+    let Some(_) = require("/proc/self/status") else { return };
+    scenario("trims", |scratch| {
+        let mut flags = Flags::new(scratch.path(), "m1")?;
+        flags.extra = vec!["--log-level=debug".into()];
+        let mut member = Member::new(scratch, flags)?;
+        member.start()?;
+        let (client, value) = (member.client()?, "v".repeat(200 << 10));
+        for number in 0..100 {
+            client.put(&format!("k{number}"), &value)?;
+        }
+        let (process, bound) = (member.process()?, Duration::from_secs(60));
+        let trims = || process.log_text().matches("trimmed the heap").count();
+        let settled = oarlock_tests::eventually("the end of the trims", bound, || {
+            let before = trims();
+            thread::sleep(Duration::from_millis(2500));
+            (trims() == before).then_some(before)
+        })?;
+        for number in (0..100).step_by(2) {
+            client.delete(&format!("k{number}"))?;
+        }
+        client.compact(client.put("last", "")?)?;
+        oarlock_tests::eventually("another trim", bound, || (trims() > settled).then_some(()))
+    });
+}
+
+/// glibc gives each thread its own arena, and a trim cannot return the holes that values below a page leave. So new
+/// values reuse the memory of restored ones only if one thread allocates both.
+#[test]
+#[cfg(target_env = "gnu")]
+fn the_thread_that_applies_commands_has_allocated_the_restored_values() {
+    const VALUES: usize = 40;
+    const VALUE_BYTES: usize = 200 << 10;
+    let Some(_) = require("/proc/thread-self/io") else { return };
+    scenario("restored values", |scratch| {
+        let mut flags = Flags::new(scratch.path(), "m1")?;
+        flags.extra = vec!["--snapshot-count=50".into()];
+        let snapshots = flags.data_dir.join("member/snap");
+        let mut member = Member::new(scratch, flags)?;
+        member.start()?;
+        let client = member.client()?;
+        for number in 0..VALUES {
+            client.put(&format!("k{number}"), &"v".repeat(VALUE_BYTES))?;
+        }
+        oarlock_tests::eventually("a snapshot", Duration::from_secs(60), || {
+            client.put("more", "").ok()?;
+            fs::read_dir(&snapshots).ok()?.flatten().find(|file| {
+                file.path().extension().is_some_and(|it| it == "snap")
+                    && file.metadata().is_ok_and(|it| it.len() > (VALUES * VALUE_BYTES) as u64)
+            })
+        })?;
+        member.stop(Duration::from_secs(60))?;
+        member.start()?;
+        member.client()?.put("more", "")?;
+
+        let mut read: Vec<usize> = Vec::new();
+        for task in fs::read_dir(format!("/proc/{}/task", member.process()?.id()))? {
+            let task = task?.path();
+            if fs::read_to_string(task.join("comm")).is_ok_and(|name| name == "oarlock-apply\n") {
+                let counts = fs::read_to_string(task.join("io"))?;
+                let bytes = counts.lines().find_map(|line| line.strip_prefix("rchar: "));
+                read.push(bytes.unwrap_or_default().parse()?);
+            }
+        }
+        assert!(
+            matches!(read[..], [bytes] if bytes > VALUES * VALUE_BYTES),
+            "it has read {read:?}"
+        );
         Ok(())
     });
 }
