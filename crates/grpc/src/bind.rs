@@ -182,7 +182,10 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
+    use std::{
+        env,
+        io::{Read, Write},
+    };
 
     use rustix::net::{AddressFamily, SocketType, bind as bind_socket, connect, socket};
 
@@ -198,9 +201,31 @@ mod tests {
         (client.into(), listener.accept().expect("connected").0)
     }
 
+    /// Whether `file` exists. If not, records the test as skipped, as `oarlock_tests::require` does. The unit tests of
+    /// a published crate cannot use that crate.
+    fn require(file: &str) -> bool {
+        if Path::new(file).exists() {
+            return true;
+        }
+        assert!(env::var("OARLOCK_REQUIRE").as_deref() != Ok("all"), "the test needs {file}");
+        let binary = env::current_exe().ok();
+        let default = || Some(binary?.ancestors().nth(3)?.join("skipped-tests.txt"));
+        if let Some(skips) = env::var_os("OARLOCK_SKIPS").map(Into::into).or_else(default) {
+            let line = format!("{file}\t{}\n", thread::current().name().unwrap_or("a test"));
+            let skips = fs::File::options().create(true).append(true).open(skips);
+            skips
+                .and_then(|mut skips| skips.write_all(line.as_bytes()))
+                .expect("the list of skips");
+        }
+        false
+    }
+
     /// The operator must not search for another process that does not exist.
     #[test]
     fn a_port_in_time_wait_is_not_blamed_on_another_process() {
+        if !require(TABLES[0]) {
+            return;
+        }
         let (client, mut server) = connection();
         let port = client.local_addr().expect("connected");
         let (_, holder) = bind(port, false, Duration::ZERO).expect_err("connected");

@@ -11,7 +11,7 @@ use axum::{body::Bytes, http::Request};
 use oarlock_server::pb::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
 };
-use oarlock_tests::{Cluster, Flags, Member, Outcome, eventually, scenario};
+use oarlock_tests::{Cluster, Flags, Member, Outcome, eventually, require, scenario};
 use prost::Message;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
@@ -83,6 +83,7 @@ fn answers_in_json_that_are_not_read_are_bounded() {
 
 /// `ask` asks for more than the server has memory for, and reads nothing of it.
 fn check_unread<T>(name: &str, ask: impl AsyncFn(u16) -> Outcome<T>) {
+    let Some(_) = require("/proc/self/status") else { return };
     scenario(name, |scratch| {
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.start()?;
@@ -126,6 +127,7 @@ fn check_unread<T>(name: &str, ask: impl AsyncFn(u16) -> Outcome<T>) {
 /// The reads in a transaction that writes are part of its answer, which only the requested member builds.
 #[test]
 fn members_that_nobody_asked_build_no_answers() {
+    let Some(_) = require("/proc/self/status") else { return };
     scenario("answers of a write", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;
         let client = cluster.members[0].impatient_client(Duration::from_secs(300))?; // 36 MB, unoptimized
