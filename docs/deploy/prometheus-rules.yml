@@ -29,12 +29,19 @@ groups:
           summary: No majority of the members is up.
           description: "Only {{ $value | humanizePercentage }} of the members of {{ $labels.job }} are up. Writes need a majority."
 
-      # A pending pod is no target, so it is not even down. The second half finds one lost job among several.
+      # A pending pod is no target, so it is not even down. The second half finds one lost job among several, and
+      # reads its own alert, so that it lasts until the job is back. When you retire a cluster, add job!="NAME" to both
+      # series in `group`. To notice a job that never had a target, put its exact name into `absent`.
       - alert: OarlockNoMembers
         expr: |
           absent(up{job=~".*(oarlock|etcd).*"})
           or
-          (count by (job) (count_over_time(up{job=~".*(oarlock|etcd).*"}[1h])) unless count by (job) (up))
+          (
+            group by (job) (
+              count_over_time(up{job=~".*(oarlock|etcd).*"}[1d]) or ALERTS{alertname="OarlockNoMembers", job!=""}
+            )
+            unless on (job) up
+          )
         for: 3m
         labels:
           severity: critical

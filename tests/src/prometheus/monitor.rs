@@ -14,6 +14,7 @@ use std::path::Path;
 pub(super) const SPEED: u64 = 30;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploy/prometheus-rules.yml");
+const RULE_TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/prometheus/rule-tests.yml");
 
 /// The file that lists the members. Prometheus notices its changes.
 const TARGETS: &str = "targets.json";
@@ -21,11 +22,14 @@ const TARGETS: &str = "targets.json";
 /// Between scrapes, and between evaluations: the longest that the rules allow.
 const INTERVAL: &str = "30s";
 
-/// Has `promtool` check the rules as they are shipped.
+/// Has `promtool` check the rules as they are shipped, and run the tests whose time is too long for a real cluster.
 pub(super) fn check_rules(dir: &Path) -> Outcome {
     let mut command = foreign::installed("promtool", dir)?;
     command.args(["check", "rules", RULES]);
-    foreign::run("promtool", &mut command, &dir.join("promtool.log"), STEP_TIMEOUT)
+    foreign::run("promtool", &mut command, &dir.join("promtool.log"), STEP_TIMEOUT)?;
+    let mut command = foreign::installed("promtool", dir)?;
+    command.args(["test", "rules", RULE_TESTS]);
+    foreign::run("promtool", &mut command, &dir.join("promtool-test.log"), STEP_TIMEOUT)
 }
 
 /// Tells the Prometheus in `dir` which members to scrape.
