@@ -71,7 +71,6 @@ mod tests {
         os::fd::AsRawFd,
     };
 
-    use socket2::{SockFilter, SockRef};
     use tokio::time::timeout;
 
     use super::*;
@@ -86,10 +85,22 @@ mod tests {
         (listener.accept().expect("a client").0, client)
     }
 
-    /// Makes the system drop all packets for this socket.
+    /// Makes the system drop all packets for this socket, whose TTL is lower. A socket filter may need privileges.
+    #[allow(unsafe_code, reason = "neither rustix nor socket2 wraps IP_MINTTL")]
     fn unplug(client: &TcpStream) {
-        let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
-        SockRef::from(client).attach_filter(&[drop_all]).expect("a valid filter");
+        let (socket, ttl): (_, libc::c_int) = (client.as_raw_fd(), 255);
+        let len = size_of_val(&ttl) as libc::socklen_t;
+        // SAFETY: the socket is open, and the pointer is valid for `len` bytes during the call.
+        let status = unsafe {
+            libc::setsockopt(
+                socket,
+                libc::IPPROTO_IP,
+                libc::IP_MINTTL,
+                (&raw const ttl).cast(),
+                len,
+            )
+        };
+        assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
     }
 
     #[tokio::test]
