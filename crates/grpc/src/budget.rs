@@ -2,8 +2,11 @@
 //!
 //! An answer stays in memory until its client has read all of it, and a client may request many and read none. So each
 //! answer reserves memory before it is built: first from its connection's own part, then from the common part. If there
-//! is none, the answer waits. While an answer waits for the common part, connections that hold some of it and have not
-//! read for a while are closed, the longest silent one first.
+//! is none, the answer waits. While an answer waits for the common part, all connections that hold some of it and have
+//! not read for a while are closed.
+//!
+//! A connection may hold only a share of the common part. Answers that block this share stop counting for it, because a
+//! proxy may carry other clients' calls on the same connection (S7).
 //!
 //! This module does not depend on the kind of answer, or on how it is sent.
 
@@ -24,13 +27,15 @@ use tokio::{
     time::Instant,
 };
 
+use crate::LimitWarning;
+
 /// The limits. An answer that is larger than a limit waits until it is the only one, and may then exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct BudgetLimits {
     /// The memory that each connection has for itself, in KiB. So small answers never wait for clients that do not
     /// read.
     pub own_kib: u32,
-    /// The part of the common memory that one connection may hold, in KiB.
+    /// The part of the common memory that one connection may hold, in KiB, without its stalled answers.
     pub connection_kib: u32,
     /// The common memory in KiB.
     pub common_kib: u32,
@@ -59,6 +64,8 @@ struct CommonPool {
     limits: BudgetLimits,
     free: Arc<Semaphore>,
     connections: Mutex<Vec<Weak<ConnectionPool>>>,
+    share_warning: LimitWarning,
+    common_warning: LimitWarning,
 }
 
 /// One connection's share of the memory for responses.
@@ -74,6 +81,7 @@ struct ConnectionPool {
     common: Arc<CommonPool>,
     own: Arc<Semaphore>,
     free: Arc<Semaphore>,
+    taken: Mutex<TakenShare>,
     /// The part of the common memory that the connection holds, in KiB.
     reserved_kib: AtomicUsize,
     /// When the connection last read something, or began to hold common memory.
@@ -82,13 +90,26 @@ struct ConnectionPool {
     eviction: Notify,
 }
 
+/// The permits that reservations have taken from a connection's share.
+#[derive(Debug)]
+struct TakenShare {
+    kib: usize,
+    /// When the last reservation was made.
+    at: Instant,
+    /// How often the share was renewed. Reservations of earlier generations have no permits to give back.
+    generation: u64,
+}
+
 /// Memory that is reserved for an answer until this is dropped.
 #[derive(Debug)]
 pub struct Reservation {
     share: Arc<ConnectionPool>,
     /// The part that belongs to the common memory, in KiB.
     common_kib: u32,
-    _permits: [Option<OwnedSemaphorePermit>; 2],
+    /// The KiB that it took from the connection's share, and the generation of that share.
+    taken: Option<(usize, u64)>,
+    /// From the connection's own part, or from the common one.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Why a connection was closed: it held memory for which others waited.
@@ -103,7 +124,13 @@ pub(crate) struct Eviction {
 impl ResponseBudget {
     pub(crate) fn new(limits: BudgetLimits) -> Self {
         let free = Arc::new(Semaphore::new(limits.common_kib as usize));
-        Self(Arc::new(CommonPool { limits, free, connections: Mutex::default() }))
+        Self(Arc::new(CommonPool {
+            limits,
+            free,
+            connections: Mutex::default(),
+            share_warning: LimitWarning::new(),
+            common_warning: LimitWarning::new(),
+        }))
     }
 
     /// The share for a new connection.
@@ -113,6 +140,7 @@ impl ResponseBudget {
             common: Arc::clone(&self.0),
             own: Arc::new(Semaphore::new(own_kib as usize)),
             free: Arc::new(Semaphore::new(connection_kib as usize)),
+            taken: Mutex::new(TakenShare { kib: 0, at: Instant::now(), generation: 0 }),
             reserved_kib: AtomicUsize::new(0),
             last_read: Mutex::new(Instant::now()),
             is_evicted: AtomicBool::new(false),
@@ -130,22 +158,63 @@ impl ResponseBudget {
 }
 
 impl CommonPool {
-    /// Closes the connection that has read nothing for the longest time, if that exceeds the stall timeout.
-    fn evict_one(&self) {
-        let connections = self.connections.lock();
-        let holding = connections.iter().filter_map(Weak::upgrade).filter(|share| {
-            share.reserved_kib.load(Ordering::Relaxed) > 0
-                && !share.is_evicted.load(Ordering::Relaxed)
-        });
-        let stalls = holding.map(|share| {
-            let stalled_for = share.last_read.lock().elapsed();
-            (stalled_for, share)
-        });
-        let longest = stalls.max_by_key(|(stalled_for, _)| *stalled_for);
-        if let Some((_, share)) = longest.filter(|(time, _)| *time >= self.limits.stall_timeout) {
-            share.is_evicted.store(true, Ordering::Relaxed);
-            share.eviction.notify_one();
+    /// Closes all connections that hold common memory, and have read nothing for the stall timeout.
+    fn evict_stalled(&self) {
+        self.common_warning.log(format_args!(
+            "answers wait, because others fill the {} MiB of memory for all answers",
+            self.limits.common_kib >> 10
+        ));
+        for share in self.connections.lock().iter().filter_map(Weak::upgrade) {
+            if share.reserved_kib.load(Ordering::Relaxed) > 0
+                && share.is_stalled()
+                && !share.is_evicted.swap(true, Ordering::Relaxed)
+            {
+                share.eviction.notify_one();
+            }
         }
+    }
+
+    /// Waits for `kib` permits, and calls `make_room` at intervals meanwhile. The semaphores are never closed, so each
+    /// wait ends with a permit.
+    async fn acquire(
+        &self,
+        from: &Arc<Semaphore>,
+        kib: u32,
+        make_room: impl Fn(),
+    ) -> Option<OwnedSemaphorePermit> {
+        let mut permit = pin!(Arc::clone(from).acquire_many_owned(kib));
+        loop {
+            match tokio::time::timeout(self.limits.stall_timeout / 4, &mut permit).await {
+                Ok(permit) => return permit.ok(),
+                Err(_) => make_room(),
+            }
+        }
+    }
+}
+
+impl ConnectionPool {
+    fn is_stalled(&self) -> bool {
+        self.last_read.lock().elapsed() >= self.common.limits.stall_timeout
+    }
+
+    /// Frees the share if no answer has got any of it for the stall timeout. Its holders keep their common memory.
+    fn renew_blocked_share(&self) {
+        let BudgetLimits { connection_kib, common_kib, stall_timeout, .. } = self.common.limits;
+        let mut taken = self.taken.lock();
+        if taken.kib == 0 || taken.at.elapsed() < stall_timeout {
+            return;
+        }
+        // A connection that reads is never closed, so it must leave common memory to the others.
+        if self.is_stalled() || self.reserved_kib.load(Ordering::Relaxed) < common_kib as usize / 2
+        {
+            taken.generation += 1;
+            self.free.add_permits(std::mem::take(&mut taken.kib));
+        }
+        drop(taken);
+        self.common.share_warning.log(format_args!(
+            "answers are delayed, because unread ones fill the {} MiB of memory for the answers of their connection",
+            connection_kib >> 10
+        ));
     }
 }
 
@@ -165,50 +234,51 @@ impl ConnectionBudget {
         let ConnectionPool { common, own, free, .. } = &*self.pool;
         let kib = kib(bytes.saturating_mul(self.factor));
         if let Ok(permit) = Arc::clone(own).try_acquire_many_owned(kib) {
-            return Some(self.reservation(0, [Some(permit), None]));
+            return Some(self.reservation(0, None, Some(permit)));
         }
         let share =
             Arc::clone(free).try_acquire_many_owned(kib.min(common.limits.connection_kib)).ok()?;
         let common_kib = kib.min(common.limits.common_kib);
         let permit = Arc::clone(&common.free).try_acquire_many_owned(common_kib).ok()?;
-        Some(self.reservation(common_kib, [Some(share), Some(permit)]))
+        Some(self.reservation(common_kib, Some(share), Some(permit)))
     }
 
     /// Waits for memory for an answer of about `bytes`, after the earlier answers of this connection, and then after
     /// those of others.
     ///
-    /// This takes as long as clients do not read. Drop the future if the client no longer wants the answer.
+    /// This takes as long as those answers are being read. Drop the future if the client no longer wants the answer.
     pub async fn reserve(&self, bytes: usize) -> Reservation {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
         let ConnectionPool { common, free, .. } = &*self.pool;
         let kib = kib(bytes.saturating_mul(self.factor));
-        // The semaphores are never closed, so each wait ends with a permit.
-        let share =
-            Arc::clone(free).acquire_many_owned(kib.min(common.limits.connection_kib)).await.ok();
+        let share_kib = kib.min(common.limits.connection_kib);
+        let share = common.acquire(free, share_kib, || self.pool.renew_blocked_share()).await;
         let common_kib = kib.min(common.limits.common_kib);
-        let mut permit = pin!(Arc::clone(&common.free).acquire_many_owned(common_kib));
-        let permit = loop {
-            match tokio::time::timeout(common.limits.stall_timeout / 4, &mut permit).await {
-                Ok(permit) => break permit.ok(),
-                Err(_) => common.evict_one(),
-            }
-        };
-        self.reservation(common_kib, [share, permit])
+        let permit = common.acquire(&common.free, common_kib, || common.evict_stalled()).await;
+        self.reservation(common_kib, share, permit)
     }
 
     fn reservation(
         &self,
         common_kib: u32,
-        permits: [Option<OwnedSemaphorePermit>; 2],
+        share: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Reservation {
+        let taken = share.map(|share| {
+            let (kib, mut taken) = (share.num_permits(), self.pool.taken.lock());
+            share.forget();
+            taken.kib += kib;
+            taken.at = Instant::now();
+            (kib, taken.generation)
+        });
         if common_kib > 0
             && self.pool.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
         {
             *self.pool.last_read.lock() = Instant::now();
         }
-        Reservation { share: Arc::clone(&self.pool), common_kib, _permits: permits }
+        Reservation { share: Arc::clone(&self.pool), common_kib, taken, _permit: permit }
     }
 
     /// Resolves when the connection has to be closed, because others wait for the memory that it holds.
@@ -285,6 +355,13 @@ impl Drop for ReservedChunk {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.share.reserved_kib.fetch_sub(self.common_kib as usize, Ordering::Relaxed);
+        if let Some((kib, generation)) = self.taken {
+            let mut taken = self.share.taken.lock();
+            if taken.generation == generation {
+                taken.kib -= kib;
+                self.share.free.add_permits(kib);
+            }
+        }
     }
 }
 
@@ -310,7 +387,7 @@ mod tests {
         tokio::time::timeout(Duration::from_millis(20), reservation).await.is_err()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_has_its_share_and_waits_for_more() {
         let budget = ResponseBudget::new(LIMITS);
         let (one, other) = (budget.connection(), budget.connection());
@@ -376,5 +453,65 @@ mod tests {
         }
         assert!(budget.0.connections.lock().len() < 10);
         assert_eq!(budget.0.free.available_permits(), 20);
+    }
+
+    fn is_evicted(connection: &ConnectionBudget) -> bool {
+        connection.pool.is_evicted.load(Ordering::Relaxed)
+    }
+
+    async fn reserve_soon(connection: &ConnectionBudget, kib: usize) -> Option<Reservation> {
+        tokio::time::timeout(2 * LIMITS.stall_timeout, connection.reserve(kib * KIB)).await.ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_answer_delays_the_others_of_its_connection_only_once() {
+        let budget = ResponseBudget::new(LIMITS);
+        let proxy = budget.connection();
+        let unread = proxy.reserve(12 * KIB).await;
+        reserve_soon(&proxy, 5).await.expect("S7: an unread answer blocks its connection");
+        assert!(proxy.try_reserve(8 * KIB).is_some(), "each answer waits again");
+        assert!(proxy.try_reserve(9 * KIB).is_none(), "the common memory is exceeded");
+        assert!(!is_evicted(&proxy));
+        assert_eq!(budget.0.share_warning.count(), 1);
+        drop(unread);
+        assert_eq!(proxy.pool.free.available_permits(), 10);
+        assert_eq!(budget.0.free.available_permits(), 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_whose_unread_answers_leave_no_memory_for_its_next_is_closed() {
+        let proxy = ResponseBudget::new(LIMITS).connection();
+        let _unread = proxy.reserve(100 * KIB).await;
+        assert!(reserve_soon(&proxy, 5).await.is_none());
+        assert!(is_evicted(&proxy));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_lets_other_answers_pass_and_leaves_memory_to_other_connections() {
+        let slow = ResponseBudget::new(BudgetLimits { common_kib: 40, ..LIMITS }).connection();
+        let first = slow.reserve(10 * KIB).await;
+        tokio::spawn(async move {
+            loop {
+                first.note_read();
+                tokio::time::sleep(LIMITS.stall_timeout / 2).await;
+            }
+        });
+        let _second = reserve_soon(&slow, 10).await.expect("it passes the first");
+        assert!(reserve_soon(&slow, 10).await.is_none(), "the connection holds half already");
+        assert!(!is_evicted(&slow));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frozen_connections_are_closed_together() {
+        let budget = ResponseBudget::new(LIMITS);
+        let frozen = [(); 10].map(|()| budget.connection());
+        let _unread = frozen.each_ref().map(|it| it.try_reserve(2 * KIB).expect("it fits"));
+        let (harmless, healthy) = (budget.connection(), budget.connection());
+        let _own = harmless.reserve(KIB).await;
+        tokio::time::sleep(LIMITS.stall_timeout).await;
+        drop(tokio::time::timeout(LIMITS.stall_timeout / 3, healthy.reserve(10 * KIB)).await);
+        assert!(frozen.iter().all(is_evicted), "S7: a frozen connection is left");
+        assert!(!is_evicted(&harmless) && !is_evicted(&healthy));
+        assert_eq!(budget.0.common_warning.count(), 1);
     }
 }

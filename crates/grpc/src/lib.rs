@@ -18,7 +18,7 @@ mod budget;
 pub use budget::{BudgetLimits, ConnectionBudget, Reservation, ResponseMemory};
 
 mod connection;
-pub use connection::{Call, CallSink, Responder, Service, route};
+pub use connection::{Call, CallSink, ConnectionLoad, Responder, Service, route};
 
 pub mod deadline;
 
@@ -44,3 +44,6 @@ pub use request_budget::{
 
 mod threads;
 pub use threads::ConnectionThreads;
+
+mod warning;
+pub use warning::LimitWarning;

@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use tonic::Status;
 
 use crate::{
+    LimitWarning,
     framing::{GRPC_ENCODING, MESSAGE_HEADER},
     request_budget::{RequestBudget, RequestMemory, Upload},
 };
@@ -109,7 +110,7 @@ impl RequestMessages {
         if len > max {
             // grpc-go's text (`recvMsg` in its `rpc_util.go`), which etcd's clients know.
             let text = format!("grpc: received message larger than max ({len} vs. {max})");
-            return Err(Status::resource_exhausted(text));
+            return Err(too_large(text));
         }
         Ok(MESSAGE_HEADER + len)
     }
@@ -151,7 +152,7 @@ impl RequestMessages {
             if unpacked.len() - MESSAGE_HEADER + len > max {
                 let text =
                     format!("grpc: received message after decompression larger than max {max}");
-                return Err(Status::resource_exhausted(text));
+                return Err(too_large(text));
             }
             unpacked.push(&piece[..len], announced)?;
         }
@@ -161,6 +162,12 @@ impl RequestMessages {
         message[1..MESSAGE_HEADER].copy_from_slice(&len.to_be_bytes());
         Ok((message.into(), memory))
     }
+}
+
+fn too_large(text: String) -> Status {
+    static TOO_LARGE: LimitWarning = LimitWarning::new();
+    TOO_LARGE.log(format_args!("refused a request beyond the limit for a gRPC message: {text}"));
+    Status::resource_exhausted(text)
 }
 
 #[cfg(test)]

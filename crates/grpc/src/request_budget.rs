@@ -17,6 +17,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::Status;
 
+use crate::LimitWarning;
+
 /// A body of up to this many bytes is not counted, and so is never refused. The request around it takes as much.
 pub const UNCOUNTED_REQUEST_BYTES: usize = 4 << 10;
 
@@ -26,9 +28,6 @@ const SMALL_BYTES: usize = 64 << 10;
 /// A larger body displaces only those that have been incomplete for this long. Otherwise a burst of sound uploads
 /// could keep displacing each other.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The least time between two warnings.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The memory for request bodies. Clones share it.
 #[derive(Clone, Debug)]
@@ -41,7 +40,7 @@ struct Pool {
     /// The counted bodies that are still arriving, the oldest first.
     incomplete: BTreeMap<u64, Incomplete>,
     last_id: u64,
-    last_warning: Option<Instant>,
+    warning: LimitWarning,
 }
 
 #[derive(Debug)]
@@ -71,7 +70,7 @@ impl RequestBudget {
     /// A budget of `limit` bytes, of which large bodies may use seven eighths.
     pub fn new(limit: usize) -> Self {
         let incomplete = BTreeMap::new();
-        let pool = Pool { limit, used: 0, incomplete, last_id: 0, last_warning: None };
+        let pool = Pool { limit, used: 0, incomplete, last_id: 0, warning: LimitWarning::new() };
         Self(Arc::new(Mutex::new(pool)))
     }
 
@@ -105,17 +104,13 @@ impl Pool {
         self.incomplete.remove(&id).inspect(|it| self.used -= it.bytes)
     }
 
-    fn warn(&mut self) {
-        if self.last_warning.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            self.last_warning = Some(Instant::now());
-            log::warn!(
-                target: "oarlock_server::connections",
-                "request bodies fill their {} MiB of memory, and {} of them are incomplete: the slowest uploads are \
-                 dropped, and large requests may be refused",
-                self.limit >> 20,
-                self.incomplete.len()
-            );
-        }
+    fn warn(&self) {
+        self.warning.log(format_args!(
+            "request bodies fill their {} MiB of memory, and {} of them are incomplete: the slowest uploads are \
+             dropped, and large requests may be refused",
+            self.limit >> 20,
+            self.incomplete.len()
+        ));
     }
 }
 
@@ -259,6 +254,7 @@ mod tests {
         set_stalled(&budget, false);
         assert_eq!(upload(&budget, MIB).err(), Some(OverBudget), "the budget is exceeded");
         assert_eq!(budget.used(), 7 * MIB);
+        assert_eq!(budget.0.lock().warning.count(), 1);
         set_stalled(&budget, true);
         let mut newcomer = upload(&budget, MIB).expect("it displaces one");
         assert_eq!(held[0].push(b"x", MIB), Err(OverBudget));

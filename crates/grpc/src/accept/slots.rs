@@ -5,6 +5,10 @@ use std::sync::Arc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::LimitWarning;
+
+static NO_SLOT: LimitWarning = LimitWarning::new();
+
 /// Open files that are reserved for the log, snapshots and peers, as in etcd (`reservedInternalFDNum`). If the log
 /// cannot open its next segment, the member ends.
 const RESERVED_FILES: u64 = 150;
@@ -60,6 +64,25 @@ impl ConnectionSlots {
 
     /// Waits for a slot. `None` means a closed semaphore, which never happens.
     pub(super) async fn take(&self) -> Option<OwnedSemaphorePermit> {
+        if self.0.available_permits() == 0 {
+            NO_SLOT.log(
+                "clients have all the connections that the limit of open files allows, and new ones wait: raise that \
+                 limit",
+            );
+        }
         Arc::clone(&self.0).acquire_owned().await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wait_for_a_slot_is_logged_and_ends_with_another_connection() {
+        let slots = ConnectionSlots::new(1);
+        let (first, warnings) = (slots.take().await, NO_SLOT.count());
+        let (second, ()) = tokio::join!(biased; slots.take(), async { drop(first) });
+        assert!(second.is_some() && NO_SLOT.count() > warnings);
     }
 }

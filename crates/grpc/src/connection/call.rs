@@ -5,7 +5,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use tokio::time::Instant;
 
-use super::{exchange::respond_with, service::hold_until_sent};
+use super::{exchange::respond_with, load::OpenStream, service::hold_until_sent};
 use crate::{deadline, peer::Peer};
 
 /// Chooses the unary calls that bypass the routes, and takes them in batches.
@@ -38,6 +38,7 @@ pub struct Call<H> {
     /// The sender.
     pub peer: Peer,
     pub(super) stream: SendResponse<Bytes>,
+    pub(super) open: OpenStream,
 }
 
 impl<H> Call<H> {
@@ -47,6 +48,6 @@ impl<H> Call<H> {
         response: F,
     ) -> impl Future<Output = ()> + use<H, F> {
         let response = deadline::within(self.deadline, response);
-        respond_with(async { Ok(hold_until_sent(response.await)) }, self.stream)
+        respond_with(async { Ok(hold_until_sent(response.await)) }, self.stream, self.open)
     }
 }

@@ -18,6 +18,8 @@ use bytes::Bytes;
 use h2::{Reason, SendStream, server::SendResponse};
 use hyper::body::Frame;
 
+use super::load::OpenStream;
+
 /// How long the head of an answer waits for the first message.
 const HEAD_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,6 +27,7 @@ const HEAD_DELAY: Duration = Duration::from_millis(100);
 pub(super) async fn respond_with(
     response: impl Future<Output = Result<Response, Infallible>>,
     mut respond: SendResponse<Bytes>,
+    _open: OpenStream,
 ) {
     let answered = tokio::select! {
         answered = response => answered,

@@ -13,6 +13,13 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
+use crate::LimitWarning;
+
+/// The limit for the headers of a request, in bytes. Proxies allow about as much.
+pub(super) const MAX_HEADER_BYTES: u32 = 64 << 10;
+
+static LONG_HEADERS: LimitWarning = LimitWarning::new();
+
 /// The first bytes of an HTTP/2 client (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The size of a frame's length, kind, flags and stream id, in bytes.
@@ -20,6 +27,7 @@ const FRAME_HEADER: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
+const CONTINUATION: u8 = 9;
 const ACK: u8 = 0x1;
 /// Stands in for the client's acknowledgement of the server's only settings. They raise limits, so they may count
 /// from the start.
@@ -30,7 +38,7 @@ const END_STREAM: u8 = 0x1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The longest frame that clients may send, unless the server allows longer ones, which this one never does.
-const MAX_HEADER_BYTES: usize = 16 << 10;
+const MAX_FRAME_BYTES: usize = 16 << 10;
 
 /// A stream whose incoming bytes are corrected.
 #[derive(Debug)]
@@ -76,7 +84,7 @@ impl<T: AsyncRead + Unpin> FrameFilter<T> {
     /// sends much else, or nothing more. Call it only after [`speaks_http2`](Self::speaks_http2).
     pub(super) async fn sends_request(&mut self) -> io::Result<bool> {
         let mut at = PREFACE.len();
-        while at < MAX_HEADER_BYTES {
+        while at < MAX_FRAME_BYTES {
             match self.pending.get(at..at + 4) {
                 Some([.., HEADERS]) => {
                     let mut rest = self.pending.split_off(self.cleared);
@@ -217,7 +225,15 @@ impl Parser {
             if len == 0 && (is_empty_data || kind == SETTINGS && flags & ACK != 0) {
                 bytes[at + 3] = IGNORED;
             }
-            if kind == HEADERS && len <= MAX_HEADER_BYTES {
+            // `h2` does not tell when it refuses headers. Those beyond the limit fill at least two frames, unless they
+            // consist of many short or repeated fields.
+            if kind == CONTINUATION && len == MAX_FRAME_BYTES {
+                LONG_HEADERS.log(format_args!(
+                    "a request is near or beyond the limit of {} KiB of headers, from which on it gets status 431",
+                    MAX_HEADER_BYTES >> 10
+                ));
+            }
+            if kind == HEADERS && len <= MAX_FRAME_BYTES {
                 let end = at + FRAME_HEADER + len;
                 let Some(payload) = bytes.get_mut(at + FRAME_HEADER..end) else { break };
                 let before =

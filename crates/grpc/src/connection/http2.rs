@@ -6,6 +6,7 @@
 use std::{
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use axum::http::{Method, Request, request::Parts};
@@ -14,17 +15,21 @@ use h2::{
     RecvStream,
     server::{Builder, Connection, Handshake, SendResponse},
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::{Sleep, sleep},
+};
 use tonic::Status;
 
 use super::{
     Call, CallSink, MAX_HEADER_BYTES, Service,
     exchange::respond_with,
+    load::{ConnectionLoad, OpenStream},
     request_body::{RequestBody, counting_unread},
     route,
 };
 use crate::{
-    deadline,
+    LimitWarning, deadline,
     framing::{GRPC_ENCODING, MESSAGE_HEADER, is_grpc},
     peer::Peer,
     request_budget::{OverBudget, RequestBudget, Upload},
@@ -34,8 +39,13 @@ use crate::{
 /// limit wait without a notice, for instance a health check behind writes. Each request takes some KiB until it is
 /// answered.
 const MAX_STREAMS: u32 = 10_000;
+/// How long a connection may stay at that limit without a new request, before its client is told to use another one
+/// (S7). Requests that wait for a leader end earlier by default, so an outage does not multiply them.
+pub(super) const FULL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest window of HTTP/2 (RFC 9113, 6.9.1).
+const MAX_WINDOW: usize = i32::MAX as usize;
 /// How much a client may send on one request before the server has taken it, in bytes.
-const STREAM_WINDOW: u32 = 512 << 10;
+pub(super) const STREAM_WINDOW: u32 = 512 << 10;
 /// The same for the connection. It is larger, so that streams which the server does not read stop no other request.
 const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
 /// The size from which the connection waits until the client has read, in bytes.
@@ -50,12 +60,19 @@ const MAX_PARTIAL_CALLS: usize = 128;
 /// 15 bytes, and this lets seven such streams fill their windows.
 const SMALL_FRAME_BUDGET_BYTES: usize = 64 << 20;
 
+pub(super) static FULL: LimitWarning = LimitWarning::new();
+
 /// An HTTP/2 connection. The future ends with it.
 pub(super) struct Http2<T, S: CallSink> {
     state: State<T>,
     service: Service<S>,
     peer: Peer,
     connection_state: S::ConnectionState,
+    load: ConnectionLoad,
+    /// The bytes that were added to the connection's window for unread input.
+    extra_window: usize,
+    /// Runs from the last request that filled the connection.
+    full_timer: Option<Pin<Box<Sleep>>>,
     /// Calls whose messages have not arrived completely.
     arriving: Vec<PartialCall<S::Head>>,
     /// Calls whose messages are complete; empty between two polls.
@@ -78,13 +95,17 @@ struct PartialCall<H> {
     /// The length of the message with its header, once that has arrived.
     expected: usize,
     respond: SendResponse<Bytes>,
+    open: OpenStream,
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
-    pub(super) fn new(io: T, service: Service<S>, peer: Peer) -> Self {
+    /// A connection that the calling task has to poll.
+    pub(super) async fn new(io: T, service: Service<S>, peer: Peer) -> Self {
+        let max_streams = service.max_streams.unwrap_or(MAX_STREAMS).min(MAX_STREAMS);
+        let load = ConnectionLoad::of_this_task(max_streams).await;
         let mut builder = Builder::new();
         builder
-            .max_concurrent_streams(service.max_streams.unwrap_or(MAX_STREAMS).min(MAX_STREAMS))
+            .max_concurrent_streams(max_streams)
             // The limit of requests that are cancelled before the server handles them. A client may cancel all of its
             // requests.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize)
@@ -99,7 +120,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             .max_send_buffer_size(MAX_UNSENT_BYTES);
         let state = State::Handshake(Box::pin(builder.handshake(io)));
         let (connection_state, arriving) = (S::ConnectionState::default(), Vec::new());
-        Self { state, service, peer, connection_state, arriving, arrived: Vec::new() }
+        Self {
+            state,
+            service,
+            peer,
+            connection_state,
+            load,
+            extra_window: 0,
+            full_timer: None,
+            arriving,
+            arrived: Vec::new(),
+        }
     }
 
     /// Accepts no more requests. The connection ends when those in progress are answered.
@@ -110,6 +141,21 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         }
     }
 
+    /// Keeps streams that last from blocking new requests (S7).
+    fn make_room(&mut self, cx: &mut Context<'_>) {
+        let State::Open(connection) = &mut self.state else { return };
+        let extra = self.load.extra_window();
+        if std::mem::replace(&mut self.extra_window, extra) != extra {
+            let window = (CONNECTION_WINDOW as usize + extra).min(MAX_WINDOW);
+            connection.set_target_window_size(window as u32);
+        }
+        let expired = self.full_timer.take_if(|timer| timer.as_mut().poll(cx).is_ready());
+        if expired.is_some() && self.load.is_full() {
+            // After GOAWAY the open streams go on, and clients make new requests on a new connection.
+            connection.graceful_shutdown();
+        }
+    }
+
     /// Handles a new request.
     fn begin(
         &mut self,
@@ -117,14 +163,25 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         respond: SendResponse<Bytes>,
         cx: &mut Context<'_>,
     ) {
+        let open = self.load.open_stream();
+        if self.load.is_full() {
+            FULL.log(format_args!(
+                "the connection of {} has reached the limit of simultaneous requests, which is {MAX_STREAMS} or a \
+                 lower --max-concurrent-streams: further ones wait, or need another connection",
+                self.peer.address()
+            ));
+            self.full_timer = Some(Box::pin(sleep(FULL_TIMEOUT)));
+            cx.waker().wake_by_ref(); // the next poll starts the timer
+        }
         let (parts, body) = request.into_parts();
         match (&self.service.calls, select::<S>(&parts)) {
             (Some(_), Some(head)) => {
                 let parts = Box::new(parts);
-                let arriving = PartialCall { head, parts, body, data: None, expected: 0, respond };
+                let arriving =
+                    PartialCall { head, parts, body, data: None, expected: 0, respond, open };
                 self.collect(arriving, cx);
             }
-            _ => self.pass_on(parts, None, body, respond),
+            _ => self.pass_on(parts, None, body, respond, open),
         }
     }
 
@@ -136,16 +193,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
                 return self.arriving.push(call);
             }
             Ok(Read::Part | Read::ForService) => {
-                return self.pass_on(*call.parts, call.data, call.body, call.respond);
+                return self.pass_on(*call.parts, call.data, call.body, call.respond, call.open);
             }
             Ok(Read::Cancelled) => return,
             Err(error) => {
                 return drop(call.respond.send_response(Status::from(error).into_http(), true));
             }
         };
-        let PartialCall { head, parts, respond, .. } = call;
+        let PartialCall { head, parts, respond, open, .. } = call;
         let (deadline, peer) = (deadline::of(&parts.headers), self.peer.clone());
-        self.arrived.push(Call { head, deadline, body, peer, stream: respond });
+        self.arrived.push(Call { head, deadline, body, peer, stream: respond, open });
     }
 
     /// Lets the connection read and write, and handles the requests. Ready when the connection has ended.
@@ -172,13 +229,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         first: Option<Upload>,
         rest: RecvStream,
         respond: SendResponse<Bytes>,
+        open: OpenStream,
     ) {
-        let body = RequestBody::new(first, rest, &parts.headers, &self.service.requests);
+        let unread = self.load.unread_input();
+        let body = RequestBody::new(first, rest, &parts.headers, &self.service.requests, unread);
         let intake = body.intake();
         let mut request = Request::from_parts(parts, axum::body::Body::new(body));
         request.extensions_mut().insert(self.connection_state.clone());
+        request.extensions_mut().insert(self.load.clone());
         let response = route(self.service.app.clone(), &self.peer, request);
-        self.service.workers.spawn(counting_unread(intake, respond_with(response, respond)));
+        self.service.workers.spawn(counting_unread(intake, respond_with(response, respond, open)));
     }
 }
 
@@ -193,6 +253,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Future for Http2<T, S> {
                 Poll::Pending => return Poll::Pending,
             }
         }
+        this.make_room(cx);
         let ended = this.accept(cx);
         if let Some(sink) = &this.service.calls
             && !this.arrived.is_empty()

@@ -4,21 +4,23 @@ mod call;
 mod exchange;
 mod frame_filter;
 mod http2;
+mod load;
 mod request_body;
 mod responder;
 mod service;
 
 use std::{
+    error::Error,
+    io,
     net::SocketAddr,
     os::fd::{AsRawFd, RawFd},
     pin::{Pin, pin},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use axum::{body::Body, extract::Request, serve::Listener};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -27,25 +29,27 @@ use tokio::{
 };
 
 pub use call::{Call, CallSink};
+pub use load::ConnectionLoad;
 pub use responder::Responder;
 pub use service::{Service, route};
 
 use self::{
-    frame_filter::FrameFilter,
+    frame_filter::{FrameFilter, MAX_HEADER_BYTES},
     http2::Http2,
     service::{Chunks, route_http1},
 };
 use crate::{
+    LimitWarning,
     accept::{SILENCE_LIMIT, Socket, vanished},
     budget::ResponseBudget,
     peer::Peer,
 };
 
-/// The limit for the headers of a request, in bytes. Proxies allow about as much.
-const MAX_HEADER_BYTES: u32 = 64 << 10;
-
 /// How long a server that sheds its clients waits for the first request of an HTTP/2 connection.
 const EAGER_REQUEST: Duration = Duration::from_secs(1);
+
+static BROKEN_RULE: LimitWarning = LimitWarning::new();
+static VANISHED: LimitWarning = LimitWarning::new();
 
 /// Serves all connections until `stopping` is set, and then finishes the requests in progress.
 pub(crate) async fn serve<L, S: CallSink>(
@@ -100,8 +104,11 @@ trait GracefulConnection: Future<Output = Result<(), Self::Error>> {
 
     fn end_gracefully(self: Pin<&mut Self>);
 
-    /// Whether the server closed the connection with `error`, and neither the client nor the network.
-    fn is_own(error: &Self::Error) -> bool;
+    /// The rule that the client broke, if the server closed the connection with `error`.
+    fn broken_rule(error: &Self::Error) -> Option<&'static str>;
+
+    /// The socket's error that caused `error`.
+    fn io_error(error: &Self::Error) -> Option<&io::Error>;
 }
 
 async fn connection<S: CallSink>(
@@ -127,7 +134,7 @@ async fn connection<S: CallSink>(
             {
                 return;
             }
-            let http2 = Http2::new(io, service, peer.clone());
+            let http2 = Http2::new(io, service, peer.clone()).await;
             until_closed(http2, descriptor, &peer, stopping).await;
         }
         Ok(false) => {
@@ -174,32 +181,21 @@ async fn until_closed<S: GracefulConnection>(
         tokio::select! {
             biased;
             ended = connection.as_mut() => {
-                match ended {
-                    Err(error) if S::is_own(&error) => log_closed(address, &error),
-                    Err(error) => log::debug!(
-                        target: "oarlock_server::connections",
-                        "the connection of {address} ended: {error}"
-                    ),
-                    Ok(()) => {}
+                if let Err(error) = ended {
+                    log_end::<S>(address, &error);
                 }
                 return;
             }
             eviction = evicted.as_mut() => {
-                let (mib, seconds) = (eviction.reserved_kib >> 10, eviction.stalled_for.as_secs());
+                let (kib, seconds) = (eviction.reserved_kib, eviction.stalled_for.as_secs());
                 log::warn!(
                     target: "oarlock_server::connections",
-                    "closed the connection of {address}: its client has read nothing of answers of {mib} MiB for \
-                     {seconds} s, and other clients wait for the memory"
+                    "closed the connection of {address}: its client has read nothing of answers of {kib} KiB for \
+                     {seconds} s, and other answers wait for the memory"
                 );
                 return;
             }
-            () = vanished.as_mut() => {
-                log::debug!(
-                    target: "oarlock_server::connections",
-                    "closed the connection of {address}, whose machine does not answer"
-                );
-                return;
-            }
+            () = vanished.as_mut() => return log_vanished(address),
             () = stop.as_mut(), if !stops => {
                 stops = true;
                 connection.as_mut().end_gracefully();
@@ -208,28 +204,31 @@ async fn until_closed<S: GracefulConnection>(
     }
 }
 
-/// Logs why the server closed a connection: as a warning once in a second, and otherwise for debugging.
-fn log_closed(address: SocketAddr, reason: &dyn std::fmt::Display) {
-    static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut warned = WARNED.lock();
-    let is_due = warned.is_none_or(|at| at.elapsed() >= Duration::from_secs(1));
-    if is_due {
-        *warned = Some(Instant::now());
+fn log_end<S: GracefulConnection>(address: SocketAddr, error: &S::Error) {
+    if let Some(rule) = S::broken_rule(error) {
+        BROKEN_RULE
+            .log(format_args!("closed the connection of {address}, which broke {rule}: {error}"));
+    } else if S::io_error(error).is_some_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+        log_vanished(address); // TCP's keepalive has noticed it
+    } else {
+        log::debug!(
+            target: "oarlock_server::connections",
+            "the connection of {address} ended: {error}"
+        );
     }
-    drop(warned);
-    let level = if is_due { log::Level::Warn } else { log::Level::Debug };
-    log::log!(
-        target: "oarlock_server::connections",
-        level,
-        "closed the connection of {address}, which broke a rule or limit of HTTP/2: {reason}"
-    );
+}
+
+fn log_vanished(address: SocketAddr) {
+    VANISHED.log(format_args!(
+        "closed the connection of {address}, whose machine has not answered for at least {SILENCE_LIMIT:?}"
+    ));
 }
 
 impl<T, S> GracefulConnection for http1::Connection<TokioIo<T>, S>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: hyper::service::HttpService<Incoming, ResBody = Chunks>,
-    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    S::Error: Into<Box<dyn Error + Send + Sync>>,
 {
     type Error = hyper::Error;
 
@@ -237,8 +236,12 @@ where
         self.graceful_shutdown();
     }
 
-    fn is_own(_: &hyper::Error) -> bool {
-        false // the client gets a status that names the cause
+    fn broken_rule(error: &hyper::Error) -> Option<&'static str> {
+        error.is_parse_too_large().then_some("the limit for headers")
+    }
+
+    fn io_error(error: &hyper::Error) -> Option<&io::Error> {
+        error.source()?.downcast_ref()
     }
 }
 
@@ -249,8 +252,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> GracefulConnection for Http
         self.graceful_shutdown();
     }
 
-    fn is_own(error: &h2::Error) -> bool {
-        error.is_library()
+    fn broken_rule(error: &h2::Error) -> Option<&'static str> {
+        error.is_library().then_some("a rule or limit of HTTP/2")
+    }
+
+    fn io_error(error: &h2::Error) -> Option<&io::Error> {
+        error.get_io()
     }
 }
 

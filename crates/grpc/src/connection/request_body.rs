@@ -1,7 +1,8 @@
 //! The body of a request on an HTTP/2 connection, as the services read it.
 //!
 //! `h2` keeps what a service does not read, up to the windows of each connection. So the request's task moves such
-//! bytes to where the [`RequestBudget`] counts them. The client's window still opens only as the service reads.
+//! bytes to where the [`RequestBudget`] counts them. The stream's window still opens only as the service reads, but
+//! that of the connection grows by these bytes, so that they stop no other request (S7).
 
 use std::{
     future::poll_fn,
@@ -22,7 +23,13 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::timeout};
 use tonic::Status;
 
-use crate::request_budget::{OverBudget, RequestBudget, UNCOUNTED_REQUEST_BYTES, Upload};
+use super::{http2::STREAM_WINDOW, load::UnreadInput};
+use crate::{
+    LimitWarning,
+    request_budget::{OverBudget, RequestBudget, UNCOUNTED_REQUEST_BYTES, Upload},
+};
+
+pub(super) static FULL_WINDOW: LimitWarning = LimitWarning::new();
 
 /// How long a client may go on sending a body that no service reads.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +49,8 @@ pub(super) struct Intake {
     unread: Upload,
     /// How many of these have been given back to the client's window already.
     released: usize,
+    /// The bytes that have left `stream`, and have not been given back to the window.
+    withheld: UnreadInput,
     /// How the data has ended, if it has.
     end: Option<Result<(), Status>>,
     /// The task that waits for data.
@@ -55,12 +64,14 @@ impl RequestBody {
         stream: RecvStream,
         headers: &HeaderMap,
         budget: &RequestBudget,
+        withheld: UnreadInput,
     ) -> Self {
         let unread = first.unwrap_or_else(|| budget.upload());
         let intake = Intake {
             stream: Some(stream),
             released: unread.len(),
             unread,
+            withheld,
             end: None,
             reader: None,
         };
@@ -93,9 +104,26 @@ impl Intake {
     /// Moves all data that has arrived to `unread`, or discards it once that has failed.
     fn set_aside(&mut self, cx: &mut Context<'_>) {
         let (had, was_over) = (self.unread.len(), self.end.is_some());
+        let mut has_arrived = false;
         while let Poll::Ready(Some(data)) = self.poll_data(cx) {
+            has_arrived = true;
             if self.end.is_none() && self.unread.push(&data, 0).is_err() {
                 self.end = Some(Err(OverBudget.into()));
+            }
+        }
+        if let Some(stream) = &mut self.stream
+            && (has_arrived || self.withheld.bytes() > 0)
+        {
+            self.withheld.set(stream.flow_control().used_capacity());
+            if has_arrived
+                && self.reader.is_none()
+                && self.withheld.bytes() >= STREAM_WINDOW as usize
+            {
+                FULL_WINDOW.log(format_args!(
+                    "a stream has reached the limit of {} KiB of unread input, and waits until its earlier requests \
+                     are answered",
+                    STREAM_WINDOW >> 10
+                ));
             }
         }
         // `h2` now wakes the caller instead of the reader.

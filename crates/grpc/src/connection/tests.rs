@@ -69,17 +69,20 @@ async fn served(limits: BudgetLimits) -> SocketAddr {
 }
 
 fn served_on(workers: Handle, limits: BudgetLimits) -> SocketAddr {
-    served_with(workers, limits, watch::channel(false).1)
+    served_with(workers, limits, watch::channel(false).1, None)
 }
 
 fn served_with(
     workers: Handle,
     limits: BudgetLimits,
     shedding: watch::Receiver<bool>,
+    max_streams: Option<u32>,
 ) -> SocketAddr {
     let app = Router::new()
         .route("/status", get(|| async { "well" }))
         .route("/wait", get(std::future::pending::<String>))
+        .route("/echo", get(async |body: Bytes| body))
+        .route("/unread", get(async |_unread: Body| std::future::pending::<()>().await))
         .route("/large", get(large));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -90,7 +93,7 @@ fn served_with(
         let service = Service::<NoCalls> {
             app,
             calls: None,
-            max_streams: None,
+            max_streams,
             requests: crate::RequestBudget::new(usize::MAX),
             shedding,
             thread: Handle::current(),
@@ -217,7 +220,7 @@ async fn answers_that_nobody_reads_are_bounded_and_give_way() {
     // The room was full. A silent client may have been closed since.
     assert!(BUILT.load(Ordering::Relaxed) <= 8, "answers of 1 MiB in 8 MiB");
 
-    // A client that reads gets all answers although the others fill the memory. Each time, one of the others is closed.
+    // A client that reads gets all answers although the others fill the memory. The others are closed for that.
     let reader = connect(address).await;
     for _ in 0..20 {
         let answer = bounded("an answer", ask(&reader, "/large").await).await;
@@ -231,7 +234,7 @@ async fn answers_that_nobody_reads_are_bounded_and_give_way() {
 #[tokio::test]
 async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     let (sheds, shedding) = watch::channel(false);
-    let address = served_with(Handle::current(), BudgetLimits::default(), shedding);
+    let address = served_with(Handle::current(), BudgetLimits::default(), shedding, None);
     let is_answered = async |client: &SendRequest<Bytes>| {
         bounded("an answer", ask(client, "/status").await).await.is_ok()
     };
@@ -256,4 +259,96 @@ async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     assert!(is_answered(&connect(address).await).await);
     sheds.send_replace(false);
     assert!(hears_server().await);
+}
+
+/// Begins a request whose body the caller sends.
+async fn begin(client: &SendRequest<Bytes>, path: &str) -> (ResponseFuture, h2::SendStream<Bytes>) {
+    let request = Request::get(format!("http://server{path}")).body(()).expect("a request");
+    let mut client = client.clone().ready().await.expect("the connection lives");
+    client.send_request(request, false).expect("the connection lives")
+}
+
+/// Completes a request to `/echo`, and reads the answer.
+async fn finish_echo((answer, mut body): (ResponseFuture, h2::SendStream<Bytes>)) {
+    body.send_data("well".into(), true).expect("the connection lives");
+    let mut body = bounded("an echo", answer).await.expect("answered").into_body();
+    assert_eq!(read(&mut body).await, 4);
+}
+
+async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !is_so().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    bounded(what, wait).await;
+}
+
+#[tokio::test]
+async fn streams_with_unread_input_do_not_close_the_window_of_their_connection() {
+    let client = connect(served(BudgetLimits::default()).await).await;
+    let input = Bytes::from(vec![0; 1 << 20]);
+    // The second round begins with a window that has shrunk again.
+    for _ in 0..2 {
+        let mut unread = Vec::new();
+        for _ in 0..20 {
+            let (answer, mut body) = begin(&client, "/unread").await;
+            body.send_data(input.clone(), false).expect("the connection lives");
+            unread.push((answer, body));
+            finish_echo(begin(&client, "/echo").await).await;
+        }
+    }
+    assert!(request_body::FULL_WINDOW.count() > 0);
+}
+
+#[tokio::test]
+async fn a_connection_that_stays_full_sends_new_requests_elsewhere_and_keeps_its_streams() {
+    let shedding = watch::channel(false).1;
+    let address = served_with(Handle::current(), BudgetLimits::default(), shedding, Some(2));
+    let (full, relieved) = (connect(address).await, connect(address).await);
+    let lasting = [begin(&full, "/echo").await, begin(&full, "/echo").await];
+    let [short, _long] = [begin(&relieved, "/echo").await, begin(&relieved, "/echo").await];
+    until("two warnings", async || http2::FULL.count() >= 2).await;
+    finish_echo(short).await;
+    let waiting = ask(&full, "/status").await;
+
+    tokio::time::pause();
+    tokio::time::advance(http2::FULL_TIMEOUT).await;
+    tokio::time::resume();
+    assert!(bounded("GOAWAY", waiting).await.is_err_and(|error| error.is_go_away()));
+    for stream in lasting {
+        finish_echo(stream).await;
+    }
+    finish_echo(begin(&relieved, "/echo").await).await;
+}
+
+/// A socket after TCP's keepalive has failed.
+struct TimedOut;
+
+impl AsyncRead for TimedOut {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut std::task::Context<'_>,
+        _: &mut tokio::io::ReadBuf<'_>,
+    ) -> std::task::Poll<io::Result<()>> {
+        Err(io::ErrorKind::TimedOut.into()).into()
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_a_vanished_client_is_logged() {
+    let socket = |sent: &'static [u8]| tokio::io::join(sent.chain(TimedOut), tokio::io::sink());
+    let budget = ResponseBudget::new(BudgetLimits::default()).connection();
+    let peer = Peer::new(([127, 0, 0, 1], 1).into(), None, budget);
+    let error = h2::server::handshake(socket(b"")).await.map(drop).expect_err("timed out");
+    log_end::<Http2<TcpStream, NoCalls>>(peer.address(), &error);
+    assert_eq!(VANISHED.count(), 1);
+
+    let service = service_fn(|request: Request<Incoming>| {
+        route_http1(Router::new(), peer.clone(), request.map(Body::new))
+    });
+    let connection =
+        http1::Builder::new().serve_connection(TokioIo::new(socket(b"GET /")), service);
+    until_closed(connection, -1, &peer, std::future::pending()).await;
+    assert_eq!(VANISHED.count(), 2);
 }
