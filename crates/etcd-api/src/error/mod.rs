@@ -5,6 +5,7 @@ mod node;
 mod token;
 pub(crate) use token::TokenFault;
 
+use oarlock_grpc::LimitWarning;
 use oarlock_kv::{ReadError, Refusal, Rejection, auth::AuthError};
 use oarlock_membership::ChangeError;
 use oarlock_raftnode::{AskError, LevelError};
@@ -160,6 +161,24 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Names in the log the limit that the request has exceeded, if that is the reason.
+    pub(crate) fn log_limit(&self) {
+        static SIZE: LimitWarning = LimitWarning::new();
+        static OPERATIONS: LimitWarning = LimitWarning::new();
+        static DEPTH: LimitWarning = LimitWarning::new();
+        static COST: LimitWarning = LimitWarning::new();
+        let (warning, limit) = match self {
+            Self::TooLarge => (&SIZE, "--max-request-bytes"),
+            Self::Rejected(Refusal::TooManyOps) => (&OPERATIONS, "--max-txn-ops"),
+            Self::Rejected(Refusal::TooDeep) => (&DEPTH, "the limit for the depth of transactions"),
+            Self::Rejected(Refusal::TooCostly) => {
+                (&COST, "the limit for the keys that a transaction compares and deletes")
+            }
+            _ => return,
+        };
+        warning.log(format_args!("refused a request beyond {limit}"));
+    }
+
     /// The gRPC code.
     pub(crate) fn code(&self) -> Code {
         match self {
@@ -279,6 +298,7 @@ impl From<ChangeError> for Error {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
+        error.log_limit(); // the refusals of all paths pass here
         Self::new(error.code(), error.to_string())
     }
 }
