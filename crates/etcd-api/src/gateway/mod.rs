@@ -34,7 +34,9 @@ use axum::{
     routing::any,
 };
 use oarlock_etcd_proto::schema::{self, METHODS};
-use oarlock_grpc::{MESSAGE_HEADER, Peer, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT};
+use oarlock_grpc::{
+    ConnectionLoad, MESSAGE_HEADER, Peer, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT,
+};
 use tonic::{Status, codegen::Service};
 
 use self::{messages::Messages, requests::JsonLimits};
@@ -156,6 +158,7 @@ impl Gateway {
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = metadata(&head.headers);
         *request.extensions_mut() = head.extensions; // the connection with its limits
+        request.extensions_mut().remove::<ConnectionLoad>(); // a JSON watch lasts until its client ends it
         match self.grpc.call(request).await {
             Ok(response) => response,
         }

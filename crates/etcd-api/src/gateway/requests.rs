@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use oarlock_etcd_proto::schema::Message;
-use oarlock_grpc::{MESSAGE_HEADER, RequestMemory, Upload};
+use oarlock_grpc::{LimitWarning, MESSAGE_HEADER, RequestMemory, Upload};
 use tokio::time::Sleep;
 use tonic::Status;
 
@@ -21,6 +21,10 @@ use super::{
     objects::{ObjectError, Objects, is_blank},
     read::read,
 };
+
+static TOO_DEEP: LimitWarning = LimitWarning::new();
+static TOO_LARGE: LimitWarning = LimitWarning::new();
+pub(super) static TOO_SLOW: LimitWarning = LimitWarning::new();
 
 /// The limits of a request.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +95,12 @@ fn message(json: &[u8], schema: &'static Message) -> Result<Bytes, Status> {
             )))
         }
         Ok(()) => Ok(frame(message)),
-        Err(error) => Err(invalid(error)),
+        Err(error) => {
+            if error.to_string().starts_with("recursion limit") {
+                TOO_DEEP.log("refused a request beyond the limit for the depth of JSON");
+            }
+            Err(invalid(error))
+        }
     }
 }
 
@@ -110,12 +119,14 @@ fn check_size(bytes: usize, JsonLimits { max_bytes, .. }: JsonLimits) -> Result<
     if bytes <= max_bytes {
         return Ok(());
     }
+    TOO_LARGE.log(format_args!("refused a request beyond the limit of {max_bytes} bytes of JSON"));
     Err(Status::resource_exhausted(format!(
         "oarlock: the JSON of the request is larger than {max_bytes} bytes"
     )))
 }
 
 fn too_slow(JsonLimits { timeout, .. }: JsonLimits) -> Status {
+    TOO_SLOW.log(format_args!("refused a JSON request that did not arrive within {timeout:?}"));
     Status::deadline_exceeded(format!("oarlock: the request did not arrive within {timeout:?}"))
 }
 

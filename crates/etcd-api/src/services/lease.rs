@@ -16,7 +16,7 @@ use oarlock_etcd_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use oarlock_grpc::{ConnectionBudget, ResponseMemory};
+use oarlock_grpc::{ConnectionBudget, LimitWarning, ResponseMemory};
 use oarlock_kv::{
     Refusal, Reply, Store,
     auth::{Access, AuthError, Identity},
@@ -25,7 +25,7 @@ use oarlock_kv::{
 use parking_lot::Mutex;
 use tokio::task::{coop::consume_budget, yield_now};
 use tonic::{
-    Response, Status, Streaming,
+    Code, Response, Status, Streaming,
     codegen::{BoxStream, tokio_stream::Stream},
 };
 
@@ -309,7 +309,7 @@ async fn next_ids<B: Backend>(
     if let Some(error) = failed.take() {
         return Err(error);
     }
-    let Some(first) = requests.message().await? else { return Ok(Vec::new()) };
+    let Some(first) = requests.message().await.map_err(unreadable)? else { return Ok(Vec::new()) };
     let mut ids = vec![api.validate(caller, first).await?.request.id];
     let member = api.member_state();
     let validate = |request: LeaseKeepAliveRequest| {
@@ -322,7 +322,7 @@ async fn next_ids<B: Backend>(
                 Poll::Ready(None) | Poll::Pending => None,
             })
         };
-        match std::future::poll_fn(next).await.map(|next| validate(next?)) {
+        match std::future::poll_fn(next).await.map(|next| validate(next.map_err(unreadable)?)) {
             Some(Ok(id)) => ids.push(id),
             Some(Err(error)) => {
                 *failed = Some(error);
@@ -332,4 +332,14 @@ async fn next_ids<B: Backend>(
         }
     }
     Ok(ids)
+}
+
+/// The status for a renewal that tonic has not read. Its code for a large message differs from that of other methods.
+fn unreadable(status: Status) -> Status {
+    static TOO_LARGE: LimitWarning = LimitWarning::new();
+    if !matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted) {
+        return status;
+    }
+    TOO_LARGE.log(format_args!("refused a renewal beyond a limit: {}", status.message()));
+    Status::resource_exhausted(status.message())
 }

@@ -1,6 +1,6 @@
 //! Reads the keys of an answer: measures them, waits for their memory, and only then gathers them (K8).
 
-use oarlock_grpc::{ConnectionBudget, ResponseMemory};
+use oarlock_grpc::{ConnectionBudget, LimitWarning, ResponseMemory};
 use oarlock_kv::{
     PendingReply, ReadError, Reply,
     pb::{
@@ -17,7 +17,9 @@ use crate::{error::Error, node::Backend, validation::Caller};
 pub(super) const MAX_ANSWER_BYTES: usize = i32::MAX as usize;
 
 pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
+    static TOO_LARGE: LimitWarning = LimitWarning::new();
     if bytes > MAX_ANSWER_BYTES {
+        TOO_LARGE.log("an answer is not sent, because it exceeds the limit of 2 GiB");
         Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER_BYTES })
     } else {
         Ok(())

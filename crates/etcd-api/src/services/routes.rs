@@ -192,8 +192,11 @@ async fn receive(
         return next.run(request).await;
     }
     // Anybody may log in, and waits for bcrypt. So a login must hold nothing that the budget counts.
-    let max_bytes =
-        if path == AUTHENTICATE { UNCOUNTED_REQUEST_BYTES - MESSAGE_HEADER } else { max_bytes };
+    let max_bytes = match path {
+        AUTHENTICATE => UNCOUNTED_REQUEST_BYTES - MESSAGE_HEADER,
+        _ if path.starts_with("/etcdserverpb.Lease/") => UNCOUNTED_REQUEST_BYTES,
+        _ => max_bytes,
+    };
     let (mut head, body) = request.into_parts();
     let received =
         async { RequestMessages::new(&head.headers, body, &budget, max_bytes)?.single().await };

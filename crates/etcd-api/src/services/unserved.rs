@@ -65,6 +65,7 @@ fn reword(mut response: Response) -> Response {
     if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached"))
         && let Ok(text) = HeaderValue::try_from(Refusal::TooDeep.to_string().replace(' ', "%20"))
     {
+        Error::from(Refusal::TooDeep).log_limit();
         response.headers_mut().insert(GRPC_MESSAGE, text);
         response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(INVALID_ARGUMENT));
     }

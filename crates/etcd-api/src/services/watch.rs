@@ -15,7 +15,9 @@ use axum::{body::Body, extract, response::Response};
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use oarlock_grpc::{RequestMemory, RequestMessages, ResponseMemory, trailers};
+use oarlock_grpc::{
+    ConnectionLoad, LimitWarning, RequestMemory, RequestMessages, ResponseMemory, trailers,
+};
 use oarlock_kv::{
     auth::{Access, Rights},
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
@@ -44,20 +46,23 @@ pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses of up to this many bytes are made before their memory is reserved, and share a frame of about this size.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 
+static TOO_MANY_WATCHES: LimitWarning = LimitWarning::new();
+
 impl<B: Backend> Api<B> {
     /// Answers a call of [`PATH`]. tonic would keep the buffers of the largest messages until the stream ends.
     pub(super) async fn watch(self, request: extract::Request) -> Response {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let max_bytes = self.limits.max_message_bytes();
         let requests = match RequestMessages::new(&head.headers, body, &self.requests, max_bytes) {
             Ok(requests) => requests,
             Err(status) => return status.into_http(),
         };
+        let load = head.extensions.remove();
         let caller = Caller::of_request(&head.headers, head.extensions);
         if let Err(error) = self.validate(&caller, StreamOf::<WatchRequest>(PhantomData)).await {
             return Status::from(error).into_http();
         }
-        let session = Session { requests: Some(requests), ..self.session(&caller) };
+        let session = Session { requests: Some(requests), load, ..self.session(&caller) };
         let memory = session.memory.clone();
         let frames = Frames { session: Some(session), ready: EncodedResponses::default() };
         grpc_response(Body::new(StreamBody::new(ResponseStream::of(frames))), memory)
@@ -79,6 +84,7 @@ impl<B: Backend> Api<B> {
             caller: caller.clone(),
             ended: Box::pin(self.stream_shutdown.ended(caller.requires_leader)),
             requests: None,
+            load: None,
             begun: Instant::now(),
             memory: ResponseMemory::default(),
             has_fragments: false,
@@ -110,6 +116,8 @@ pub(super) struct Session<B> {
     woken: Arc<Notify>,
     /// `None` once the client has closed its sending side. It still gets changes.
     requests: Option<RequestMessages>,
+    /// `None` unless this is a gRPC stream of a client.
+    load: Option<ConnectionLoad>,
     caller: Caller,
     /// Resolves when the stream has to end.
     ended: Ended,
@@ -125,7 +133,7 @@ pub(super) struct Session<B> {
 }
 
 impl<B: Backend> Session<B> {
-    /// The next response. An error ends the stream. The caller has passed the last response on.
+    /// The next response. A status ends the stream. The caller has passed the last response on.
     pub(super) async fn next(&mut self) -> Result<WatchResponse, Status> {
         if !self.has_fragments {
             self.memory.set(None);
@@ -139,8 +147,9 @@ impl<B: Backend> Session<B> {
                 biased;
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    let (request, _memory) = request?;
-                    self.receive(request).await?;
+                    if let Some((request, _memory)) = request? {
+                        self.receive(request).await?;
+                    }
                     continue;
                 }
                 () = ready(()) => {}
@@ -156,15 +165,20 @@ impl<B: Backend> Session<B> {
                 _ => self.memory.note_progress(),
             }
             let due = self.watches.next_progress().map(|due| self.begun + due);
+            // Only a watch that can still send has a key: `watches()` also counts those that a compaction has ended.
+            let is_finished = self.requests.is_none() && self.watches.key_bytes() == 0;
             tokio::select! {
                 error = &mut self.ended => return Err(error.into()),
                 request = next_request(&mut self.requests), if takes_requests => {
-                    let (request, _memory) = request?;
-                    self.receive(request).await?;
+                    if let Some((request, _memory)) = request? {
+                        self.receive(request).await?;
+                    }
                 }
                 // A long history is read in pieces, and others have their turn between them.
                 () = self.woken.notified() => tokio::task::yield_now().await,
                 () = wait_until(due) => {}
+                // jetcd never resets such a stream. Other clients take its end for an event, so it ends late (S7).
+                () = half_full(self.load.as_ref()), if is_finished => return Err(Status::ok("")),
             }
         }
     }
@@ -182,6 +196,8 @@ impl<B: Backend> Session<B> {
         };
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if !self.share.has_room(create) => {
+                TOO_MANY_WATCHES
+                    .log("refused a watch beyond the limit for the watches of a connection");
                 self.watches
                     .refuse("oarlock: too many watches on one connection: open another one");
             }
@@ -309,18 +325,25 @@ impl<B: Backend> ResponseSource for Frames<B> {
     }
 }
 
-/// The client's next request. Never resolves once the client has closed its sending side.
+/// The client's next request, or `None` when it closes its sending side. Never resolves after that.
 async fn next_request(
     requests: &mut Option<RequestMessages>,
-) -> Result<(WatchRequest, RequestMemory), Status> {
-    if let Some(stream) = requests
-        && let Some((message, memory)) = stream.next().await?
-    {
-        // Decoding a slice copies the keys, so a watch does not keep its message.
-        return Ok((decode_message(&message[..])?, memory));
+) -> Result<Option<(WatchRequest, RequestMemory)>, Status> {
+    let Some(stream) = requests else { return pending().await };
+    let Some((message, memory)) = stream.next().await? else {
+        *requests = None;
+        return Ok(None);
+    };
+    // Decoding a slice copies the keys, so a watch does not keep its message.
+    Ok(Some((decode_message(&message[..])?, memory)))
+}
+
+/// Waits until the connection holds half of its limit of streams, or for ever if `load` is `None`.
+async fn half_full(load: Option<&ConnectionLoad>) {
+    match load {
+        Some(load) => load.half_full().await,
+        None => pending().await,
     }
-    *requests = None;
-    pending().await
 }
 
 /// Sleeps until `time`, or for ever if it is `None`.

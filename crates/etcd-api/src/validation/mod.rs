@@ -27,6 +27,7 @@ pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
 
 use std::sync::{Arc, OnceLock};
 
+use oarlock_grpc::LimitWarning;
 use oarlock_kv::{Level, Shared, Store};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -42,6 +43,8 @@ const MAX_OPERATIONS: usize = 256 << 10;
 
 /// A transaction is large if it has more operations than this, and than it could have without nesting.
 const UNCOUNTED_OPERATIONS: usize = 1000;
+
+pub(crate) static TOO_MANY_OPERATIONS: LimitWarning = LimitWarning::new();
 
 /// Decides which requests this member serves.
 pub(crate) struct Validator {
@@ -156,6 +159,11 @@ impl Validator {
             return Ok(None);
         }
         let permit = self.operations.try_acquire_many(count.min(MAX_OPERATIONS) as u32);
+        if permit.is_err() {
+            TOO_MANY_OPERATIONS.log(format_args!(
+                "refused a transaction beyond the limit of {MAX_OPERATIONS} operations in all large transactions"
+            ));
+        }
         permit.map(Some).map_err(|_| Error::TooManyRequests)
     }
 

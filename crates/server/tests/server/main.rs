@@ -13,6 +13,7 @@ mod etcdctl;
 mod exits;
 mod kubernetes;
 mod level_0;
+mod limits;
 mod memory;
 mod metrics;
 mod no_room;

@@ -157,6 +157,8 @@ async fn large_requests_are_refused() {
 
 #[tokio::test]
 async fn slow_requests_are_given_up() {
+    use crate::gateway::requests::TOO_SLOW;
+
     let limits = JsonLimits { max_bytes: 100, timeout: Duration::from_millis(200) };
     let served = Served::with_json(LIMITS, BrowserAccess::default(), |grpc, budget| {
         with_limits(grpc, budget, limits)
@@ -168,10 +170,13 @@ async fn slow_requests_are_given_up() {
             "POST /v3/{path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 90\r\n\r\n{first}"
         );
         stream.write_all(head.as_bytes()).await.expect("takes it");
+        let warnings = TOO_SLOW.count();
+        assert_eq!(post(&served, "kv/put", r#"{"key":"YQ=="}"#).await.status, 200);
         let answer = tokio::time::timeout(super::client::BOUND, read(&mut stream))
             .await
             .expect("the server gives up")
             .parsed();
         assert_eq!(answer.status, 504, "{path}: {}", answer.body);
+        assert!(TOO_SLOW.count() > warnings, "{path}: the limit is not logged");
     }
 }

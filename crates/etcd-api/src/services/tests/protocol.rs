@@ -196,6 +196,7 @@ async fn the_operations_of_large_transactions_in_progress_are_bounded() {
         Some(Error::TooManyRequests)
     );
     assert!(api.validator.reserve_operations(txn(1000).operations()).is_ok(), "it is not large");
+    assert!(crate::validation::TOO_MANY_OPERATIONS.count() > 0, "the limit is not logged");
     drop(first);
     assert!(api.validator.reserve_operations(txn(2000).operations()).is_ok());
 }
