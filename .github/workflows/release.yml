@@ -50,9 +50,9 @@ jobs:
         run: |
           name="oarlock-${GITHUB_REF_NAME//\//-}-$(uname -m)-linux"
           mkdir -p "$name/docs"
-          cp target/dist/oarlock README.md LICENSE-APACHE LICENSE-MIT crates/server/CHANGELOG.md "$name"
+          cp target/dist/oarlock README.md LICENSE-APACHE LICENSE-MIT "$name"
           docs/deploy/licenses/generate "$name/THIRD-PARTY-LICENSES"
-          cp -r docs/deploy docs/operate "$name/docs"
+          cp -r docs/CHANGELOG.md docs/deploy docs/operate "$name/docs"
           tar --create --gzip --owner=0 --group=0 --file "$name.tar.gz" "$name"
           sha256sum "$name.tar.gz" > "$name.tar.gz.sha256"
       - uses: actions/upload-artifact@v6

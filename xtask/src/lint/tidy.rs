@@ -30,7 +30,7 @@ const PRIVATE_PATHS: &[&str] = &[
 ];
 
 /// The files that every published crate needs, because crates.io shows a crate without its workspace.
-const REQUIRED_FILES: &[&str] = &["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
+const REQUIRED_FILES: &[&str] = &["README.md", "LICENSE-APACHE", "LICENSE-MIT"];
 
 /// No source file has more than [`MAX_LINES`] lines, unless it is generated.
 pub(super) fn long_files(root: &Path) -> Report {
@@ -81,7 +81,7 @@ pub(super) fn paths(root: &Path) -> Report {
     each_tracked(root, |_| true, |file, text| lines_with(file, text, PRIVATE_PATHS))
 }
 
-/// Every crate carries its licences, a README and a CHANGELOG.
+/// Every crate carries its licences and a README, and the workspace has its changelog.
 pub(super) fn files(root: &Path) -> Report {
     let mut report = Report::default();
     let Some(tracked) = report.check(sh::tracked(root)) else { return report };
@@ -92,16 +92,14 @@ pub(super) fn files(root: &Path) -> Report {
     if crates.is_empty() {
         report.fault("crates/: no crate found; did they move?");
     }
+    let mut required = vec![PathBuf::from("docs/CHANGELOG.md")];
     for folder in crates.iter().map(PathBuf::as_path).chain([Path::new("")]) {
-        for name in REQUIRED_FILES
-            .iter()
-            .filter(|name| !(folder.as_os_str().is_empty() && **name == "CHANGELOG.md"))
-        {
-            let file = folder.join(name);
-            // A title alone counts as empty. Symbolic links are followed, as `cargo package` does.
-            if fs::read_to_string(root.join(&file)).map_or(0, |text| text.lines().count()) < 2 {
-                report.fault(format!("{}: missing or empty", file.display()));
-            }
+        required.extend(REQUIRED_FILES.iter().map(|name| folder.join(name)));
+    }
+    for file in required {
+        // A title alone counts as empty. Symbolic links are followed, as `cargo package` does.
+        if fs::read_to_string(root.join(&file)).map_or(0, |text| text.lines().count()) < 2 {
+            report.fault(format!("{}: missing or empty", file.display()));
         }
     }
     report
@@ -245,14 +243,16 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_changelog_is_seen() {
+    fn a_missing_changelog_or_an_empty_readme_is_seen() {
         let mut planted = Fixture::empty("files").with("crates/a/Cargo.toml", "");
         for name in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
             planted = planted.with(name, "a\nb\n").with(&format!("crates/a/{name}"), "a\nb\n");
         }
-        assert_eq!(files(planted.root()).faults, ["crates/a/CHANGELOG.md: missing or empty"]);
-        let planted = planted.with("crates/a/CHANGELOG.md", "a\nb\n");
+        assert_eq!(files(planted.root()).faults, ["docs/CHANGELOG.md: missing or empty"]);
+        let planted = planted.with("docs/CHANGELOG.md", "a\nb\n");
         assert_eq!(files(planted.root()).faults, Vec::<String>::new());
+        let planted = planted.with("crates/a/README.md", "a\n");
+        assert_eq!(files(planted.root()).faults, ["crates/a/README.md: missing or empty"]);
     }
 
     #[test]
