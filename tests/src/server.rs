@@ -36,7 +36,7 @@ fn built(binary: &str) -> Outcome<PathBuf> {
 
 fn build() -> Result<(), String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env_remove("PROTOC");
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
     // ring's build script watches the variables that describe this package, and would run again.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

@@ -33,7 +33,7 @@ const ALONE: &[&str] = &[
     "server",
 ];
 
-/// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc 3.x.
+/// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc.
 pub(crate) const PROST: [&str; 6] = [
     "--package=oarlock-raftnode",
     "--package=oarlock-logstore",
@@ -67,7 +67,7 @@ pub(crate) fn run(root: &Path, steps: &mut Steps) {
     if sh::has_protoc() {
         steps.count("clippy: prost-codec", || sh::clippy(root, CLIPPY_WITH_PROST));
     } else {
-        steps.skip("protoc 3.x", "clippy: prost-codec");
+        steps.skip("protoc", "clippy: prost-codec");
     }
     steps.count("rustdoc", || rustdoc(root));
     let generators = ["--package=xtask", "--features=api,codegen"];
@@ -96,7 +96,7 @@ fn check_generated_code(root: &Path) -> Result<(), String> {
 pub(crate) fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
     const NAME: &str = "raftnode with prost-codec";
     if !sh::has_protoc() {
-        steps.skip("protoc 3.x", NAME);
+        steps.skip("protoc", NAME);
         return Vec::new();
     }
     let tests = ["--no-run", "--lib", "--test=storage", "--test=core", "--test=allocations"];

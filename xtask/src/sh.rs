@@ -1,7 +1,7 @@
 //! Runs other programs, in an explicit directory, and checks their exit status.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -21,14 +21,17 @@ pub(crate) fn target_dir(root: &Path) -> PathBuf {
 
 /// `cargo`, run in `dir`.
 ///
-/// `PROTOC` is taken out of its environment: raft-proto's build script uses whatever it names, and fails on anything
-/// newer than protoc 3.x (raft-rs issue 535); without it the script falls back to the one it bundles.
+/// A `PROTOC` that raft-proto's build script would reject is taken out of its environment. The script then falls back
+/// to a protoc 3.x on the `PATH`, or to the one that it bundles.
 ///
 /// So are the variables by which `cargo run` describes xtask's package. ring's build script watches them, so ring and
 /// all that depends on it would be built again whenever cargo is started from a shell in between.
 pub(crate) fn cargo(dir: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(dir).env_remove("PROTOC").stdin(Stdio::null());
+    command.current_dir(dir).stdin(Stdio::null());
+    if usable_protoc().is_none() {
+        command.env_remove("PROTOC");
+    }
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -63,10 +66,31 @@ pub(crate) fn io_error(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// Whether the `protoc` on the `PATH` is a 3.x, which raft-proto's prost codec needs. It prints `libprotoc 3.21.12`.
+/// The value of `PROTOC`, if raft-proto builds with it.
+fn usable_protoc() -> Option<OsString> {
+    std::env::var_os("PROTOC").filter(|program| builds_raft_proto(Path::new(program)))
+}
+
+/// raft-proto's default codec accepts only a protoc that calls itself 3.x, from 3.1 on (raft-rs issue 535).
+fn builds_raft_proto(protoc: &Path) -> bool {
+    if protoc.is_relative() && protoc.components().count() > 1 {
+        return false; // a build script runs in another directory
+    }
+    let ask = |flag| capture(Command::new(protoc).arg(flag));
+    let version = ask("--version").unwrap_or_default();
+    // `.cargo/protoc-wrapper` tells a version even if no protoc is installed.
+    version.strip_prefix("libprotoc 3.").is_some_and(|minor| !minor.starts_with('0'))
+        && ask("--help").is_ok()
+}
+
+/// The protoc that prost uses in a build by [`cargo`].
+pub(crate) fn protoc() -> Command {
+    Command::new(usable_protoc().unwrap_or_else(|| "protoc".into()))
+}
+
+/// Whether there is a protoc, which raft-proto's prost codec needs.
 pub(crate) fn has_protoc() -> bool {
-    let output = capture(Command::new("protoc").arg("--version")).unwrap_or_default();
-    output.split_whitespace().last().is_some_and(|version| version.starts_with("3."))
+    capture(protoc().arg("--version")).is_ok()
 }
 
 /// Runs `command` with our standard output and error.
@@ -147,4 +171,34 @@ fn show(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words: Vec<_> = words.map(OsStr::to_string_lossy).collect();
     format!("`{}`", words.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[test]
+    fn only_a_protoc_that_raft_proto_accepts_is_kept() {
+        for (script, is_kept) in [
+            ("echo libprotoc 3.21.12", true),
+            ("echo libprotoc 3.0.0", false),
+            ("echo libprotoc 35.1", false),
+            ("PATH=/nowhere exec WRAPPER \"$@\"", false),
+            ("PATH=${0%/*} exec WRAPPER \"$@\"", true),
+        ] {
+            let wrapper = format!("'{}/.cargo/protoc-wrapper'", root().display());
+            let fixture = Fixture::empty("protoc")
+                .with("named.sh", &format!("#!/bin/sh\n{}\n", script.replace("WRAPPER", &wrapper)))
+                .with("protoc.sh", "#!/bin/sh\necho libprotoc 35.1\n");
+            // A file that this process has written may be open in another test's child, and then cannot be run.
+            for files in [["named.sh", "named"], ["protoc.sh", "protoc"]] {
+                run(Command::new("install").current_dir(fixture.root()).args(files))
+                    .expect("copied");
+            }
+            assert_eq!(builds_raft_proto(&fixture.root().join("named")), is_kept, "{script}");
+        }
+        assert!(!builds_raft_proto(Path::new("/nowhere/protoc")));
+        assert!(!builds_raft_proto(Path::new("../.cargo/protoc-wrapper")));
+    }
 }
