@@ -107,7 +107,7 @@ fn other_features(root: &Path, steps: &mut Steps) {
     if sh::has_protoc() {
         steps.run("raftnode, prost-codec", cargo(&matrix::PROST).arg("--test=node"));
     } else {
-        steps.skip("protoc 3.x", "raftnode, prost-codec");
+        steps.skip("protoc", "raftnode, prost-codec");
     }
     let own_log = [PACKAGE, "--no-default-features", "--features=protobuf-codec,testing", "--lib"];
     steps.run("raftnode, own log store", &mut cargo(&own_log));
