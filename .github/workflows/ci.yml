@@ -31,6 +31,21 @@ jobs:
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: .ci/run
 
+  arm64:
+    name: tests on arm64
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    env:
+      OARLOCK_REQUIRE: all
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+        with:
+          components: rustfmt, clippy
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: cargo xtask test --all
+
   matrix:
     name: single features, prost, rustdoc, generators and example projects
     runs-on: ubuntu-24.04
@@ -82,8 +97,6 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
-        with:
-          components: clippy
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask release --dry-run
 
@@ -101,17 +114,13 @@ jobs:
     name: builds on Apple silicon, and tests its log there
     runs-on: macos-26
     timeout-minutes: 45
+    env:
+      PROTOC: ${{ github.workspace }}/.cargo/protoc-wrapper # raft-proto bundles no protoc for Apple silicon
     steps:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
-      - name: protoc 3.x (raft-proto bundles none for Apple silicon, raft-rs issue 535)
-        working-directory: ${{ runner.temp }}
-        run: |
-          curl --fail --location --output protoc.zip https://github.com/protocolbuffers/protobuf/releases/download/v21.12/protoc-21.12-osx-aarch_64.zip
-          echo "96839af0caed64352442fc8236f4bdf7c1cd6efcfaa98fa5db37307a73fc7c70  protoc.zip" | shasum --algorithm 256 --check
-          unzip -q protoc.zip -d protoc
-          echo "$PWD/protoc/bin" >> "$GITHUB_PATH"
+      - run: brew install protobuf
       - run: cargo build --locked --workspace
       - name: the loopback addresses of the members in the tests of TLS
         run: sudo ifconfig lo0 alias 127.0.0.2 && sudo ifconfig lo0 alias 127.0.0.3

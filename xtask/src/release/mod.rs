@@ -8,14 +8,14 @@ mod publish;
 mod tarballs;
 
 use crate::steps::Steps;
-use crate::{projects, prove, sh};
+use crate::{projects, sh};
 use packages::Package;
 use std::path::Path;
 
 const USAGE: &str = "\
 usage: cargo xtask release --dry-run | --publish
 
-  --dry-run  runs `cargo xtask prove matrix`, tests the crates from their tarballs, and uploads nothing
+  --dry-run  tests the crates from their tarballs, and uploads nothing
   --publish  uploads the tagged commit's crates to crates.io; run it again to resume
 
 docs/releasing.md has the steps of a release.";
@@ -24,10 +24,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let registry = publish::Registry { name: "crates-io", cargo: &|| sh::cargo(&root) };
     match args {
-        [arg] if arg == "--dry-run" => {
-            prove::run(&["matrix".to_owned()])?;
-            dry_run(&root)
-        }
+        [arg] if arg == "--dry-run" => dry_run(&root),
         [arg] if arg == "--publish" => publish::workspace(&root, &registry, &publish::SystemClock),
         _ => Err(USAGE.to_owned()),
     }
