@@ -72,7 +72,7 @@ usage: cargo xtask <task>
   bench wal|groups|raftnode|transport|server [options]
                      builds and measures a crate beside its competitors, and writes its page in docs/bench
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
-  release --dry-run  runs `prove matrix`, builds each crate from its tarball, and runs the examples against those
+  release --dry-run  builds each crate from its tarball, and runs the examples against those
   release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume
   semver             compares the public API with the latest release; needs cargo-semver-checks
   api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
