@@ -21,6 +21,7 @@ impl Scratch {
     /// If it cannot be created.
     pub fn new(name: &str) -> Outcome<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
+        oarlock_ports::raise_file_limit();
         let name: String =
             name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

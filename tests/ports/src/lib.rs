@@ -1,10 +1,14 @@
-//! Ports that belong to one test process, also while the server that listens on them is down.
+//! Ports that belong to one test process, also while the server that listens on them is down, and what else a test
+//! needs of its machine.
 #![forbid(unsafe_code)]
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+
+mod machine;
+pub use machine::{raise_file_limit, require_addresses, require_proc, require_that, skip};
 
 /// Below the range that the system gives to outgoing connections, so that none of those takes a port.
 const PORTS: Range<u16> = 15_000..30_000;
@@ -39,12 +43,14 @@ impl Reservation {
     }
 }
 
-/// A port on which nobody listens, and which no other test is given while this process lives.
+/// A port on which nobody listens, and which no other test is given while this process lives. Calls
+/// [`raise_file_limit`], since sockets will follow.
 ///
 /// # Errors
 /// If all ports are taken.
 pub fn free_port() -> io::Result<u16> {
     static OURS: Mutex<Option<Reservation>> = Mutex::new(None);
+    raise_file_limit();
     let port = OURS.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().take();
     port.ok_or_else(|| io::Error::other("no free port on 127.0.0.1"))
 }

@@ -65,6 +65,7 @@ fn garbage_is_refused_counted_and_hurts_nobody() {
 /// A frame header that announces gigabytes makes the server allocate none of them.
 #[test]
 fn an_oversize_frame_takes_no_memory() {
+    let Some(()) = oarlock_tests::require_proc() else { return };
     scenario("oversize", |scratch| {
         let mut cluster = Cluster::start(scratch, 1)?;
         let port = cluster.members[0].flags.peer_port;
@@ -85,9 +86,8 @@ fn an_oversize_frame_takes_no_memory() {
         cluster.client(0)?.put("k", "v")?;
         let after = resident(cluster.members[0].process()?.id());
         drop(streams);
-        if let (Some(before), Some(after)) = (before, after) {
-            assert!(after < before + (64 << 20), "from {before} to {after} bytes");
-        }
+        let (before, after) = before.zip(after).expect("/proc has the resident size");
+        assert!(after < before + (64 << 20), "from {before} to {after} bytes");
         Ok(())
     });
 }

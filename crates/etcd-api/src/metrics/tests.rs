@@ -102,8 +102,7 @@ fn the_page_has_etcds_names_and_buckets() {
     assert!(!unlimited.expect("valid names").contains("quota_backend_bytes"));
 }
 
-/// The table has the metrics without a series too. Some of the process need `/proc`.
-#[cfg(target_os = "linux")]
+/// The table has the metrics without a series too. Without `/proc`, four rows are only checked for their names.
 #[test]
 fn the_table_in_the_docs_lists_every_metric() {
     const HEAD: &str = "| metric | type | labels | meaning | any node |\n|---|---|---|---|---|\n";
@@ -120,10 +119,22 @@ fn the_table_in_the_docs_lists_every_metric() {
         format!("| `{}` | {kind} | {labels} | {} | {shared} |\n", about.fq_name, about.help)
     };
     let mut rows: Vec<_> = page.0.take().into_iter().map(row).collect();
-    rows.sort();
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/metrics.md");
     let docs = std::fs::read_to_string(path).expect("the page");
     let (text, table) = docs.split_once(HEAD).expect("the table's head");
+    if !std::path::Path::new("/proc/self").exists() {
+        for name in [
+            "os_fd_used",
+            "process_open_fds",
+            "process_resident_memory_bytes",
+            "process_virtual_memory_bytes",
+        ] {
+            let row =
+                table.split_inclusive('\n').find(|row| row.starts_with(&format!("| `{name}`")));
+            rows.push(row.expect(name).to_owned());
+        }
+    }
+    rows.sort();
     if std::env::var_os("OARLOCK_BLESS").is_some() {
         return std::fs::write(path, [text, HEAD, &rows.concat()].concat()).expect("writable");
     }

@@ -120,6 +120,7 @@ fn send(client: &Client, ops: Vec<RequestOp>) -> Outcome {
 /// `OARLOCK_SEED` chooses other requests.
 #[test]
 fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
+    let Some(()) = oarlock_tests::require_proc() else { return };
     scenario("costs", |scratch| {
         let seed = std::env::var("OARLOCK_SEED").map_or(Ok(1), |seed| seed.parse())?;
         let requests = if std::env::var_os("OARLOCK_LONG").is_some() { 200 } else { 12 };

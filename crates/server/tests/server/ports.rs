@@ -85,6 +85,7 @@ fn port_0_is_logged_and_advertised_as_the_real_one_also_after_a_restart() {
 
 #[test]
 fn a_unix_socket_is_taken_over_only_from_a_process_that_has_ended() {
+    let Some(()) = oarlock_tests::require_proc() else { return };
     scenario("unix", |scratch| {
         // Through `/proc`, since the path of a socket is short.
         let connect = |member: &Process| {
@@ -109,6 +110,7 @@ fn a_unix_socket_is_taken_over_only_from_a_process_that_has_ended() {
 
 #[test]
 fn a_unixs_socket_demands_tls() {
+    let Some(()) = oarlock_tests::require_proc() else { return };
     scenario("unixs", |scratch| {
         let [ca, cert, key] = ["ca", "cert", "key"].map(|name| scratch.path().join(name));
         let authority = Authority::new("ca")?;

@@ -46,8 +46,9 @@ fn counted(transport: &TcpTransport, label: &'static str, count: u64) {
 fn silence_within_a_frame_ends_the_connection() {
     let (one, _, address) =
         listening_member(TcpOptions::new().idle_timeout(Duration::from_millis(300)));
+    // The frame is built before the timeout runs. It never arrives whole, so its checksum may have any key.
+    let whole = frame(&mut Key(0, 0), ENVELOPE, &vec![0; 8 << 20], &[]);
     let mut raw = Raw::admitted(address, &hello(purpose::APPEND));
-    let whole = frame(&mut raw.send, ENVELOPE, &vec![0; 8 << 20], &[]);
     raw.write(&whole[..1 << 20]);
     counted(&one, "timeout", 1);
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use oarlock_ports::require_addresses;
 use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};
 use oarlock_transport::{
     Envelope, Identity, Lane, QueryError, Refusal, SnapshotEnvelope, TcpError, TcpOptions,
@@ -91,6 +92,7 @@ fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &
 
 #[test]
 fn members_with_certificates_exchange_messages_and_snapshots() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, first) = member(1, ca.options(host(1)));
     let (two, second) = member(2, ca.options(host(2)));
@@ -124,6 +126,7 @@ fn members_with_certificates_exchange_messages_and_snapshots() {
 
 #[test]
 fn an_encrypted_snapshot_continues_after_each_break() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, _) = member(1, ca.options(host(1)));
     let (two, second) = member(2, ca.options(host(1))); // dialled at the proxy's host
@@ -138,6 +141,7 @@ fn an_encrypted_snapshot_continues_after_each_break() {
 /// A certificate of the same CA does not make its owner another member.
 #[test]
 fn another_members_certificate_is_refused_by_name() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, _) = member(1, ca.options(host(1)));
     let (two, second) = member(2, ca.options(host(3)));
@@ -174,6 +178,7 @@ fn a_member_that_is_not_known_yet_proves_the_urls_that_it_names() {
 /// A process with a certificate of its own has claimed to be member 2 before the owner knew it.
 #[test]
 fn a_member_that_is_added_takes_its_place_from_whoever_claimed_it() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, first) = member(1, ca.options(host(1)));
     let identity = Identity::new(2, CLUSTER).urls([format!("https://{}:1", host(3))]);
@@ -199,6 +204,7 @@ fn a_member_that_is_added_takes_its_place_from_whoever_claimed_it() {
 
 #[test]
 fn without_a_good_certificate_there_is_no_connection() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, _) = member(1, ca.options(host(1)));
     let stranger = TestCa::new();
@@ -223,6 +229,7 @@ fn without_a_good_certificate_there_is_no_connection() {
 /// Members move to TLS one by one: for a while, some know each other by `http`, others by `https`.
 #[test]
 fn one_port_accepts_both_while_members_move() {
+    let Some(()) = require_addresses([host(2), host(3)]) else { return };
     let ca = TestCa::new();
     let port = ReservedPort::on(host(1));
     let free = port.address;
@@ -240,6 +247,7 @@ fn one_port_accepts_both_while_members_move() {
 
 #[test]
 fn the_wrong_scheme_is_named_on_both_sides() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (secure, _) = member(1, ca.options(host(1)));
     let (plain, inbox) = member(2, options());
@@ -289,6 +297,7 @@ fn queries_are_encrypted_too() {
 /// A member whose own URL cannot be dialled opens the connections on which it receives.
 #[test]
 fn reverse_connections_are_encrypted_too() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, first) = member(1, ca.options(host(1)));
     let (two, second) = member(2, ca.options(host(2)));
@@ -300,6 +309,7 @@ fn reverse_connections_are_encrypted_too() {
 
 #[test]
 fn changed_certificates_count_from_the_next_connection_on() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, _) = member(1, ca.options(host(1)));
     // Its certificate is for another host at first.
@@ -314,6 +324,7 @@ fn changed_certificates_count_from_the_next_connection_on() {
 /// Silent connections and unfinished handshakes keep neither a member out nor a stop waiting.
 #[test]
 fn unfinished_handshakes_hold_up_nobody() {
+    let Some(()) = require_addresses([host(2)]) else { return };
     let ca = TestCa::new();
     let (one, first) = member(1, without_timeouts(ca.options(host(1))).max_half_open(8));
     let address = one.local_addrs()[0];

@@ -1,6 +1,9 @@
 //! Members that talk to one another over TLS.
 
+use std::net::SocketAddrV4;
+
 use oarlock_tests::Cluster;
+use socket2::{Domain, Socket, Type};
 
 use super::*;
 
@@ -116,20 +119,20 @@ fn a_cluster_moves_to_tls_while_it_serves() {
 }
 
 /// Opens a connection to 127.0.0.1 from another address of this machine.
-#[cfg(target_os = "linux")]
 fn connect_from(from: Ipv4Addr, port: u16) -> Outcome<TcpStream> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
-    use std::net::SocketAddrV4;
-    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-    bind(&socket, &SocketAddrV4::new(from, 0))?;
-    connect(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.bind(&SocketAddrV4::new(from, 0).into())?;
+    socket.connect(&SocketAddrV4::new(Ipv4Addr::LOCALHOST, port).into())?;
     Ok(socket.into())
 }
 
 /// A hundred addresses open connections to both ports of a member, and send nothing or half of a TLS hello.
 #[test]
-#[cfg(target_os = "linux")] // macOS has one loopback address
 fn half_open_connections_hold_up_neither_members_nor_clients() {
+    let Some(()) = oarlock_tests::require_addresses((1..=100).map(|n| format!("127.0.1.{n}")))
+    else {
+        return;
+    };
     scenario("tls half-open", |scratch| {
         let files = Certificates::new(scratch)?;
         let own = files.issue("member", &local())?;

@@ -1,6 +1,6 @@
 //! Three members, each with an address and a certificate of its own, which demand certificates of peers and of clients.
 
-use oarlock_tests::{Cluster, require, server_binary};
+use oarlock_tests::{Cluster, require, require_addresses, server_binary};
 
 use super::*;
 
@@ -41,6 +41,7 @@ fn start(scratch: &Scratch, files: &Certificates) -> Outcome<Cluster> {
 
 #[test]
 fn etcdctl_operates_a_cluster_over_tls() {
+    let Some(()) = require_addresses((0..3).map(host)) else { return };
     let Some(program) = require("etcdctl") else { return };
     scenario("tls hosts", |scratch| {
         let files = Certificates::new(scratch)?;
@@ -78,6 +79,7 @@ fn etcdctl_operates_a_cluster_over_tls() {
 
 #[test]
 fn a_member_with_the_certificate_of_another_is_refused() {
+    let Some(()) = require_addresses((0..3).map(host)) else { return };
     scenario("tls other certificate", |scratch| {
         let files = Certificates::new(scratch)?;
         let mut cluster = start(scratch, &files)?;

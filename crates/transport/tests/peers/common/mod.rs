@@ -63,6 +63,7 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn new() -> Arc<Self> {
+        oarlock_ports::raise_file_limit(); // every transport that runs has a recorder
         Arc::new(Self {
             events: Mutex::default(),
             changed: Condvar::new(),
