@@ -69,7 +69,7 @@ pub use patroni::{Connections, PatroniPrograms, patroni};
 
 mod pb;
 
-pub use oarlock_ports::free_port;
+pub use oarlock_ports::{free_port, require_addresses, require_proc, skip};
 
 mod procedures;
 pub use procedures::{ProcedureOptions, procedures};
@@ -84,7 +84,7 @@ mod requests;
 pub use requests::{RandomRequest, random_request};
 
 mod require;
-pub use require::{etcdctl, require, skip};
+pub use require::{etcdctl, require};
 
 mod scratch;
 pub use scratch::{Scratch, scenario};

@@ -1,7 +1,5 @@
 //! The memory of quiesced groups. This test has its own process, because it measures the whole process.
 
-#![cfg(target_os = "linux")]
-
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -86,6 +84,7 @@ fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
 
 #[test]
 fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
+    let Some(()) = oarlock_ports::require_proc() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let port = || oarlock_ports::free_port().expect("a port");
     let urls = [1, 2, 3].map(|host: u32| (host, format!("http://127.0.0.1:{}", port())));

@@ -1,7 +1,6 @@
 //! The log in a confined process: below a directory that it may not search (W10), or short of address space (W11).
 //!
 //! Each test runs itself in a child process, because users, limits and the working directory belong to all threads.
-#![cfg(target_os = "linux")]
 
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -30,6 +29,7 @@ fn in_child(contract: &str, mut child: Command, test: fn()) {
 
 /// Root passes every check of permissions.
 fn without_root(test: fn()) {
+    let Some(()) = oarlock_ports::require_proc() else { return };
     let mut child = Command::new("/proc/self/exe");
     if fs::metadata("/proc/self").expect("there").uid() == 0 {
         child.uid(NOBODY).env_remove("TMPDIR");
@@ -38,6 +38,7 @@ fn without_root(test: fn()) {
 }
 
 fn with_64_mib(test: fn()) {
+    let Some(()) = oarlock_ports::require_proc() else { return };
     let mut child = Command::new("sh");
     child.args(["-c", "ulimit -v 65536 && exec \"$0\" \"$@\""]);
     // glibc would reserve 64 MiB for the heap of each thread.

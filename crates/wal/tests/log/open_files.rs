@@ -17,9 +17,9 @@ fn fill(log: &Wal, segments: u64) -> Vec<Entry> {
     (0..segments).flat_map(batch).collect()
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn many_segments_need_few_descriptors_and_maps() {
+    let Some(()) = oarlock_ports::require_proc() else { return };
     let dir = tempfile::tempdir().expect("tempdir");
     let check = |when: &str| {
         let dir = dir.path().canonicalize().expect("there");
