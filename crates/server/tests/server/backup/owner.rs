@@ -9,7 +9,7 @@ const USER: u32 = 65532;
 #[test]
 fn a_restore_by_root_is_named_and_the_advice_works() {
     if !rustix::process::geteuid().is_root() {
-        return; // only root can be two users
+        return oarlock_tests::skip("root"); // only root can be two users
     }
     scenario("restore by root", |scratch| {
         let cluster = Cluster::start(scratch, 1)?;
