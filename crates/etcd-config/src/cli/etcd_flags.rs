@@ -87,7 +87,7 @@ const GROUPS: &[Group] = &[
     Group {
         names: &["proxy"],
         defaults: &["off"],
-        treatment: Refused("oarlock is no proxy: run etcd's, or send clients to the members"),
+        treatment: Refused("oarlock is not a proxy: run etcd's, or send clients to the members"),
     },
     Group {
         names: &["enable-v2", "experimental-enable-v2v3"],

@@ -2,15 +2,17 @@
 
 use clap::Args;
 
+use super::LOGGING;
+
 /// The flags for the log. [`Logger::new`](crate::Logger::new) reads them, and `--log-level`.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Log")]
+#[command(next_help_heading = LOGGING)]
 pub struct LogFlags {
     /// "json" or "console" for lines as etcd writes them, or "text" [default: text, or json with --logger=zap].
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
     /// With "zap", the default of --log-format is json.
-    #[arg(long, value_name = "LOGGER")]
+    #[arg(long, value_name = "NAME")]
     pub logger: Option<String>,
     /// Where the log goes, separated by commas: stderr ("default"), stdout, systemd/journal, or files to append to.
     #[arg(long, value_name = "OUTPUTS", default_value = "default", alias = "log-output")]
@@ -44,7 +46,7 @@ impl LogFlags {
         self.named_format().unwrap_or(if self.is_zap() { Format::Json } else { Format::Text })
     }
 
-    /// Names the values that mean nothing. They are no errors, since released versions started with any.
+    /// Names the values that mean nothing. They are not errors, since released versions started with any.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let format = self.log_format.as_ref().filter(|_| self.named_format().is_none());
         let logger = self.logger.as_ref().filter(|_| !self.is_zap());

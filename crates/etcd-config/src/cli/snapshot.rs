@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
 use oarlock_membership::Levels;
 
-use super::{TailChoice, go};
+use super::{TailChoice, UNSAFE, go};
 
 /// Backups, in etcd's format: from an oarlock or an etcd, and for either.
 #[derive(Debug, Subcommand)]
@@ -23,7 +23,7 @@ pub enum SnapshotTool {
     Status(StatusFlags),
     /// Write the data directory of a new member that begins with a backup.
     ///
-    /// Run this for each founding member of the new cluster, with the same backup, --initial-cluster and
+    /// Run this for each initial member of the new cluster, with the same backup, --initial-cluster and
     /// --initial-cluster-token. Then start each member with the same flags. The members of the cluster from which the
     /// backup was taken are not part of the new one.
     Restore(RestoreFlags),
@@ -50,6 +50,7 @@ pub struct SaveFlags {
     /// Do not check the member's certificate. Anybody could send the backup then.
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", num_args = 0..=1, require_equals = true)]
     #[arg(value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", help_heading = UNSAFE)]
     pub insecure_skip_tls_verify: bool,
     /// Give up after this time [default: never].
     #[arg(long, value_name = "TIME", value_parser = go::duration)]
@@ -108,7 +109,7 @@ pub struct ExportFlags {
     ///
     /// The commit index on disk may be outdated, so acknowledged writes can be among them, and so can writes that were
     /// never acknowledged.
-    #[arg(long, value_enum, value_name = "WHAT", default_value = "keep")]
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "keep")]
     pub uncommitted_tail: TailChoice,
 }
 
@@ -118,12 +119,12 @@ pub struct StatusFlags {
     /// The backup.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// How to print.
+    /// The output format.
     #[arg(
         long,
         short,
         value_enum,
-        value_name = "FORM",
+        value_name = "FORMAT",
         env = "ETCDCTL_WRITE_OUT",
         default_value = "simple"
     )]
@@ -150,13 +151,13 @@ pub struct RestoreFlags {
     /// The data directory to write; it must be empty or absent [default: <name>.oarlock].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// A directory for the log alone.
+    /// A dedicated directory for the write-ahead log.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     /// Human-readable name of this member.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// The founding members: name=url,... [default: <name>=<initial-advertise-peer-urls>].
+    /// The initial members: name=url,... [default: <name>=<initial-advertise-peer-urls>].
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
     /// Part of the ids of cluster and members. Choose another one for each restore.
@@ -170,7 +171,8 @@ pub struct RestoreFlags {
     pub quota_backend_bytes: Option<i64>,
     /// Accept a file without a checksum: a database that was copied from the data directory of a stopped etcd.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
+    #[arg(help_heading = UNSAFE)]
     pub skip_hash_check: bool,
     /// Add this number to the backup's latest revision. Needs --mark-compacted.
     ///
@@ -180,12 +182,13 @@ pub struct RestoreFlags {
     pub bump_revision: u64,
     /// Let all revisions before the new latest one count as compacted, which needs --bump-revision.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     pub mark_compacted: bool,
     /// Leave out the backup's users and roles: the way back in after a lost root password. Everybody who reaches the
     /// new cluster can then read and write all keys, until users are enabled again.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
+    #[arg(help_heading = UNSAFE)]
     pub without_users: bool,
     /// The limit with which the member will be started. The restore is refused if the backup needs more: 1.1, or 1.3
     /// with users or roles.

@@ -2,11 +2,11 @@
 
 use clap::{ArgAction::Set, Args};
 
-use super::go;
+use super::{SECURITY, UNSAFE, go};
 
 /// The flags for TLS. [`Config::new`](crate::Config::new) checks their combinations.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "TLS")]
+#[command(next_help_heading = SECURITY)]
 pub struct TlsFlags {
     /// The certificate for https URLs of clients, followed by intermediate ones if there are any.
     #[arg(long, value_name = "FILE")]
@@ -20,9 +20,9 @@ pub struct TlsFlags {
     /// The key of --client-cert-file.
     #[arg(long, value_name = "FILE")]
     pub client_key_file: Option<String>,
-    /// Let in only clients with a certificate from --trusted-ca-file.
+    /// Accept only clients with a certificate from --trusted-ca-file.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     pub client_cert_auth: bool,
     /// The CAs of clients' certificates. Every client needs one then, also without --client-cert-auth.
     #[arg(long, value_name = "FILE")]
@@ -30,15 +30,15 @@ pub struct TlsFlags {
     /// The list of revoked certificates of clients.
     #[arg(long, value_name = "FILE")]
     pub client_crl_file: Option<String>,
-    /// Let in only clients whose certificate is valid for one of these hosts, separated by commas.
+    /// Accept only clients whose certificate is valid for one of these hosts, separated by commas.
     #[arg(long, value_name = "HOSTS")]
     pub client_cert_allowed_hostname: Option<String>,
-    /// Let in only clients whose certificate has one of these common names, separated by commas.
+    /// Accept only clients whose certificate has one of these common names, separated by commas.
     #[arg(long, value_name = "NAMES")]
     pub client_cert_allowed_cn: Option<String>,
     /// Serve clients with a certificate that this member makes for itself, if there is no --cert-file.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     pub auto_tls: bool,
 
     /// The certificate for https URLs of members, followed by intermediate ones if there are any.
@@ -55,7 +55,7 @@ pub struct TlsFlags {
     pub peer_client_key_file: Option<String>,
     /// Members always check one another's certificates; this only demands --peer-trusted-ca-file.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     pub peer_client_cert_auth: bool,
     /// The CAs of members' certificates.
     #[arg(long, value_name = "FILE")]
@@ -71,13 +71,14 @@ pub struct TlsFlags {
     pub peer_cert_allowed_hostname: Option<String>,
     /// Encrypt connections between members with certificates that they make for themselves and do not check.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     pub peer_auto_tls: bool,
 
-    /// Let trusted certificates issue others although they have expired, are no CAs, or have other limits. For both
+    /// Let trusted certificates issue others although they have expired, are not CAs, or have other limits. For both
     /// ports, while such a CA is replaced.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
+    #[arg(help_heading = UNSAFE)]
     pub ignore_ca_limits: bool,
     /// For how many years a certificate of --auto-tls or --peer-auto-tls is valid. Nothing renews it.
     #[arg(long, value_parser = go::number::<u32>, value_name = "YEARS", default_value_t = 1)]

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::UNSAFE;
+
 /// Tools for logs. They work while the member runs, except `repair --apply`, which is also the only one that writes.
 #[derive(Debug, Subcommand)]
 pub enum WalTool {
@@ -38,7 +40,7 @@ pub struct LogLocation {
     /// The member's data directory, or the directory of a log [default: default.oarlock].
     #[arg(value_name = "DIR", conflicts_with = "data_dir")]
     dir: Option<PathBuf>,
-    /// The same, with the name of the server's flag.
+    /// The same as the argument DIR.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
@@ -64,7 +66,7 @@ pub struct DumpFlags {
     #[arg(long, value_name = "INDEX")]
     pub to: Option<u64>,
     /// How to print payloads. Hashes of passwords and tokens are left out, or replaced by `*`.
-    #[arg(long, value_enum, value_name = "HOW", default_value = "describe")]
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "describe")]
     pub payload: Payload,
     /// Print JSON, one object in each line. Positions are the same as in the text, with segment and offset in
     /// hexadecimal.
@@ -98,6 +100,7 @@ pub struct RepairFlags {
     pub apply: bool,
     /// Allow losing entries that were committed, or may have been acknowledged.
     #[arg(long, requires = "apply")]
+    #[arg(help_heading = UNSAFE)]
     pub accept_loss: bool,
     /// The directory for the copy [default: <log>.before-repair-<n>, beside the log].
     #[arg(long, value_name = "DIR", requires = "apply")]

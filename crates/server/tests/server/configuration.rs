@@ -62,7 +62,7 @@ fn check_config_names_the_source_of_each_setting_and_writes_nothing() {
             "--name=m1 # etcd.yml, line 1",
             "--data-dir=m1.oarlock # default",
             "--peer-auto-tls=true # etcd.yml, line 3",
-            "line 4: \"max-wal\" is no known key",
+            "line 4: \"max-wal\" is not a known key",
             "have no effect: --name",
             "--name=m3 # ETCD_NAME",
             "--auth-token=jwt,sign-method=HS256,priv-key=(hidden) # command line",

@@ -155,7 +155,7 @@ impl Translation<'_> {
             (Some(arg), _) => arg.get_value_parser().type_id() == TypeId::of::<bool>(),
             (None, Some(is_boolean)) => is_boolean,
             (None, None) => {
-                self.warn(entry, "is no known key, and has no effect");
+                self.warn(entry, "is not a known key, and has no effect");
                 return Ok(());
             }
         };

@@ -89,7 +89,7 @@ fn an_error_names_line_and_cause() {
         ("ETCD_NAME=a", "line 1: a key is expected"),
         ("name: a\n---\nname: b", "line 3: a second document"),
         ("name: a\n\0data-dir: d", "line 2: this is neither UTF-8"),
-        ("\nproxy: readonly", "line 2)\", reason: \"oarlock is no proxy"),
+        ("\nproxy: readonly", "line 2)\", reason: \"oarlock is not a proxy"),
         ("discovery-config: {client: {endpoints: [a]}}", "NotServed"),
         ("a: &a [*a]", "line 1: more than 16 levels"),
         (&format!("a: {}", "[".repeat(100)), "line 1: "),
@@ -126,7 +126,7 @@ fn what_has_no_effect_is_named_without_its_value() {
     assert_eq!((&*flags.name, &flags.data_dir), ("b", &None), "the file counts alone");
     let warnings = parsed.warnings.join("\n");
     for expected in [
-        "line 2: \"data_dir\" is no known key",
+        "line 2: \"data_dir\" is not a known key",
         "line 3: \"cert-file\" has no effect here",
         "line 4: \"name\" overrides",
         "line 5: \"corrupt-check-time\" is a number of nanoseconds",

@@ -174,7 +174,7 @@ fn serve(scratch: &Scratch, settings: Settings) -> Outcome<(Process, String)> {
     let log = member.log_text();
     let mut own_lines = log.lines().filter(|line| !line.starts_with("===="));
     assert!(
-        !own_lines.any(|line| line.contains("no known key") || line.contains("sesame")),
+        !own_lines.any(|line| line.contains("not a known key") || line.contains("sesame")),
         "{log}"
     );
     Ok((member, url))
