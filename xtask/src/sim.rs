@@ -12,7 +12,7 @@ usage: cargo xtask sim [options]
   --trace            say everything that happens; for one seed
 
 Instead of what each seed decides:
-  --members N        how many members found the cluster: 1 to 7
+  --members N        how many members bootstrap the cluster: 1 to 7
   --faults LIST      the kinds of faults: `none`, or some of
                      crash,torn,partition,one-way,hidden,loss,delay,double,slow-disk,failing-disk,stuck-disk,
                      full-disk,rotten-disk,lost-disk,older-disk,rescue,drift,jump,pause,members,levels,transfer,

@@ -38,7 +38,7 @@ pub enum ConfigurationError {
         id: u64,
     },
     /// A node is to become a learner when the joint configuration is left, but is not an outgoing voter.
-    #[error("{id:x} waits to become a learner but is no outgoing voter")]
+    #[error("{id:x} waits to become a learner but is not an outgoing voter")]
     StrayLearnerNext {
         /// The node that is not an outgoing voter.
         id: u64,

@@ -107,7 +107,7 @@ fn numbering_faults(contracts: &Contracts) -> Vec<String> {
     let fault = |contract: &String| {
         let parts = contract.split_at_checked(1);
         match parts.and_then(|(letter, number)| Some((letter, number.parse::<u32>().ok()?))) {
-            None | Some((_, 0)) => Some(format!("{LIST}: [{contract}] is no number such as O1")),
+            None | Some((_, 0)) => Some(format!("{LIST}: [{contract}] is not a number such as O1")),
             Some((_, 1)) => None,
             Some((letter, number)) => {
                 let previous = format!("{letter}{}", number - 1);

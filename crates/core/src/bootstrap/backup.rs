@@ -82,7 +82,7 @@ pub fn found_from_backup(
     let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
     log::info!(
         target: LOG_TARGET,
-        "member {id:x} founded cluster {:x} of {} from a backup of {} bytes",
+        "member {id:x} bootstrapped cluster {:x} of {} from a backup of {} bytes",
         recovered.cluster.id(),
         recovered.cluster.members().len(),
         recovered.snapshot_len

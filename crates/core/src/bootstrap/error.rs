@@ -35,7 +35,7 @@ pub enum BootError {
         id: u64,
     },
     /// The log has no owner. Found a cluster or join one first.
-    #[error("the log belongs to no member yet: found a cluster or join one")]
+    #[error("the log belongs to no member yet: bootstrap a cluster or join one")]
     NotInitialised,
     /// The log has entries, but no record of its owner. Another program wrote it.
     #[error(
@@ -56,7 +56,7 @@ pub enum BootError {
         id: u64,
     },
     /// The list of founding members has no voter, or contains members that cannot found a cluster.
-    #[error("these members cannot found a cluster: {0}")]
+    #[error("these members cannot bootstrap a cluster: {0}")]
     Founders(&'static str),
     /// The state machine could not write out the content of the backup, with which the cluster was to begin.
     #[error("the content of the backup cannot be written out")]
@@ -68,7 +68,7 @@ pub enum BootError {
     /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
     /// Found it from the backup again, or move the data aside first.
     #[error(
-        "snapshot {0} is left of an unfinished founding from a backup: found from the backup again, or move the \
+        "snapshot {0} is left of an unfinished bootstrap from a backup: repeat that bootstrap, or move the \
          data aside first"
     )]
     Unfinished(SnapshotId),

@@ -15,7 +15,7 @@ pub(crate) enum TokenFault {
     )]
     UnexpectedJwt,
     #[error(
-        "the token is no JWT: the client sends something else than the token of its login, or members differ in \
+        "the token is not a JWT: the client sends something else than the token of its login, or members differ in \
          --auth-token"
     )]
     NoJwt,

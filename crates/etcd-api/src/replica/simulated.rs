@@ -111,7 +111,7 @@ impl Clients<KvMachine> for EtcdClients {
     }
 
     fn read(&self, operation: &Operation, machine: &KvMachine) -> Answer {
-        let MapOperation::Read(keys) = operation else { panic!("{operation:?} is no read") };
+        let MapOperation::Read(keys) = operation else { panic!("{operation:?} is not a read") };
         let store = machine.published().store;
         let read = |at: &u8| {
             let request = RangeRequest { key: key(*at), ..Default::default() };

@@ -41,7 +41,7 @@ impl Discovery {
         };
         let plain = format!("_etcd-server{suffix}._tcp.{domain}");
         if let Err(error) = plain.parse::<rsdns::names::Name>() {
-            return Err(invalid(format!("--discovery-srv: {plain:?} is no name in DNS: {error}"))
+            return Err(invalid(format!("--discovery-srv: {plain:?} is not a DNS name: {error}"))
                 .help("give a domain, such as example.com"));
         }
         Ok(Some(Self { secure: format!("_etcd-server-ssl{suffix}._tcp.{domain}"), plain }))

@@ -506,7 +506,9 @@ fn cors_origins(list: &str) -> Result<Vec<String>, ConfigError> {
     let origins = allow_list(list);
     let is_origin = |name: &str| name.starts_with("http://") || name.starts_with("https://");
     if let Some(name) = origins.iter().find(|name| !is_origin(name)) {
-        return Err(invalid(format!("--cors: {name:?} is no origin such as https://example.com")));
+        return Err(invalid(format!(
+            "--cors: {name:?} is not an origin such as https://example.com"
+        )));
     }
     Ok(origins)
 }
@@ -642,7 +644,7 @@ mod tests {
                 "--listen-metrics-urls https://127.0.0.1:1",
                 "must be provided for https://127.0.0.1:1",
             ),
-            ("--cors https://a.example,b.example", "--cors: \"b.example\" is no origin"),
+            ("--cors https://a.example,b.example", "--cors: \"b.example\" is not an origin"),
         ];
         for (line, text) in cases {
             let failure = config(line).expect_err(line);

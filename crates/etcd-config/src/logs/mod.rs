@@ -123,7 +123,7 @@ fn check_filter(filter: &str) -> Result<(), ConfigError> {
     let mut words =
         filter.split('/').take(1).flat_map(|directives| directives.split(',')).map(str::trim);
     match words.find(|word| !word.is_empty() && !word.contains('=') && !is_known(word)) {
-        Some(word) => Err(invalid(format_args!("--log-level: {word:?} is no level"))
+        Some(word) => Err(invalid(format_args!("--log-level: {word:?} is not a level"))
             .help("give debug, info, warn or error")),
         None => Ok(()),
     }

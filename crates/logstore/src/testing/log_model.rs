@@ -57,7 +57,7 @@ pub(super) fn run<F: LogFixture>(fixture: &mut F, seed: u64) {
                 let found = log.state().unwrap_or_else(|error| panic!("{context}: {error}"));
                 let kept = candidates.iter().rposition(|candidate| matches(&found, candidate));
                 let kept = kept.unwrap_or_else(|| {
-                    panic!("{context}: {found:?} is no prefix of what was written")
+                    panic!("{context}: {found:?} is not a prefix of what was written")
                 });
                 candidates = vec![candidates[kept].clone()];
             }

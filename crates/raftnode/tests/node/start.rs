@@ -348,7 +348,7 @@ fn the_debug_of_an_error_is_its_advice_and_its_causes() {
     assert_eq!(shown(&error), "the log cannot be read: cannot sync the log: no disk");
     let error =
         boot(&mut MemStore::new(), &MemSnapshots::new(), &Boot::Restart).expect_err("empty");
-    assert!(shown(&error).ends_with("found a cluster or join one"), "{error}");
+    assert!(shown(&error).ends_with("bootstrap a cluster or join one"), "{error}");
     let error = membership::ChangeError::Removed { id: 4 };
     assert!(shown(&error).contains("add it under a new id"), "{error}");
     assert_eq!(shown(&ChangeMembersError::Refused(error.clone())), shown(&error));

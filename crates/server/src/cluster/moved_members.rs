@@ -41,7 +41,7 @@ pub(crate) fn warn_of_unknown(
             let known = known.collect::<Vec<_>>().join(", ");
             log::warn!(
                 target: "oarlock_server::moves",
-                "--moved-members: {unknown:?} is no member's name or id; the members are {known}"
+                "--moved-members: {unknown:?} is not a member's name or id; the members are {known}"
             );
         }
     };

@@ -54,7 +54,7 @@ fn a_backup_of_the_first_format_is_restored_and_no_damaged_one() {
     for at in 0..GOLDEN.len() {
         let mut changed = GOLDEN.to_vec();
         changed[at] ^= 1;
-        let text = if at < 8 { "is no backup of a service" } else { "damaged or cut off" };
+        let text = if at < 8 { "is not a backup of a service" } else { "damaged or cut off" };
         fails(restore(&changed), text);
         fails(restore(&GOLDEN[..at]), text);
     }

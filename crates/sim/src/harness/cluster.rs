@@ -100,8 +100,8 @@ impl<P: Process> Cluster<P> {
             } else {
                 let (is, was) = (store.state()?, member.model.durable.state()?);
                 self.witness.violation(format!(
-                    "{id}: after a crash the log is no prefix of what was written (W1, W2): {:?} {}..{}, synced were \
-                     {:?} {}..{}",
+                    "{id}: after a crash the log is not a prefix of what was written (W1, W2): {:?} {}..{}, synced \
+                     were {:?} {}..{}",
                     is.hard_state, is.first_index, is.last_index, was.hard_state, was.first_index, was.last_index
                 ));
             }
@@ -219,5 +219,5 @@ impl<P: Process> Cluster<P> {
 }
 
 fn unknown(id: u64) -> Error {
-    Error::Violation(format!("{id} is no member"))
+    Error::Violation(format!("{id} is not a member"))
 }

@@ -192,7 +192,7 @@ impl Witness {
             convert::conf_state_to_record(&ConfState { voters, ..ConfState::default() });
         match Configuration::from_conf_state(&conf_state) {
             Ok(configuration) => self.fold = vec![(0, cluster.clone(), configuration)],
-            Err(error) => self.violation(format!("the founders are no configuration: {error}")),
+            Err(error) => self.violation(format!("the founders are not a configuration: {error}")),
         }
         self.commit(convert::entry(1, 1, EntryType::EntryNormal, Payload::Empty.encode()), 1);
     }

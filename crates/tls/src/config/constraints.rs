@@ -57,7 +57,7 @@ pub(super) enum ConstraintViolation {
     NotYetValid(DateTime),
     #[error("has an extended key usage without {}", .0.name())]
     Purpose(Purpose),
-    #[error("is no CA (it lacks CA:TRUE)")]
+    #[error("is not a CA (it lacks CA:TRUE)")]
     NoAuthority,
     #[error("has a key usage without keyCertSign")]
     KeyUsage,

@@ -265,7 +265,7 @@ fn explain(error: &webpki::Error) -> HandshakeFault {
             format!("comes from a CA whose key is not supported: use a CA with {KEYS}")
         }
         E::EndEntityUsedAsCa => {
-            "comes from an intermediate certificate that is no CA (it lacks CA:TRUE): issue one from a CA".into()
+            "comes from an intermediate certificate that is not a CA (it lacks CA:TRUE): issue one from a CA".into()
         }
         E::PathLenConstraintViolated | E::MaximumPathDepthExceeded => {
             "has more intermediate CAs above it than are allowed (pathlen): issue one from a higher CA".into()

@@ -51,7 +51,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let failed = |source| TlsError::Read { path: path.into(), source };
     // A pipe could block for ever, and could not be read again.
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(unusable("this is no regular file"));
+        return Err(unusable("this is not a regular file"));
     }
     let mut bytes = Vec::new();
     File::open(path)

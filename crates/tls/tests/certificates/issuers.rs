@@ -124,8 +124,8 @@ fn a_trusted_certificate_issues_only_within_its_limits() {
     let cases: [(&str, Change); 6] = [
         ("expired on 2001-", expired),
         ("is valid only from 4000-", |it| it.not_before = date_time_ymd(4000, 1, 1)),
-        ("is no CA", |it| it.is_ca = IsCa::ExplicitNoCa),
-        ("is no CA", |it| it.is_ca = IsCa::NoCa),
+        ("is not a CA", |it| it.is_ca = IsCa::ExplicitNoCa),
+        ("is not a CA", |it| it.is_ca = IsCa::NoCa),
         ("without keyCertSign", only_signs_data),
         ("an extended key usage without", |it| {
             it.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning];

@@ -236,7 +236,7 @@ fn a_file_that_cannot_be_used_is_named() {
     refuses(TlsOptions::new(&key, &cert), &["one.key", "no certificate", "a private key"]);
     refuses(TlsOptions::new(&cert, &cert), &["one.pem", "no private key", "a certificate"]);
     refuses(TlsOptions::new(setup.path("nowhere"), &key), &["cannot read", "nowhere"]);
-    refuses(TlsOptions::new(setup.dir.path(), &key), &["no regular file"]);
+    refuses(TlsOptions::new(setup.dir.path(), &key), &["not a regular file"]);
     setup.local("two");
     let other = setup.path("two.key");
     refuses(TlsOptions::new(&cert, &other), &["two.key", "does not belong", "one.pem"]);

@@ -34,7 +34,7 @@ fn a_start_names_unfit_issuers_foreign_lists_and_its_own_faults() {
         }
         let log = served.member.log_text();
         for (file, words) in [
-            ("trusted.pem", "\"CN=pinned\" is no CA"),
+            ("trusted.pem", "\"CN=pinned\" is not a CA"),
             ("foreign.crl", "\"CN=another CA\" fits no trusted CA"),
             ("peer.pem", "is not valid for 127.0.0.1, but for elsewhere"),
             ("peer.pem", "needs clientAuth"),

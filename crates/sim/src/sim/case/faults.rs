@@ -137,6 +137,6 @@ impl FromStr for Fault {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let named = Self::ALL.into_iter().find(|fault| fault.name() == name);
-        named.ok_or_else(|| format!("{name:?} is no kind of fault"))
+        named.ok_or_else(|| format!("{name:?} is not a kind of fault"))
     }
 }
