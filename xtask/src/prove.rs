@@ -76,7 +76,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if let Some(arg) = args.iter().find(|arg| !PARTS.iter().any(|(name, _)| name == arg)) {
         let names: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
         return Err(format!(
-            "{arg} is no part of `cargo xtask prove`; there are: {}",
+            "{arg} is not a part of `cargo xtask prove`; there are: {}",
             names.join(" ")
         ));
     }

@@ -112,7 +112,7 @@ fn build_old(root: &Path, commit: &str, profile: &str) -> Result<PathBuf, String
 pub(crate) fn unpack(root: &Path, commit: &str) -> Result<PathBuf, String> {
     let full = ["rev-parse", "--verify", "--quiet", "--short=12", &format!("{commit}^{{commit}}")];
     let commit = sh::capture(Command::new("git").current_dir(root).args(full)).map_err(|_| {
-        format!("{commit} is no commit of this repository; a shallow clone lacks the older ones")
+        format!("{commit} is not a commit of this repository; a shallow clone lacks the older ones")
     })?;
     let commit = commit.trim();
     let sources = sh::target_dir(root).join("upgrade").join(commit).join("src");

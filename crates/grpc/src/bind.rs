@@ -75,7 +75,7 @@ impl ListenSocket {
 fn bind_file(file: &Path) -> io::Result<UnixListener> {
     if let Ok(found) = file.symlink_metadata() {
         if !found.file_type().is_socket() {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "that file is no socket"));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "that file is not a socket"));
         }
         // Without blocking, since the queue of a listener may be full.
         let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;

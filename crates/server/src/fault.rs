@@ -350,7 +350,7 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
             );
         }
         Unwelcome::ListedElsewhere { .. } => {
-            "to found a cluster, give all founders the same --initial-cluster and --initial-cluster-token"
+            "to bootstrap a cluster, give all founders the same --initial-cluster and --initial-cluster-token"
         }
         Unwelcome::Strangers { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir. Members that were restored from \

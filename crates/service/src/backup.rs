@@ -208,7 +208,9 @@ pub(crate) fn read(path: &Path) -> io::Result<Content> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     (&mut file).take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
     if bytes != MAGIC {
-        return Err(invalid("the file is no backup of a service; if it is compressed, unpack it"));
+        return Err(invalid(
+            "the file is not a backup of a service; if it is compressed, unpack it",
+        ));
     }
     file.read_to_end(&mut bytes)?;
     let bytes = Bytes::from(bytes);

@@ -125,7 +125,7 @@ fn members_that_have_all_moved_are_told_how_to_find_each_other() {
         eventually("a warning of the unknown name alone", SOON, || {
             cluster.members[0]
                 .log_text()
-                .contains(r#"--moved-members: ["typo"] is no"#)
+                .contains(r#"--moved-members: ["typo"] is not a"#)
                 .then_some(())
         })?;
         // Each member has then synced a commit index beyond the updates.

@@ -330,7 +330,7 @@ fn a_setting_that_is_misspelt_or_ignored_is_named_at_any_log_level() {
             Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))
         };
         for (word, file, code, text) in [
-            (&b"--log-level=warning"[..], String::new(), EX_USAGE, "is no level"),
+            (&b"--log-level=warning"[..], String::new(), EX_USAGE, "is not a level"),
             (b"--log-level=oarlock_wal,warn", String::new(), 0, ""),
             (b"--name=\xff", String::new(), EX_USAGE, "not UTF-8"),
             (
