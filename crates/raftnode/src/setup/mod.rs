@@ -72,6 +72,7 @@ pub struct NodeSetup {
     joins: JoinRules,
     join_timeout: Option<Duration>,
     founding_delay: Duration,
+    mmap: bool,
     customize: Customize,
     check: Check,
 }
@@ -99,6 +100,7 @@ impl NodeSetup {
             joins: JoinRules::default(),
             join_timeout: None,
             founding_delay: Survey::FOUNDING_DELAY,
+            mmap: true,
             customize: Box::new(|builder| builder),
             check: Box::new(|_, _| Ok(())),
         }
@@ -159,6 +161,13 @@ impl NodeSetup {
     /// two seconds.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
+        self
+    }
+
+    /// Whether the log's entries are read through memory maps, as they are by default. A block that becomes unreadable
+    /// then ends the process with `SIGBUS`. Without maps, only the node ends, and names the file and the offset.
+    pub const fn mmap(mut self, on: bool) -> Self {
+        self.mmap = on;
         self
     }
 

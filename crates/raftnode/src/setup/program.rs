@@ -46,7 +46,8 @@ impl Program for LibraryProgram<'_, '_> {
 
 impl NodeSetup {
     pub(super) fn disk(&self) -> Disk {
-        Disk::new(Arc::new(RealVfs), &self.dir)
+        let disk = Disk::new(Arc::new(RealVfs), &self.dir);
+        Disk { log: disk.log.mmap(self.mmap), ..disk }
     }
 
     /// Takes all steps up to the start of the node, for a state machine that has applied the log up to `applied`.

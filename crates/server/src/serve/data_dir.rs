@@ -145,7 +145,10 @@ fn make_data_dir(dir: &Path) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
             .at(dir, None)
-            .help("choose a directory that the user of oarlock may write to")
+            .help(oarlock_etcd_config::file_advice(
+                &error,
+                "choose a directory that the user of oarlock may write to",
+            ))
     };
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let mode = std::fs::metadata(dir).map_err(failed)?.permissions().mode();

@@ -11,8 +11,8 @@ use super::{Cut, Rebuild, Remedy, Weight};
 use crate::format::{BLOCK, Checkpoint, Encoder, FRAME_HEADER, FRAMES_START, Position};
 use crate::format::{SegmentHeader, Slot, Staging, checkpoint_len, first_frame, read_entry};
 use crate::segment::Segment;
-use crate::snapshot::{SnapshotId, SnapshotReader};
-use crate::vfs::{Access, File};
+use crate::snapshot::{self, SnapshotId, SnapshotReader};
+use crate::vfs::{Access, File, is_eio};
 use crate::{Batch, Entry, Error, HardState, SegmentId, SnapshotMark};
 
 /// The most that an entry adds to a footer: its offset, and the beginning of a term.
@@ -28,7 +28,7 @@ pub(super) fn instead_of(
     let newest = salvage.marked().max().unwrap_or(0);
     let in_cut = cut.and_then(|cut| cut.snapshot).map_or(0, |id| id.index);
     let mut choices = Vec::new();
-    for mark in snapshots(&salvage, remains, intact).into_values().rev() {
+    for mark in snapshots(&salvage, remains, intact)?.into_values().rev() {
         if in_cut >= newest.max(mark.index) {
             break;
         }
@@ -56,14 +56,23 @@ fn snapshots(
     salvage: &Salvage,
     remains: &Remains<'_>,
     intact: Option<&[SnapshotMark]>,
-) -> BTreeMap<u64, SnapshotMark> {
+) -> Result<BTreeMap<u64, SnapshotMark>, Error> {
     let has_intact_file = |mark: &SnapshotMark| {
         let name = format!("{}.snap", SnapshotId::new(mark.index, mark.term));
         let path = remains.dir.with_file_name("snap").join(name);
         let reader = SnapshotReader::open(&**remains.options.files(), &path);
-        reader.and_then(SnapshotReader::verify).is_ok()
+        match reader.and_then(SnapshotReader::verify) {
+            // The file may be intact (W16).
+            Err(snapshot::Error::Io { op, path, source }) if is_eio(&source) => {
+                Err(Error::Io { op, path, source })
+            }
+            verified => Ok(verified.is_ok()),
+        }
     };
-    let named = salvage.metadata().and_then(|bytes| named_snapshot(bytes)).filter(has_intact_file);
+    let named = match salvage.metadata().and_then(|bytes| named_snapshot(bytes)) {
+        Some(mark) if has_intact_file(&mark)? => Some(mark),
+        _ => None,
+    };
     // An adapter cannot open its log at just any mark.
     let given = intact.unwrap_or_default().iter().filter(|mark| match salvage.owner {
         Owner::RaftRs => salvage.marked().any(|index| index == mark.index),
@@ -72,9 +81,8 @@ fn snapshots(
     });
     // The log's own marks come last, so that they replace others at their index.
     let all = given.chain(&named).chain(salvage.marks.values());
-    all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact))
-        .map(|mark| (mark.index, mark.clone()))
-        .collect()
+    let usable = all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact));
+    Ok(usable.map(|mark| (mark.index, mark.clone())).collect())
 }
 
 impl Rebuild {
