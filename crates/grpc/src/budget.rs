@@ -158,18 +158,21 @@ impl ResponseBudget {
 }
 
 impl CommonPool {
-    /// Closes all connections that hold common memory, and have read nothing for the stall timeout.
-    fn evict_stalled(&self) {
+    /// Closes all connections that hold common memory, and have read nothing for the stall timeout. If the `waiter`
+    /// fills most of that memory with its own unread answers, only that connection is closed.
+    fn evict_stalled(&self, waiter: &ConnectionPool) {
         self.common_warning.log(format_args!(
             "answers wait, because others fill the {} MiB of memory for all answers",
             self.limits.common_kib >> 10
         ));
+        if waiter.is_stalled()
+            && waiter.reserved_kib.load(Ordering::Relaxed) > self.limits.common_kib as usize / 2
+        {
+            return waiter.evict();
+        }
         for share in self.connections.lock().iter().filter_map(Weak::upgrade) {
-            if share.reserved_kib.load(Ordering::Relaxed) > 0
-                && share.is_stalled()
-                && !share.is_evicted.swap(true, Ordering::Relaxed)
-            {
-                share.eviction.notify_one();
+            if share.reserved_kib.load(Ordering::Relaxed) > 0 && share.is_stalled() {
+                share.evict();
             }
         }
     }
@@ -193,6 +196,12 @@ impl CommonPool {
 }
 
 impl ConnectionPool {
+    fn evict(&self) {
+        if !self.is_evicted.swap(true, Ordering::Relaxed) {
+            self.eviction.notify_one();
+        }
+    }
+
     fn is_stalled(&self) -> bool {
         self.last_read.lock().elapsed() >= self.common.limits.stall_timeout
     }
@@ -256,7 +265,8 @@ impl ConnectionBudget {
         let share_kib = kib.min(common.limits.connection_kib);
         let share = common.acquire(free, share_kib, || self.pool.renew_blocked_share()).await;
         let common_kib = kib.min(common.limits.common_kib);
-        let permit = common.acquire(&common.free, common_kib, || common.evict_stalled()).await;
+        let permit =
+            common.acquire(&common.free, common_kib, || common.evict_stalled(&self.pool)).await;
         self.reservation(common_kib, share, permit)
     }
 
@@ -484,6 +494,15 @@ mod tests {
         let _unread = proxy.reserve(100 * KIB).await;
         assert!(reserve_soon(&proxy, 5).await.is_none());
         assert!(is_evicted(&proxy));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_waits_for_its_own_unread_answers_costs_no_other_paused_client() {
+        let budget = ResponseBudget::new(LIMITS);
+        let (careless, paused) = (budget.connection(), budget.connection());
+        let _unread = (careless.reserve(16 * KIB).await, paused.reserve(2 * KIB).await);
+        assert!(reserve_soon(&careless, 5).await.is_none());
+        assert!(is_evicted(&careless) && !is_evicted(&paused));
     }
 
     #[tokio::test(start_paused = true)]

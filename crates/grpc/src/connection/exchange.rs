@@ -5,6 +5,7 @@ use std::{
     fmt,
     future::poll_fn,
     pin::{Pin, pin},
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, SystemTime},
 };
@@ -27,14 +28,14 @@ const HEAD_DELAY: Duration = Duration::from_millis(100);
 pub(super) async fn respond_with(
     response: impl Future<Output = Result<Response, Infallible>>,
     mut respond: SendResponse<Bytes>,
-    _open: OpenStream,
+    open: OpenStream,
 ) {
     let answered = tokio::select! {
         answered = response => answered,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
     };
     let Ok(response) = answered;
-    if let Err(error) = send(response, &mut respond).await {
+    if let Err(error) = send(response, &mut respond, Arc::new(open)).await {
         log::debug!(
             target: "oarlock_server::http2::exchange",
             "an answer was not sent completely: {error}"
@@ -66,7 +67,11 @@ impl From<h2::Error> for SendError {
     }
 }
 
-async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(), SendError> {
+async fn send(
+    response: Response,
+    respond: &mut SendResponse<Bytes>,
+    open: Arc<OpenStream>,
+) -> Result<(), SendError> {
     let (mut head, body) = response.into_parts();
     let mut body = pin!(body);
     let now = httpdate::fmt_http_date(SystemTime::now());
@@ -104,7 +109,7 @@ async fn send(response: Response, respond: &mut SendResponse<Bytes>) -> Result<(
                 if !data.is_empty() {
                     capacity(&mut stream).await?;
                 }
-                stream.send_data(data, is_last)?;
+                stream.send_data(Arc::clone(&open).until_sent(data), is_last)?;
                 if is_last {
                     return Ok(());
                 }

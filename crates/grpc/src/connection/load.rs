@@ -8,6 +8,7 @@ use std::{
     task::Waker,
 };
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 
 /// The connection's window grows by this many bytes for as many unread ones.
@@ -73,6 +74,22 @@ impl ConnectionLoad {
     /// when they change.
     pub(super) fn extra_window(&self) -> usize {
         self.0.unread.load(Ordering::Relaxed) / WINDOW_STEP * WINDOW_STEP
+    }
+}
+
+impl OpenStream {
+    /// Keeps the stream counted until `h2` has sent `data`, as the client counts it.
+    pub(super) fn until_sent(self: Arc<Self>, data: Bytes) -> Bytes {
+        struct Queued {
+            data: Bytes,
+            _open: Arc<OpenStream>,
+        }
+        impl AsRef<[u8]> for Queued {
+            fn as_ref(&self) -> &[u8] {
+                &self.data
+            }
+        }
+        Bytes::from_owner(Queued { data, _open: self })
     }
 }
 

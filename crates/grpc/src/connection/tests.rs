@@ -308,7 +308,13 @@ async fn a_connection_that_stays_full_sends_new_requests_elsewhere_and_keeps_its
     let (full, relieved) = (connect(address).await, connect(address).await);
     let lasting = [begin(&full, "/echo").await, begin(&full, "/echo").await];
     let [short, _long] = [begin(&relieved, "/echo").await, begin(&relieved, "/echo").await];
-    until("two warnings", async || http2::FULL.count() >= 2).await;
+    // An answer that exceeds the client's window keeps its stream open.
+    let paused = connect(address).await;
+    let (answer, mut body) = begin(&paused, "/echo").await;
+    body.send_data(vec![0; 100_000].into(), true).expect("the connection lives");
+    let mut unread = bounded("an echo", answer).await.expect("answered").into_body();
+    let _first = (unread.data().await, begin(&paused, "/echo").await);
+    until("three warnings", async || http2::FULL.count() >= 3).await;
     finish_echo(short).await;
     let waiting = ask(&full, "/status").await;
 
