@@ -126,14 +126,16 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
     /// An interval with less processor time is idle. Heartbeats take less.
     const IDLE: Duration = Duration::from_millis(30);
     let (begun, trimmed) = (Instant::now(), heap_bytes().unwrap_or(was_in_use));
-    let mut heap = trimmed;
+    let (mut heap, mut least_free) = (trimmed, trimmed - was_in_use);
     loop {
         let is_idle = cpu_time(ClockId::ProcessCPUTime, || thread::sleep(INTERVAL)) < IDLE;
         let (in_use, expected) =
             (IN_USE.load(Ordering::Relaxed), expected_state_bytes().cast_signed());
         // Without the system's figure, the heap is taken to stay at its peak.
         heap = heap_bytes().unwrap_or(heap.max(in_use));
-        let freed = (heap - in_use) - (trimmed - was_in_use);
+        // New values may fill the holes that the trim had to leave.
+        least_free = least_free.min((heap - in_use).max(0));
+        let freed = heap - in_use - least_free;
         if freed < MIN_FREED.max(heap / 32) {
             continue;
         }
