@@ -52,6 +52,8 @@ type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 #[derive(Debug)]
 pub(crate) struct Log<T> {
     pub(crate) wal: Wal,
+    /// The last position when the log was opened.
+    opened_at: u64,
     _maintainer: Maintainer,
     /// To the thread that waits for the syncs, and reports them in the order of the appends.
     flushes: SyncSender<(Ticket, Flushed)>,
@@ -84,9 +86,11 @@ impl<T: Types> Log<T> {
         let (_maintainer, ends) = (Maintainer::spawn(&wal)?, RwLock::new(()));
         let (codec, owner, warned_of_change) =
             (Box::new(codec), Owner::new(&wal, dir), Once::new());
-        let log = Self { wal, _maintainer, flushes, ends, codec, owner, warned_of_change };
+        let opened_at = wal.last_index();
+        let log =
+            Self { wal, opened_at, _maintainer, flushes, ends, codec, owner, warned_of_change };
         if let Some(last) = log.positions().next_back()
-            && log.wal.entry(last)?.kind == KIND_END_MARKER
+            && log.reader(last).entry(last)?.kind == KIND_END_MARKER
         {
             log.wal.wait(log.wal.truncate(last)?)?;
         }
@@ -147,7 +151,7 @@ impl<T: Types> Log<T> {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let records = self.wal.entries(wanted, max_bytes)?;
+        let records = self.reader(wanted.start).entries(wanted, max_bytes)?;
         drop(ends);
         records.iter().map(|record| (self.codec().decode_entry)(&record.data)).collect()
     }
@@ -224,8 +228,14 @@ impl<T: Types> Log<T> {
         Ok((first <= at && held.contains(&at) && self.id_at(at)? == committed).then_some(at))
     }
 
+    /// The handle for a read from `position` on. Opening has not checked the older entries, and through a map an
+    /// unreadable one would end every start (W16).
+    fn reader(&self, position: u64) -> Wal {
+        if position <= self.opened_at { self.wal.without_maps() } else { self.wal.clone() }
+    }
+
     fn id_at(&self, position: u64) -> Result<T::LogId, Error> {
-        Ok(T::log_id(&(self.codec().decode_entry)(&self.wal.entry(position)?.data)?))
+        Ok(T::log_id(&(self.codec().decode_entry)(&self.reader(position).entry(position)?.data)?))
     }
 
     /// Refuses a hole before the position `first`. A new log may begin at any index, as openraft's suite requires.
