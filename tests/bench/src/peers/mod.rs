@@ -46,6 +46,11 @@ pub(crate) trait Shared: Sync {
     /// Appends one entry as caller number `thread`.
     fn append(&self, thread: usize, payload: &Bytes) -> Result<()>;
 
+    /// Waits for background writes, which would slow down the next contender.
+    fn settle(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Entries made durable by one sync so far, on average, if it counts them.
     fn shared(&self) -> Option<f64> {
         None

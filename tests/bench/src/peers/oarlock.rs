@@ -38,15 +38,18 @@ impl Oarlock {
         Ok(Options::new().verify(true).open(dir.join("wal"))?)
     }
 
-    /// Fills the first segments, which are smaller. It writes metadata, so that the log still has no entries.
+    /// Fills the first segments, which are smaller, and prepares the next ones. It writes metadata, so that the log
+    /// still has no entries.
     pub(crate) fn grown(self) -> Result<Self> {
         let filler = Bytes::from(vec![1; 512 << 10]);
         while self.log.stats().rolls < 4 {
+            self.log.prepare()?;
             let metadata = Some(filler.clone());
             let _ = self.log.append(&WalBatch { metadata, ..WalBatch::default() })?;
         }
         let metadata = Some(Bytes::from_static(b"bench"));
         let _ = self.log.append(&WalBatch { metadata, ..WalBatch::default() })?;
+        self.log.prepare()?;
         Ok(self)
     }
 
@@ -102,8 +105,7 @@ pub(crate) struct SharedOarlock {
 
 impl SharedOarlock {
     pub(super) fn create(dir: &Path) -> Result<Self> {
-        let Oarlock { log, .. } = Oarlock::create(dir, 64 << 20)?;
-        log.prepare()?;
+        let Oarlock { log, .. } = Oarlock::create(dir, 64 << 20)?.grown()?;
         Ok(Self { _maintainer: Maintainer::spawn(&log)?, log, next: Mutex::new(1) })
     }
 }
@@ -117,6 +119,10 @@ impl Shared for SharedOarlock {
             self.log.append(&WalBatch::of(&entry))?
         };
         Ok(self.log.wait(ticket)?)
+    }
+
+    fn settle(&self) -> Result<()> {
+        Ok(self.log.prepare().map(drop)?)
     }
 
     fn shared(&self) -> Option<f64> {

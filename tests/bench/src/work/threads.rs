@@ -16,7 +16,8 @@ const WINDOW: Duration = Duration::from_millis(150);
 pub(super) const THREADS: Work = Work {
     name: "threads",
     title: "concurrent synced appends, per entry",
-    notes: "Each caller waits for its own 1 KiB. In raft-engine each has its own group.",
+    notes: "Each caller waits for its own 1 KiB. In raft-engine each has its own group. A segment that oarlock-wal \
+            is preparing when its turn ends is finished before the next turn.",
     run: |setting, report| {
         let noise = Noise::new();
         let mut names = Vec::new();
@@ -39,7 +40,7 @@ pub(super) const THREADS: Work = Work {
         for (log, callers) in &logs {
             contenders.push(Box::new(move |samples| {
                 samples.push(window(&**log, *callers, noise)?);
-                Ok(())
+                log.settle()
             }));
         }
         let samples = take_turns(&mut contenders, setting.args.times(2.0, 200))?;
