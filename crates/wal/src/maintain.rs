@@ -29,8 +29,9 @@ impl Wal {
         self.inner.prepare()
     }
 
-    /// Makes sure that two segments are ready, as fast as the disk allows: no thread writes zeros meanwhile. Call it on
-    /// the path of an append that needs more than [`space_left`](Self::space_left) promises.
+    /// Makes sure that two segments are ready, as fast as the disk allows: their remaining space is only
+    /// [reserved](crate::vfs::File::allocate). Call it on the path of an append that needs more than
+    /// [`space_left`](Self::space_left) promises.
     ///
     /// # Errors
     /// As [`prepare`](Self::prepare).

@@ -258,8 +258,8 @@ impl Options {
     /// As [`plan_repair`](Self::plan_repair), given the marks of the snapshots that you have found `intact`. The plan
     /// keeps what these hold even if their marks in the log are damaged, and relies on no other snapshot.
     ///
-    /// The logs of `oarlock-raft-storage` and `oarlock-openraft` need no marks. One at which the adapter could not open
-    /// its log is ignored.
+    /// The logs of `oarlock-raft-storage` and `oarlock-openraft` need no marks in `intact`. A given mark is ignored if
+    /// the adapter could not open a log that is rebuilt from it.
     ///
     /// # Errors
     /// As [`plan_repair`](Self::plan_repair).

@@ -21,7 +21,7 @@ type Procedure = fn(&mut Runbook);
 const KINDS: [(&str, Procedure); 7] = [
     ("a move to https, with all updates first", |book| book.update_first(Setting::Https)),
     ("a move to new addresses, with all updates first", |book| {
-        book.update_first(Setting::NewAddress)
+        book.update_first(Setting::NewAddress);
     }),
     ("a restore in turn, with one new machine", Runbook::restore_in_turn),
     ("a restore of one member beside a survivor", Runbook::restore_one),

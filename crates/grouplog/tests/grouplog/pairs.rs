@@ -65,7 +65,7 @@ impl Caller {
             Call::Remove if log.tombstone(group).is_some() => return,
             Call::Remove => assert!(!self.has_succeeded, "{case}: a removal is lost"),
             Call::Create if self.has_succeeded => {
-                drop(log.open_group(self.new_group()).expect(case))
+                drop(log.open_group(self.new_group()).expect(case));
             }
             _ => {}
         }

@@ -105,10 +105,10 @@ fn an_outage_of_any_length_is_not_damage() {
             }
             match options(&disk).plan_repair(DIR) {
                 Ok(plan) => {
-                    assert_eq!(plan.remedy, Remedy::Nothing, "W16: reads fail from {first}")
+                    assert_eq!(plan.remedy, Remedy::Nothing, "W16: reads fail from {first}");
                 }
                 Err(error) => {
-                    assert!(matches!(error, Error::Io { .. }) && failures > 1, "W16: {error}")
+                    assert!(matches!(error, Error::Io { .. }) && failures > 1, "W16: {error}");
                 }
             }
         }
