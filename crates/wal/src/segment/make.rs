@@ -165,11 +165,13 @@ impl Target<'_> {
 
 /// Reads a spare into the page cache while no append waits for it. An append that begins or ends inside a block would
 /// otherwise have to read that block.
+///
+/// It reads backwards, because the kernel would read megabytes ahead, and the log's syncs would queue behind them.
 fn warm_up(file: &dyn File, size: u32, urgency: impl Fn() -> Urgency) -> io::Result<()> {
     let mut piece = vec![0; ZEROS.len()];
-    for offset in (0..size).step_by(ZEROS.len()) {
-        piece.truncate((size - offset) as usize);
-        file.read_exact_at(&mut piece, u64::from(offset))?;
+    for offset in (0..size).step_by(ZEROS.len()).rev() {
+        let len = piece.len().min((size - offset) as usize);
+        file.read_exact_at(&mut piece[..len], u64::from(offset))?;
         if urgency() != Urgency::Ahead {
             break;
         }
