@@ -185,6 +185,7 @@ fn found_at_snapshot(
         rises: Rises::after(cluster.levels()),
         changes: ConfChangeIndex::none_through(INDEX),
         kept_max_learners: head.max_learners(),
+        committed_cluster: cluster.clone(),
         cluster,
         snapshot: Some(mark),
         head: Some(head),

@@ -161,7 +161,7 @@ pub struct Recovered {
     /// promise may still be in force. The member keeps that promise after the start, whatever its present configuration
     /// is.
     pub promised: Duration,
-    /// The cluster at the stored commit index. It is empty after a bootstrap, a join or a rescue.
+    /// The cluster at the stored commit index; empty after a bootstrap without a snapshot, a join or a rescue.
     committed_cluster: Cluster,
     /// The conf changes after the snapshot. They were collected while the log was checked, so that it need not be read
     /// again.
