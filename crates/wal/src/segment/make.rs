@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Files, Segment};
 use crate::format::{FRAMES_START, HEADER_COPIES, SegmentHeader, Trailer};
-use crate::vfs::{Access, File, SyncPacer, ZEROS, is_name_lost};
+use crate::vfs::{Access, File, SyncPacer, ZEROS, is_name_lost, is_out_of_descriptors};
 use crate::{Error, NoRoom};
 
 /// How much a segment that is being made is needed.
@@ -87,7 +87,7 @@ impl Target<'_> {
     /// Creates a segment from a spare, as durably as [`make`](Self::make) does. The file's blocks exist already, so
     /// only the headers, the slots and the trailer are written. The old contents are never read as frames, because
     /// their checksums belong to another segment. Removes the spare and returns `None` if its length is wrong, it
-    /// cannot be read, or a reader holds bytes of it.
+    /// cannot be read, or a reader holds bytes of it. The spare stays if no descriptor is free to open it.
     pub(super) fn recycle(
         self,
         spare: &Path,
@@ -103,9 +103,15 @@ impl Target<'_> {
             }
             Ok::<_, io::Error>(good.then_some(file))
         };
-        let Ok(Some(file)) = open() else {
-            let _ = vfs.remove(spare); // a leftover spare is harmless, and the next opening sees it again
-            return Ok(None);
+        let file = match open() {
+            Ok(Some(file)) => file,
+            Err(source) if is_out_of_descriptors(&source) => {
+                return Err(Error::NotPrepared { path: spare.into(), source });
+            }
+            Ok(None) | Err(_) => {
+                let _ = vfs.remove(spare); // a leftover spare is harmless, and the next opening sees it again
+                return Ok(None);
+            }
         };
         let make = || {
             let mut head = vec![0; FRAMES_START as usize];

@@ -311,7 +311,12 @@ impl Pool {
             return Ok(None);
         }
         while let Some(spare) = self.next_spare() {
-            if let Some(made) = target.recycle(&spare, &urgency)? {
+            let recycled = target.recycle(&spare, &urgency);
+            if matches!(&recycled, Err(Error::NotPrepared { source, .. }) if is_out_of_descriptors(source))
+            {
+                self.spares.lock().push(spare);
+            }
+            if let Some(made) = recycled? {
                 self.recycled.fetch_add(1, Ordering::Relaxed);
                 return Ok(Some(made));
             }

@@ -59,6 +59,19 @@ fn a_release_without_descriptors_leaves_no_hole_and_is_finished_later() {
 }
 
 #[test]
+fn spares_outlast_a_lack_of_descriptors() {
+    let disk = SimDisk::new();
+    let log = compacted(&disk);
+    log.release(71).expect("releases");
+    disk.fail_from(Op::Open, 1, Fault::Descriptors);
+    assert!(log.prepare().is_err_and(|error| error.is_shortage()));
+    assert_eq!(log.stats().spares, 4);
+    disk.heal();
+    log.prepare().expect("prepares");
+    assert_eq!((log.stats().recycled, log.stats().spares), (2, 2));
+}
+
+#[test]
 fn a_directory_sync_that_fails_after_a_lack_of_descriptors_is_not_retried() {
     let calls: [fn(&Wal) -> bool; 2] = [|log| log.prepare().is_ok(), |log| log.release(71).is_ok()];
     for call in calls {
