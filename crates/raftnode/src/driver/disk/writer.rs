@@ -186,13 +186,14 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     fail_point!("raftBeforeMarkSnap", self.shared.id, Err(injected()));
                     let compact = Some(SnapshotMark::clone(&mark));
-                    self.append_batch(&LogBatch { compact, ..LogBatch::default() })?;
+                    let batch = LogBatch { compact, ..LogBatch::default() };
+                    self.retry(|store| store.append(&batch))?;
                     must_sync = true;
                     reports.push(Control::Marked { mark, announcement });
                 }
                 WriteJob::Promised(longest) => {
                     self.append(std::mem::take(&mut merged))?;
-                    forget_promises(&mut *self.store, longest)?;
+                    self.retry(|store| forget_promises(store, longest))?;
                 }
                 WriteJob::Verdict(_)
                 | WriteJob::Incarnation(_)
@@ -232,7 +233,7 @@ impl Writer {
                     self.store.release(before)?; // after the sync of the mark that covers it (O6)
                     fail_point!("raftAfterWALRelease", self.shared.id, Err(injected()));
                 }
-                WriteJob::Verdict(verdict) => record_verdict(&mut *self.store, verdict)?,
+                WriteJob::Verdict(verdict) => self.retry(|store| record_verdict(store, verdict))?,
                 WriteJob::Incarnation(needed) => self.raise_incarnation(needed)?,
                 WriteJob::Barrier(done) => drop(done),
                 WriteJob::Write { .. } | WriteJob::Mark { .. } | WriteJob::Promised(_) => {}
@@ -243,7 +244,7 @@ impl Writer {
     }
 
     fn raise_incarnation(&mut self, needed: u64) -> Result<(), LogError> {
-        raise_incarnation(&mut *self.store, needed)?;
+        self.retry(|store| raise_incarnation(store, needed))?;
         let before = self.shared.incarnation.fetch_max(needed, Ordering::Relaxed);
         if before < needed {
             let me = self.shared.own_label();
@@ -266,14 +267,18 @@ impl Writer {
         let batch = LogBatch { install, entries, hard_state, ..LogBatch::default() };
         for part in batch.parts(self.store.max_batch()) {
             self.shared.counters.writes.add(1);
-            self.append_batch(&part)?;
+            self.retry(|store| store.append(&part))?;
         }
         Ok(())
     }
 
-    /// A burst can fill the log before the node refuses commands (O50). Only `NoSpace` allows another attempt (O13).
-    fn append_batch(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
-        self.shared.retry_without_descriptors(|| match self.store.append(batch) {
+    /// Repeats `append` while no descriptor is free, since a burst can fill the log before the node refuses commands
+    /// (O50). Only `NoSpace` allows another attempt, because nothing was written (O13).
+    fn retry(
+        &mut self,
+        append: impl Fn(&mut dyn LogStore) -> Result<(), LogError>,
+    ) -> Result<(), LogError> {
+        self.shared.retry_without_descriptors(|| match append(&mut *self.store) {
             Err(error @ LogError::NoSpace { .. }) => Err(error),
             done => Ok(done),
         })?
@@ -573,6 +578,32 @@ mod tests {
         merged.add(entries(&[(3, 4)]), None);
         assert_eq!(merged.entries, Some(entries(&[(3, 4)])));
         assert_eq!(merged.hard_state.map(|hard_state| hard_state.term), Some(3));
+    }
+
+    #[test]
+    #[cfg(feature = "wal")]
+    fn a_write_of_metadata_waits_for_a_descriptor() {
+        use oarlock_core::bootstrap::{Boot, boot};
+        use oarlock_core::{Config, NoObserver};
+        use oarlock_membership::{Cluster, Levels};
+        use oarlock_wal::testing::{Fault, Op, SimDisk};
+        use oarlock_wire::levels::{Gate, Rises};
+
+        let disk = SimDisk::new();
+        let options = crate::WalOptions::new("/data").vfs(Arc::new(disk.clone()));
+        let mut log = options.segment_size(64 << 10).maintainer(false).create().expect("creates");
+        let (wal, snapshots) = (log.wal().clone(), log.snapshots());
+        let cluster = Cluster::from_initial("t", &[("a", ["http://h:1"])]).expect("valid");
+        let id = cluster.member_by_name("a").expect("listed").id;
+        let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("boots");
+        let (observer, gate) = (Arc::new(NoObserver), Gate::new(Levels::ZERO, Rises::default()));
+        let shared =
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
+        let mut writer = Writer::new(Box::new(log), Arc::new(shared));
+        disk.fail_nth(Op::Create, 1, Fault::Descriptors);
+        for incarnation in (2..).take_while(|_| wal.stats().rolls < 3) {
+            writer.run([WriteJob::Incarnation(incarnation)]).expect("O50");
+        }
     }
 
     fn write(count: u64, awaited: bool) -> WriteJob {
