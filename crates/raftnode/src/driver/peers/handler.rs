@@ -299,10 +299,12 @@ pub(crate) struct TransportPeers {
 
 /// The time in which the applied members may be older than those known at the start. Their URLs are not dialled, since
 /// another cluster may be there by now, or the original of a cloned one (M8).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Replay {
     /// The last applied record of each member, also of an outgoing voter, which the cluster no longer lists.
     deferred: BTreeMap<u64, Member>,
+    /// The deferred members that have sent a message.
+    senders: BTreeSet<u64>,
     /// The commit index at the time when this member's own addition was applied.
     end: Option<u64>,
 }
@@ -334,7 +336,16 @@ impl TransportPeers {
     pub(crate) fn begin_replay(&mut self, transport: &dyn Transport, recovered: &Recovered) {
         self.add(recovered.id, transport, recovered.latest_members().into_iter());
         let deferred = recovered.contacts.iter().map(|member| (member.id, member.clone()));
-        self.replay = Some(Replay { deferred: deferred.collect(), end: None });
+        self.replay = Some(Replay { deferred: deferred.collect(), ..Replay::default() });
+    }
+
+    /// Notes that a peer has sent a Raft message, and so needs an answer even during the replay.
+    pub(crate) fn note_sender(&mut self, id: u64) {
+        if let Some(replay) = &mut self.replay
+            && replay.deferred.contains_key(&id)
+        {
+            replay.senders.insert(id);
+        }
     }
 
     /// Adds the deferred members if the replay, which has led to `cluster` so far, has ended.
@@ -353,10 +364,14 @@ impl TransportPeers {
             return self.add(own, transport, replay.deferred.values().cloned());
         }
         // A joiner's contacts may lack the member that leads, or that needs its vote.
-        if vitals.applied >= vitals.commit && !self.peers.contains_key(&vitals.leader) {
-            let mut missing: Vec<_> = cluster.members().cloned().collect();
-            missing.retain(|member| !self.peers.contains_key(&member.id));
-            self.add(own, transport, missing.into_iter());
+        if vitals.applied >= vitals.commit {
+            replay.senders.retain(|id| !self.peers.contains_key(id));
+            let senders = std::mem::take(&mut replay.senders);
+            self.add(
+                own,
+                transport,
+                senders.iter().filter_map(|id| replay.deferred.get(id)).cloned(),
+            );
         }
         self.replay = Some(replay);
     }
@@ -496,14 +511,16 @@ mod tests {
         let transport = MemNetwork::new(1).endpoint(Identity::new(7, 1));
         let mut known = TransportPeers::default();
         known.begin_replay(&transport, &recovered);
-        let mut dialled = |members: &[(u64, &str)], leader, applied, commit| {
+        let mut dialled = |members: &[(u64, &str)], sender, applied, commit| {
             let mut vitals = Vitals::default();
-            (vitals.leader, vitals.applied, vitals.commit) = (leader, applied, commit);
+            (vitals.applied, vitals.commit) = (applied, commit);
             known.follow(7, &transport, &cluster(members), &BTreeSet::new());
+            known.note_sender(sender);
             known.track_replay(7, &transport, &cluster(members), &vitals);
             known.peers.values().flatten().cloned().collect::<Vec<_>>()
         };
-        let early = [(1, "http://old:1"), (2, "http://other:1")];
+        let early = [(1, "http://old:1"), (2, "http://other:1"), (3, "http://removed:1")];
+        assert_eq!(dialled(&early, 0, 2, 2), ["http://new:1"], "M8: it knows no leader");
         assert_eq!(dialled(&early, 1, 2, 2), ["http://new:1"], "M8");
         assert_eq!(dialled(&early, 2, 2, 3), ["http://new:1"], "M8");
         assert_eq!(dialled(&early, 2, 3, 3), ["http://new:1", "http://other:1"]);
