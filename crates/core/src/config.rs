@@ -587,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_shorter_than_what_it_rests_on() {
+    fn a_lease_ends_before_the_election_timeout() {
         assert_eq!(Config::new().lease(), Duration::ZERO);
         let config = Config::new().lease_reads(0);
         assert_eq!(config.lease(), Duration::from_millis(500));

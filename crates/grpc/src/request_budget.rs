@@ -55,9 +55,7 @@ type Buffer = Arc<Mutex<Option<VecDeque<u8>>>>;
 
 /// The budget has no memory for a request, or has given its memory to another one. The request has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "oarlock: too many requests: their bodies fill the server's memory for them; send this one again"
-)]
+#[error("oarlock: too many requests: request memory is exhausted; send this one again")]
 pub struct OverBudget;
 
 impl From<OverBudget> for Status {

@@ -28,6 +28,10 @@ fn resident() -> Result<u64, Box<dyn Error>> {
 type Outcome = Result<(), Box<dyn Error>>;
 
 fn main() -> Outcome {
+    if !fs::exists("/proc/self/schedstat")? {
+        println!("skipped: footprint needs Linux's /proc");
+        return Ok(());
+    }
     let arguments: Vec<usize> =
         std::env::args().skip(1).map(|text| text.parse()).collect::<Result<_, _>>()?;
     let argument = |at: usize, default| arguments.get(at).copied().unwrap_or(default);

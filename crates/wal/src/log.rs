@@ -317,8 +317,9 @@ impl Wal {
         read::visit(range, self.inner.finder(self.may_map), visit)
     }
 
-    /// A handle to the same log that reads by calls, whatever [`Options::mmap`](crate::Options::mmap) says. Replay the
-    /// log through it at a start: an unreadable block is then an error, where a map would end each start with `SIGBUS`.
+    /// A handle to the same log that reads with `pread`, whatever [`Options::mmap`](crate::Options::mmap) says. Replay
+    /// the log through it at a start: an unreadable block is then an error, where a map would end each start with
+    /// `SIGBUS`.
     #[must_use]
     pub fn without_maps(&self) -> Self {
         Self { may_map: false, ..self.clone() }

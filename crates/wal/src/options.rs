@@ -115,12 +115,13 @@ impl Options {
 
     /// Whether entries are read through memory maps, without a copy. On by default.
     ///
-    /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads by calls,
-    /// which is slower, and such a block is an [`Error::Corrupt`]; a disk that fails as a whole gives [`Error::Io`].
-    /// Opening, verifying and repairing always use calls, and so does a log on a file system that refuses maps.
+    /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads with
+    /// `pread`, which is slower, and such a block is an [`Error::Corrupt`]; a disk that fails as a whole gives
+    /// [`Error::Io`]. Opening, verifying and repairing always use calls, and so does a log on a file system that
+    /// refuses maps.
     ///
     /// Under a limit on address space (`ulimit -v`), the maps of all logs take at most a quarter of what the rest of
-    /// the process leaves. A log that needs more gives up its maps, and reads by calls for a while.
+    /// the process leaves. A log that needs more gives up its maps, and reads with `pread` for a while.
     #[must_use]
     pub fn mmap(mut self, on: bool) -> Self {
         self.mmap = on;

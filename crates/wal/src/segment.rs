@@ -408,7 +408,7 @@ impl Segment {
         view.map_err(|source| self.failed("map", source))
     }
 
-    /// The bytes from `start` to `end`, read by a call.
+    /// The bytes from `start` to `end`, read with `pread`.
     pub(crate) fn copy(&self, start: u32, end: u32) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; self.len_of(start, end)? as usize];
         self.read(&mut bytes, start).map(|()| bytes)

@@ -150,8 +150,8 @@ pub trait File: std::fmt::Debug + Send + Sync {
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one
     /// read-only map per open file. They stay valid after the file is closed and removed. Fails with `UnexpectedEof`
-    /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads by calls from then on. After
-    /// `OutOfMemory`, the log [unmaps](Self::unmap) its files, and reads by calls for a while.
+    /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads with `pread` from then on.
+    /// After `OutOfMemory`, the log [unmaps](Self::unmap) its files, and reads with `pread` for a while.
     ///
     /// The caller promises that nobody writes to that range or truncates it while the bytes are held, and that a viewed
     /// file is truncated only through this handle, so that the handle can renew its map.

@@ -125,7 +125,7 @@ fn who_is_far_behind_is_served_once_it_was_read() {
 }
 
 #[test]
-fn what_several_lack_is_read_once_for_all_of_them() {
+fn lagging_followers_share_one_log_read() {
     let mut sim = behind(5, &[4, 5]);
     let fetch = first_fetch(&mut sim);
     sim.tick(1);

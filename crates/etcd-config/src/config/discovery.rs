@@ -53,7 +53,7 @@ impl Discovery {
         for (scheme, name) in [("https", &self.secure), ("http", &self.plain)] {
             let targets = resolver.srv(name).map_err(|error| {
                 failed(format_args!("cannot look up {name}: {error}"))
-                    .help("nothing was founded: start again when DNS answers")
+                    .help("no cluster was bootstrapped: start again when DNS answers")
             })?;
             urls.extend(targets.iter().map(|(host, port)| format!("{scheme}://{host}:{port}")));
         }

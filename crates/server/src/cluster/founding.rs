@@ -7,7 +7,7 @@ use crate::exit::{Failure, Kind};
 /// The levels of a new cluster, empty or from a backup: the lowest with history and leases. It rises by itself to what
 /// its members read.
 ///
-/// They are part of the cluster's id, so no later version may change them: its founders would be strangers to ours.
+/// They are part of the cluster's id, so no later version may change them: its founders would derive another one.
 pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 
 /// All levels at which a server founds, ascending: those of earlier releases, and what `--max-levels` leaves

@@ -76,7 +76,7 @@ pub enum HandshakeFault {
         certificate: String,
     },
     /// The other side has refused this one, with a TLS alert. Its log says more.
-    #[error("it refused this side: {reason}; see its log")]
+    #[error("the peer rejected our handshake: {reason}; see its log")]
     Refused {
         /// The alert that the other side sent.
         reason: String,

@@ -24,7 +24,7 @@ pub(crate) struct Piece {
     pub(crate) len: usize,
     /// The part of the footer's table that is still to be read: its position in the file, and the number of offsets.
     table: Option<(u32, usize)>,
-    /// The segment, if the bytes are still to be read by calls. Holding it keeps its file from being overwritten.
+    /// The segment, if the bytes are still to be read with `pread`. Holding it keeps its file from being overwritten.
     unread: Option<Arc<Segment>>,
 }
 

@@ -66,7 +66,7 @@ impl Files {
         Arc::new(Self { vfs, access, has_maps: has_maps.into(), pause, newest, reopened })
     }
 
-    /// Reads the bytes at `at` from the segment `file` by calls. An unreadable block is damage (W16).
+    /// Reads the bytes at `at` from the segment `file` with `pread`. An unreadable block is damage (W16).
     pub(super) fn read(
         &self,
         file: &dyn File,
@@ -108,14 +108,14 @@ impl Files {
             self.pause.store(PAUSE_READS, Ordering::Relaxed);
             self.newest.unmap();
             self.reopened.unmap();
-            log::debug!("the log gives up its maps, and reads by calls for a while: {error}");
+            log::debug!("the log gives up its maps, and reads with pread for a while: {error}");
             return Ok(None);
         }
         if error.kind() != io::ErrorKind::Unsupported {
             return Err(error);
         }
         if self.has_maps.swap(false, Ordering::Relaxed) {
-            log::info!("the log's files cannot be mapped, and are read by calls: {error}");
+            log::info!("the log's files cannot be mapped, and are read with pread: {error}");
         }
         Ok(None)
     }
@@ -199,7 +199,7 @@ impl SegmentFile {
         Ok(file)
     }
 
-    /// A view for a reader to keep, or `None` if the bytes have to be read by calls. It opens no file.
+    /// A view for a reader to keep, or `None` if the bytes have to be read with `pread`. It opens no file.
     #[inline]
     pub(super) fn view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
         let view = match &*self.slot.read() {

@@ -1,4 +1,4 @@
-//! Reads segments by calls, a piece at a time. Through a map, an unreadable block would end the process (W16).
+//! Reads segments with `pread`, a piece at a time. Through a map, an unreadable block would end the process (W16).
 
 use std::ops::Range;
 

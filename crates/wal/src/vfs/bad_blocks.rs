@@ -1,4 +1,4 @@
-//! Reads by calls, and tells an unreadable block from a disk that fails as a whole, or only once (W16).
+//! Reads with `pread`, and tells an unreadable block from a disk that fails as a whole, or only once (W16).
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Descriptors and maps are bounded, and a log that has no maps reads by calls (W11).
+//! Descriptors and maps are bounded, and a log that has no maps reads with `pread` (W11).
 
 use std::fs;
 

@@ -144,7 +144,7 @@ fn build_sample() -> Sample {
 enum OpenMode {
     /// Opened for writing, then everything read.
     Open,
-    /// The same, by calls instead of maps.
+    /// The same, with `pread` instead of maps.
     Calls,
     /// The same, with every byte verified when it is opened.
     Verify,

@@ -174,6 +174,7 @@ fn a_snapshot_with_an_unreadable_block_is_set_aside() {
 fn an_uncached_read_of_a_real_file_needs_no_alignment() {
     use oarlock_wal::{RealVfs, Vfs};
 
+    let Some(()) = oarlock_ports::require_proc() else { return };
     // An older tmpfs, as in `/tmp`, has no `O_DIRECT`.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = RealVfs.create_new(&dir.path().join("file")).expect("creates");

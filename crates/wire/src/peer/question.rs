@@ -57,7 +57,7 @@ pub enum Unanswered {
     ByOwner,
     /// Too many questions wait there. The service has not seen this one.
     Busy,
-    /// The answer is larger than the leader sends.
+    /// The answer exceeds the leader's size limit.
     TooLarge,
 }
 

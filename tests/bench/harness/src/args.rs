@@ -35,7 +35,7 @@ Without --only, it runs the workloads of docs/bench/{bench}.md, and writes that 
   --only A,B     prints the workloads whose names begin with one of these, and writes no page
   --quick        about an eighth of the time and of the data, to try the command; needs --out to write a page
   --seconds N    time for every set of turns (6)
-  --mebibytes N  the state of the workloads `size`, `etcd-size` (1024) and `growth` (8192) in `bench server`
+  --mebibytes N  the state of the workloads `size` and `etcd-size` (1024) in `bench server`
   --dir DIR      where the data goes, on a real disk (target/bench)
   --out DIR      where the page and its chart go (docs/bench)
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir

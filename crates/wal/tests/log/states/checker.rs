@@ -210,7 +210,7 @@ impl Checker {
         }
     }
 
-    /// Opens the log, which reads through maps or by calls, and finds the state of the history that it is in.
+    /// Opens the log, which reads through maps or with `pread`, and finds the state of the history that it is in.
     fn open(
         &self,
         recording: &Recording,
