@@ -37,7 +37,7 @@ impl Node {
                         let min = self.shared.runtime.min_join_index();
                         message.request_snapshot = message.request_snapshot.max(min);
                     }
-                    self.out.peers.note_sender(from);
+                    self.out.peers.note_sender(from, message.commit);
                     self.delayed_ack.arrived(&message);
                     if let Err(error) = self.core.handle_message(from, message) {
                         self.message_refused(from, &error);

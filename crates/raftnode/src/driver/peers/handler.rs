@@ -305,6 +305,9 @@ struct Replay {
     deferred: BTreeMap<u64, Member>,
     /// The deferred members that have sent a message.
     senders: BTreeSet<u64>,
+    /// The highest commit index that a peer has sent, if this member has started empty. Its first snapshot or batch
+    /// may hold its addition, and still be older than its contacts.
+    peers_commit: Option<u64>,
     /// The commit index at the time when this member's own addition was applied.
     end: Option<u64>,
 }
@@ -336,14 +339,16 @@ impl TransportPeers {
     pub(crate) fn begin_replay(&mut self, transport: &dyn Transport, recovered: &Recovered) {
         self.add(recovered.id, transport, recovered.latest_members().into_iter());
         let deferred = recovered.contacts.iter().map(|member| (member.id, member.clone()));
-        self.replay = Some(Replay { deferred: deferred.collect(), ..Replay::default() });
+        let peers_commit = (recovered.hard_state.commit == 0).then_some(0);
+        self.replay =
+            Some(Replay { deferred: deferred.collect(), peers_commit, ..Replay::default() });
     }
 
-    /// Notes that a peer has sent a Raft message, and so needs an answer even during the replay.
-    pub(crate) fn note_sender(&mut self, id: u64) {
-        if let Some(replay) = &mut self.replay
-            && replay.deferred.contains_key(&id)
-        {
+    /// Notes that a peer has sent a Raft message with this commit index, and needs an answer even during the replay.
+    pub(crate) fn note_sender(&mut self, id: u64, commit: u64) {
+        let Some(replay) = &mut self.replay else { return };
+        replay.peers_commit = replay.peers_commit.map(|known| known.max(commit));
+        if replay.deferred.contains_key(&id) {
             replay.senders.insert(id);
         }
     }
@@ -358,7 +363,7 @@ impl TransportPeers {
     ) {
         let Some(mut replay) = self.replay.take() else { return };
         if cluster.member(own).is_some() || cluster.is_removed(own) {
-            replay.end.get_or_insert(vitals.commit);
+            replay.end.get_or_insert(vitals.commit.max(replay.peers_commit.unwrap_or(0)));
         }
         if replay.end.is_some_and(|end| vitals.applied >= end) {
             return self.add(own, transport, replay.deferred.values().cloned());
@@ -515,7 +520,7 @@ mod tests {
             let mut vitals = Vitals::default();
             (vitals.applied, vitals.commit) = (applied, commit);
             known.follow(7, &transport, &cluster(members), &BTreeSet::new());
-            known.note_sender(sender);
+            known.note_sender(sender, commit.max(6));
             known.track_replay(7, &transport, &cluster(members), &vitals);
             known.peers.values().flatten().cloned().collect::<Vec<_>>()
         };
@@ -525,6 +530,7 @@ mod tests {
         assert_eq!(dialled(&early, 2, 2, 3), ["http://new:1"], "M8");
         assert_eq!(dialled(&early, 2, 3, 3), ["http://new:1", "http://other:1"]);
         let late = [(1, "http://later:1"), (7, "http://own:1")];
+        assert_eq!(dialled(&late, 1, 4, 4)[0], "http://new:1", "M8: the leader has committed more");
         assert_eq!(dialled(&late, 1, 4, 6)[0], "http://new:1", "M8");
         assert_eq!(dialled(&late, 1, 6, 9)[0], "http://later:1", "the replay ends under load too");
     }
