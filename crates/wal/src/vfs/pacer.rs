@@ -11,7 +11,9 @@ pub(crate) const MIN_PIECE: u64 = 256 << 10;
 const MAX_PIECE: u64 = 4 << 20;
 
 /// One in so many pieces has the smallest size, to measure what any sync costs.
-const PROBE_EVERY: u32 = 16;
+const PROBE_EVERY: usize = 8;
+/// How many probes are remembered. A file begins with as many.
+const PROBES: usize = 4;
 
 /// Decides when to sync a large file that is written beside a log, whose own syncs wait for the piece in flight.
 ///
@@ -35,9 +37,9 @@ const PROBE_EVERY: u32 = 16;
 pub struct SyncPacer {
     unsynced: u64,
     piece: u64,
-    syncs: u32,
-    /// The durations of the last two probes. The shorter one counts, since either may have met another file's sync.
-    probes: [Duration; 2],
+    syncs: usize,
+    /// The durations of the last probes. The shortest counts, since any of them may have met another file's sync.
+    probes: [Duration; PROBES],
 }
 
 impl Default for SyncPacer {
@@ -50,7 +52,7 @@ impl SyncPacer {
     /// Begins with the smallest piece.
     #[must_use]
     pub const fn new() -> Self {
-        Self { unsynced: 0, piece: MIN_PIECE, syncs: 0, probes: [Duration::MAX; 2] }
+        Self { unsynced: 0, piece: MIN_PIECE, syncs: 0, probes: [Duration::MAX; PROBES] }
     }
 
     /// Counts `bytes` as written. If they complete a piece, it calls `sync`, which returns how long it took.
@@ -62,19 +64,23 @@ impl SyncPacer {
         bytes: u64,
         sync: impl FnOnce() -> io::Result<Duration>,
     ) -> io::Result<()> {
-        let is_probe = self.syncs == 0;
+        let is_probe = self.syncs < PROBES || self.syncs.is_multiple_of(PROBE_EVERY);
         self.unsynced = self.unsynced.saturating_add(bytes);
         if self.unsynced < if is_probe { MIN_PIECE } else { self.piece } {
             return Ok(());
         }
         let took = sync()?;
         if is_probe {
-            self.probes = [self.probes[1], took];
+            self.probes.rotate_right(1);
+            self.probes[0] = took;
         }
-        let allowed = TARGET.max(self.probes[0].min(self.probes[1]).saturating_mul(2));
+        let shortest = self.probes.into_iter().fold(Duration::MAX, Duration::min);
+        let allowed = TARGET.max(shortest.saturating_mul(2));
         let fitting = std::mem::take(&mut self.unsynced) as f64 * allowed.div_duration_f64(took);
-        self.piece = (fitting as u64).clamp(MIN_PIECE, MAX_PIECE);
-        self.syncs = (self.syncs + 1) % PROBE_EVERY;
+        // A probe is mostly fixed cost, so it does not show that the pieces are too large.
+        let least = if is_probe { self.piece } else { MIN_PIECE };
+        self.piece = (fitting as u64).clamp(least, MAX_PIECE);
+        self.syncs = self.syncs.wrapping_add(1);
         Ok(())
     }
 }
@@ -99,6 +105,24 @@ mod tests {
         pieces.sort_unstable();
         assert!(pieces[0] >= 256 && pieces[199] <= 4096, "{pieces:?}");
         pieces[100]
+    }
+
+    /// Large pieces would delay the probes of other files in turn.
+    #[test]
+    fn syncs_that_have_met_those_of_other_files_do_not_enlarge_the_pieces() {
+        for delayed in [0..3, 8..25] {
+            let (mut pacer, mut syncs, mut unsynced) = (SyncPacer::new(), 0, 0);
+            while syncs < 64 {
+                unsynced += 64 << 10;
+                let sync = || {
+                    assert!(unsynced < 1 << 20, "{unsynced} bytes in sync {syncs}");
+                    let waited = if delayed.contains(&syncs) { 20_000 } else { 500 };
+                    syncs += 1;
+                    Ok(Duration::from_micros(waited + std::mem::take(&mut unsynced) / 125))
+                };
+                pacer.wrote(64 << 10, sync).expect("no fault");
+            }
+        }
     }
 
     /// One pacer meets all disks in turn, since a disk's speed changes with its load.
