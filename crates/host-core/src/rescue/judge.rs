@@ -262,8 +262,10 @@ impl Judge {
         let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= FORK_INDEX;
         let survives = |id: &&u64| {
             let report = reports.iter().find(|report| report.member == **id);
+            // No invitation starts an outgoing voter that its group has removed, but `create` starts a founder (H13).
+            let may_start = !awaits_none && (generation_of(**id) == 0 || !of.removed.contains(id));
             self.survives(of.group, **id, reports)
-                && (!awaits_none || report.is_some())
+                && (may_start || report.is_some())
                 && counts(report)
         };
         let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();

@@ -74,7 +74,7 @@ pub(crate) struct Observed {
     /// Three sets of group and member ids: the members that have data, those that have started, and those that were
     /// destroyed after a start.
     pub(crate) with_data: BTreeSet<(u64, u64)>,
-    started: BTreeSet<(u64, u64)>,
+    pub(crate) started: BTreeSet<(u64, u64)>,
     pub(crate) destroyed: BTreeSet<(u64, u64)>,
     /// The members whose removal some member has applied, so that it is committed.
     pub(crate) removed: BTreeSet<(u64, u64)>,

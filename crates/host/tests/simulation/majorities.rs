@@ -61,28 +61,33 @@ impl World {
     /// Whether most voters are healthy, in the group's last configuration and in the last that a healthy member knows.
     ///
     /// A destroyed voter counts as missing only if the others have not learned that its removal is committed (H13).
+    /// An outgoing voter that has never started is missing too.
     pub(crate) fn has_majority(&self, group: u64) -> bool {
         let mut healthy = self.hosts();
         healthy.retain(|host| self.is_healthy(*host, group));
         let observed = self.lists.0.lock();
         let is_removed = |id| observed.removed.contains(&(group, id));
         let is_gone = |id| is_removed(id) && observed.destroyed.contains(&(group, id));
-        let is_majority = |ids: &[u64], is_outdated: bool| {
-            let counts = |id| healthy.contains(&host_of(id)) && !(is_outdated && is_gone(id));
+        let is_too_late = |id| is_removed(id) && !observed.started.contains(&(group, id));
+        let is_majority = |ids: &[u64], is_missing: &dyn Fn(u64) -> bool| {
+            let counts = |id| healthy.contains(&host_of(id)) && !is_missing(id);
             2 * ids.iter().filter(|id| counts(**id)).count() > ids.len()
         };
         let views = observed.voters.range((group, 0)..(group + 1, 0));
         let Some((_, last)) = views.clone().max_by_key(|(_, voters)| voters.version) else {
             let founders = self.families[&group].iter().map(|host| u64::from(*host));
-            return is_majority(&Vec::from_iter(founders), false);
+            return is_majority(&Vec::from_iter(founders), &|_| false);
         };
         let known = views
             .filter(|((_, id), _)| healthy.contains(&host_of(*id)) && !is_removed(*id))
             .max_by_key(|(_, voters)| voters.version);
-        is_majority(&last.ids, false)
-            && known.is_none_or(|(_, known)| is_majority(&known.ids, known.version < last.version))
+        is_majority(&last.ids, &|_| false)
+            && known.is_none_or(|(_, known)| {
+                is_majority(&known.ids, &|id| known.version < last.version && is_gone(id))
+            })
             && self.joint.get(&group).is_none_or(|(outgoing, commit)| {
-                is_majority(outgoing, Some(commit) < observed.commits.get(&group))
+                let is_outdated = Some(commit) < observed.commits.get(&group);
+                is_majority(outgoing, &|id| is_outdated && is_gone(id) || is_too_late(id))
             })
     }
 

@@ -168,3 +168,22 @@ fn a_child_serves_once_a_removed_parent_without_a_majority_is_discarded() {
     site.host(2).discard_unapplied(PARENT).expect("it waits");
     assert_child_serves(&mut site, 2);
 }
+
+/// H13's limit: no invitation starts a member that its group has begun to remove.
+#[test]
+fn a_rescue_frees_a_joint_configuration_that_needs_a_voter_which_has_never_started() {
+    let mut site = split_without_host_2();
+    delete(&mut site, 1);
+    await_removals(&mut site);
+    let new = Member::new(2 << 32 | 4, ["http://4.host.invalid:1"]);
+    let changes = vec![Change::AddVoter(new), Change::Remove(1 << 32 | 2)];
+    site.steps(LONG);
+    let entered = site.node(1, CHILD).expect("it runs").enter_joint(changes);
+    site.wait(entered).expect("a majority runs");
+    site.lose(&[3]);
+    site.start(2);
+    site.steps(LONG);
+    assert!(site.leader(CHILD).is_none());
+    site.rescue(1).expect("H17");
+    assert_child_serves(&mut site, 1);
+}
