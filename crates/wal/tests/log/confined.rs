@@ -43,6 +43,8 @@ fn with_64_mib(test: fn()) {
     child.args(["-c", "ulimit -v 65536 && exec \"$0\" \"$@\""]);
     // glibc would reserve 64 MiB for the heap of each thread.
     child.arg(env::current_exe().expect("this test")).env("MALLOC_ARENA_MAX", "1");
+    // It would also keep the block of `can_allocate`, and so leave the room that the log has to leave.
+    child.env("MALLOC_MMAP_THRESHOLD_", "1048576");
     in_child("W11", child, test);
 }
 
