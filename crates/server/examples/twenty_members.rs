@@ -7,9 +7,17 @@ use oarlock_server::{
     MemberConfig,
     pb::etcdserverpb::{PutRequest, kv_client::KvClient},
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The members need more open files than the 256 that macOS allows by default.
+const OPEN_FILES: u64 = 4096;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let current = Some(maximum.map_or(OPEN_FILES, |hard| hard.min(OPEN_FILES)));
+    setrlimit(Resource::Nofile, Rlimit { current, maximum })?;
+
     let (mut members, mut times) = (Vec::new(), Vec::new());
     for _ in 0..20 {
         let begun = Instant::now();
