@@ -265,11 +265,10 @@ fn no_second_snapshot_is_asked_for_while_one_is_written() {
 #[test]
 fn a_large_snapshot_is_installed_with_few_syncs() {
     let ((disk, storage), mut large) = (founder(), snapshot(9, 2, voters(&[1])));
-    large.set_data(std::iter::repeat_n(1, 16 << 20).collect());
+    large.set_data(std::iter::repeat_n(1, 3 << 20).collect());
     let before = disk.count(Op::Sync);
     storage.apply_snapshot(&large).expect("writes");
-    // Four of them are the pacer's probes. Pieces of 256 KiB would take 64.
-    assert!(disk.count(Op::Sync) - before <= 10);
+    assert!(disk.count(Op::Sync) - before <= 4);
 }
 
 /// The commit index after a program has stored that of a new leader, failed in `write`, and gone on all the same.

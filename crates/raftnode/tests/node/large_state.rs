@@ -18,8 +18,8 @@ use crate::support::{self, PATIENCE, config, member, wait_for};
 
 const STATE: u64 = 16 << 20;
 const ENTRY: usize = 256 << 10;
-/// The most syncs of a snapshot that is written in a hurry, four small probes included. Otherwise it takes 64.
-const HURRIED_SYNCS: u64 = 11;
+/// The most syncs of a snapshot that is written in a hurry. Otherwise it takes 64.
+const HURRIED_SYNCS: u64 = 8;
 
 /// A state of [`STATE`] bytes. Its snapshots wait while `gate` is locked.
 #[derive(Clone, Default)]

@@ -12,7 +12,7 @@ const MAX_PIECE: u64 = 4 << 20;
 
 /// One in so many pieces has the smallest size, to measure what any sync costs.
 const PROBE_EVERY: usize = 8;
-/// How many probes are remembered. A file begins with as many.
+/// How many probes are remembered. A file begins with as many, unless one of them is fast.
 const PROBES: usize = 4;
 
 /// Decides when to sync a large file that is written beside a log, whose own syncs wait for the piece in flight.
@@ -64,7 +64,8 @@ impl SyncPacer {
         bytes: u64,
         sync: impl FnOnce() -> io::Result<Duration>,
     ) -> io::Result<()> {
-        let is_probe = self.syncs < PROBES || self.syncs.is_multiple_of(PROBE_EVERY);
+        let is_unsure = self.syncs < PROBES && self.allowed() > TARGET;
+        let is_probe = is_unsure || self.syncs.is_multiple_of(PROBE_EVERY);
         self.unsynced = self.unsynced.saturating_add(bytes);
         if self.unsynced < if is_probe { MIN_PIECE } else { self.piece } {
             return Ok(());
@@ -74,14 +75,19 @@ impl SyncPacer {
             self.probes.rotate_right(1);
             self.probes[0] = took;
         }
-        let shortest = self.probes.into_iter().fold(Duration::MAX, Duration::min);
-        let allowed = TARGET.max(shortest.saturating_mul(2));
-        let fitting = std::mem::take(&mut self.unsynced) as f64 * allowed.div_duration_f64(took);
+        let fitting =
+            std::mem::take(&mut self.unsynced) as f64 * self.allowed().div_duration_f64(took);
         // A probe is mostly fixed cost, so it does not show that the pieces are too large.
         let least = if is_probe { self.piece } else { MIN_PIECE };
         self.piece = (fitting as u64).clamp(least, MAX_PIECE);
         self.syncs = self.syncs.wrapping_add(1);
         Ok(())
+    }
+
+    /// How long the sync of a piece may take, judging by the last probes.
+    fn allowed(&self) -> Duration {
+        let shortest = self.probes.into_iter().fold(Duration::MAX, Duration::min);
+        TARGET.max(shortest.saturating_mul(2))
     }
 }
 
