@@ -117,7 +117,7 @@ impl Options {
     ///
     /// A block of a map that the disk cannot read ends the process with `SIGBUS`. Without maps, the log reads with
     /// `pread`, which is slower, and such a block is an [`Error::Corrupt`]; a disk that fails as a whole gives
-    /// [`Error::Io`]. Opening, verifying and repairing always use calls, and so does a log on a file system that
+    /// [`Error::Io`]. Opening, verifying and repairing always use `pread`, and so does a log on a file system that
     /// refuses maps.
     ///
     /// Under a limit on address space (`ulimit -v`), the maps of all logs take at most a quarter of what the rest of

@@ -23,7 +23,7 @@ const MAX_NEWEST: usize = 32;
 /// How many older segments are open at a time.
 const MAX_REOPENED: usize = 8;
 
-/// How many reads use calls after a map found no room. Without a pause, scattered reads would each map a segment.
+/// How many reads use `pread` after a map found no room. Without a pause, scattered reads would each map a segment.
 const PAUSE_READS: u32 = 4096;
 
 /// The files of one log.
@@ -33,7 +33,7 @@ pub(crate) struct Files {
     pub(crate) access: Access,
     /// False if the options or the file system allow no maps, or the disk has failed a read.
     has_maps: AtomicBool,
-    /// How many more reads use calls, before maps are tried again.
+    /// How many more reads use `pread`, before maps are tried again.
     pause: AtomicU32,
     newest: Queue,
     reopened: Queue,
