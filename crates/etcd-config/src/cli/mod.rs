@@ -75,8 +75,10 @@ pub enum Tool {
     #[command(subcommand)]
     Wal(WalTool),
     /// Print the effective settings, check the certificates and keys, and exit.
-    ///
-    /// It takes the server's flags, variables and configuration file, which `oarlock --help` lists.
+    #[command(
+        override_usage = "oarlock check-config [OPTIONS]",
+        after_help = "It takes the server's flags, variables and configuration file, which `oarlock --help` lists."
+    )]
     CheckConfig,
     /// Texts about the program.
     #[command(flatten)]

@@ -130,7 +130,8 @@ pub fn parse(
     let env: Vec<_> = env.into_iter().collect();
     check_line_ends(&args, &env)?;
     let is_check = args.get(1).is_some_and(|word| word == CHECK_CONFIG);
-    if is_check {
+    let asks_for_help = args.get(2).is_some_and(|word| word == "-h" || word == "--help");
+    if is_check && !asks_for_help {
         args.remove(1);
     }
     let command = Cli::command();

@@ -122,6 +122,15 @@ fn the_manual_has_the_flags_of_the_binary() {
 }
 
 #[test]
+fn check_config_has_its_own_help() {
+    for line in ["check-config -h", "check-config --help", "help check-config"] {
+        let help = printed(line);
+        assert!(help.starts_with("Print the effective settings"), "{line}: {help}");
+        assert!(help.contains("the server's flags"), "{line}: {help}");
+    }
+}
+
+#[test]
 fn completions_and_man_page_know_flags_and_subcommands() {
     for line in ["completions bash", "completions zsh", "completions fish", "man"] {
         let text = printed(line).replace("\\-", "-");
