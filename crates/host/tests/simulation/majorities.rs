@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use oarlock_host::host_of;
 use oarlock_host::raftnode::membership::Cluster;
+use oarlock_host_core::members::{generation_of, host_of};
 
 use crate::state::KEYS;
 use crate::world::World;
@@ -61,14 +61,16 @@ impl World {
     /// Whether most voters are healthy, in the group's last configuration and in the last that a healthy member knows.
     ///
     /// A destroyed voter counts as missing only if the others have not learned that its removal is committed (H13).
-    /// An outgoing voter that has never started is missing too.
+    /// An outgoing voter that has never started is missing too, unless it is a founder.
     pub(crate) fn has_majority(&self, group: u64) -> bool {
         let mut healthy = self.hosts();
         healthy.retain(|host| self.is_healthy(*host, group));
         let observed = self.lists.0.lock();
         let is_removed = |id| observed.removed.contains(&(group, id));
         let is_gone = |id| is_removed(id) && observed.destroyed.contains(&(group, id));
-        let is_too_late = |id| is_removed(id) && !observed.started.contains(&(group, id));
+        let is_too_late = |id| {
+            generation_of(id) > 0 && is_removed(id) && !observed.started.contains(&(group, id))
+        };
         let is_majority = |ids: &[u64], is_missing: &dyn Fn(u64) -> bool| {
             let counts = |id| healthy.contains(&host_of(id)) && !is_missing(id);
             2 * ids.iter().filter(|id| counts(**id)).count() > ids.len()
