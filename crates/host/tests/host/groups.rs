@@ -6,7 +6,7 @@ use std::time::Duration;
 use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
-use oarlock_host::{Error, Group, HostBuilder, host_of};
+use oarlock_host::{Error, Group, HostBuilder, Memory, host_of};
 
 use crate::support::{
     PATIENCE, Quirk, Sites, add_voter, append, config, leader, log_options, split, wait_for,
@@ -461,4 +461,23 @@ fn added_hosts_are_remembered_until_they_are_removed_or_listed_anew() {
     wait_until("it remembers the new URL", || host.status().linked == [2]);
     drop(host);
     assert!(matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 })));
+}
+
+#[test]
+fn the_log_is_mapped_unless_the_builder_forbids_it() {
+    let Some(()) = oarlock_ports::require_proc() else { return };
+    for mmap in [true, false] {
+        let sites = Sites::new(2);
+        let builder = sites.builder(1).mmap(mmap).log(log_options().mmap(!mmap));
+        let host = builder.memory(Memory::new(0, u64::MAX)).start(sites.lists(1)).expect("starts");
+        let _other = sites.start(2);
+        drop(host.create(1, [1]).expect("it is created"));
+        for command in 0..10 {
+            append(&host, 1, command);
+        }
+        add_voter(&host, 1, 2); // without a cache, its entries come from the log
+        let dir = sites.path(1).canonicalize().expect("it exists");
+        let maps = std::fs::read_to_string("/proc/self/maps").expect("reads");
+        assert_eq!(maps.contains(&*dir.to_string_lossy()), mmap);
+    }
 }

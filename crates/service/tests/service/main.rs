@@ -5,6 +5,7 @@ mod commands;
 mod comparison;
 mod directories;
 mod first_program;
+mod maps;
 mod members;
 mod nesting;
 mod own_data;

@@ -586,7 +586,7 @@ mod tests {
         use oarlock_core::bootstrap::{Boot, boot};
         use oarlock_core::{Config, NoObserver};
         use oarlock_membership::{Cluster, Levels};
-        use oarlock_wal::testing::{Fault, Op, SimDisk};
+        use oarlock_wal::testing::{Event, Fault, Op, SimDisk};
         use oarlock_wire::levels::{Gate, Rises};
 
         let disk = SimDisk::new();
@@ -604,6 +604,7 @@ mod tests {
         for incarnation in (2..).take_while(|_| wal.stats().rolls < 3) {
             writer.run([WriteJob::Incarnation(incarnation)]).expect("O50");
         }
+        assert!(disk.trace().iter().any(|event| matches!(event, Event::Failed { .. })));
     }
 
     fn write(count: u64, awaited: bool) -> WriteJob {
