@@ -29,7 +29,7 @@ const RECORD_BYTES: u64 = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) wal: Wal,
-    /// The first record that opening has read.
+    /// The first record that was replayed when the log was opened.
     replayed_from: u64,
     /// The size limit for records that are written atomically.
     pub(crate) unit_limit: u64,
@@ -167,7 +167,7 @@ impl Journal {
             .ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
     }
 
-    /// Prepares segments, unless they are ready. Only this shows whether the disk is full.
+    /// Preallocates segments, unless they are ready. Only preallocation reveals whether the disk is full.
     pub(crate) fn prepare(&self) -> Result<(), Error> {
         self.after_preparing(self.wal.prepare().map(drop))
     }
@@ -305,7 +305,7 @@ impl Journal {
         }
         drop(staged);
         if number < self.replayed_from {
-            // Through a map, an unreadable block that opening has skipped would end every start (W16).
+            // Replay has not checked this block. If it is unreadable, an mmap read would crash every start (W16).
             return self.wal.without_maps().entry(number);
         }
         self.wal.entry(number)

@@ -34,8 +34,8 @@ pub(crate) struct Groups {
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) owner: Owner,
-    /// `None` after the removal. A record is staged under the same write lock as its change, so a table that is staged
-    /// under this lock shows exactly the records before it (G2).
+    /// `None` after the removal. A change is applied and its record staged under one write lock, so a table that is
+    /// staged under this lock reflects exactly the preceding records (G2).
     pub(crate) state: RwLock<Option<Group>>,
     /// Whether a store exists.
     pub(crate) is_open: Mutex<bool>,

@@ -45,8 +45,8 @@ fn url_of(host: u32) -> String {
     format!("http://{host}.host.invalid:1")
 }
 
-/// The second URL of a member that replaces `member`. With it, the move is part of the group's state, and a member has
-/// at most one successor.
+/// The second URL of a member that replaces `member`. This URL records the move in the group's state, and limits a
+/// member to one successor.
 fn replacement_url(member: u64) -> String {
     format!("http://{member}.replaced.invalid:1")
 }

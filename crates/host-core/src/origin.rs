@@ -22,7 +22,7 @@ pub struct Origin {
     /// Whether the group's id differs from the one in its split.
     #[prost(bool, tag = "3")]
     pub is_renamed: bool,
-    /// Present if there is a split. An earlier release drops it.
+    /// The group's ancestors, if a split created the group. An earlier release drops this field.
     #[prost(message, optional, tag = "4")]
     pub lineage: Option<Lineage>,
     /// The terms of the split and of the lineage's splits, in that order. An earlier release drops them, so there may
@@ -66,7 +66,7 @@ impl SplitTerm {
         Proof::new(self.history, [(index, self.term)])
     }
 
-    /// The [terms](Origin::terms) of this split's child, whose `parent` has this origin.
+    /// The [terms](Origin::terms) of this split's child. `parent` is the origin of the group that splits.
     pub fn with_ancestors(self, parent: Option<&Origin>) -> Vec<Self> {
         let earlier = parent.into_iter().flat_map(|origin| &origin.terms).take(MAX_LINEAGE);
         [self].into_iter().chain(earlier.copied()).collect()
@@ -96,7 +96,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage of the child of a `split`, whose `parent` has this origin.
+    /// The lineage of the child of `split`. `parent` is the origin of the group that splits.
     pub fn below(split: Split, parent: Option<&Origin>) -> Self {
         let Some(Origin { split: Some(earlier), lineage: Some(above), .. }) = parent else {
             return Self { root: split.cluster, depth: 1, splits: Vec::new() };

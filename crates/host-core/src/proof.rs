@@ -15,12 +15,12 @@ pub struct Proof {
     /// Pairs of an index and a term, in ascending order.
     #[prost(uint64, repeated, tag = "2")]
     ends: Vec<u64>,
-    /// Whether the member was removed, and has then applied a read index. The proof then covers everything that was
-    /// committed before that removal.
+    /// Whether the proof's author applied up to a read index after its own removal. A final proof covers every entry
+    /// that was committed before that removal.
     #[prost(bool, tag = "3")]
     pub is_final: bool,
-    /// Whether that read began after the group's deletion. A group continues after the removal of one member, so only
-    /// such a proof covers everything that was committed before the deletion.
+    /// Whether the read index was requested after the group's deletion. A group continues after the removal of one
+    /// member, so only such a proof covers every entry that was committed before the deletion.
     #[prost(bool, tag = "4")]
     pub follows_deletion: bool,
 }
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_decides_no_log_that_goes_beyond_it() {
+    fn a_proof_is_inconclusive_for_a_log_that_extends_past_its_end() {
         let proof = Proof::new(0, [(7, 2), (9, 4)]);
         let logs = [(0, 0), (30, 3), (9, 4), (10, 4), (8, 5)];
         assert_eq!(

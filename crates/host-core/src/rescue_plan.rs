@@ -105,8 +105,8 @@ pub enum Obstacle {
         /// The member's host.
         host: u32,
     },
-    /// A survivor is paused at a split whose child's id is taken. The group's majority needs it, or it would be
-    /// replaced and has the only copy of the child's data.
+    /// A survivor is paused at a split because the child's id is taken. Either the group's majority needs this
+    /// survivor, or replacing it would destroy the only copy of the child's data.
     #[error("its survivor on host {host} is paused at a split: call `Host::rename_child` there")]
     Paused {
         /// The survivor's host.

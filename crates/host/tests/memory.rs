@@ -71,7 +71,7 @@ fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
             let writes = members.iter().cycle().take(BURST).map(|node| node.propose(vec![0; 64]));
             writes.collect::<Vec<_>>().into_iter().filter_map(|write| write.wait().ok()).count()
         };
-        // A change of leaders may fail them all.
+        // A leader change may fail every write of a burst.
         while burst() == 0 {
             assert!(Instant::now() < deadline, "the group takes no write");
         }

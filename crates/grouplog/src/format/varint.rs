@@ -8,7 +8,7 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 const CUT_OFF: Malformed = Malformed("it ends too early");
 
-/// prost's function takes more instructions, since it copies each byte as a slice.
+/// Appends a varint. prost's encoder takes more instructions, since it copies each byte as a slice.
 #[inline]
 pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {

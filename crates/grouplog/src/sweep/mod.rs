@@ -167,7 +167,7 @@ impl Sweep {
         }
         let (_, data) = record(slot.owner, Change::default(), &entries);
         if cost(&data) > shared.journal.unit_limit {
-            return Ok(Some(bytes)); // written with larger segments: it stays until it is released
+            return Ok(Some(bytes)); // too large for the current segment size, so it stays until released
         }
         let purpose = if self.plan.is_rotation {
             // Keep the writes small, since the end of a segment stays empty if the next write does not fit there.

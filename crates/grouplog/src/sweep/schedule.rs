@@ -96,7 +96,7 @@ impl Schedule {
                 self.replayed += bytes;
                 return Some(plan);
             }
-            Some(_) => 0, // tables move the start of replay first
+            Some(_) => 0, // a sweep with tables must first advance the start of replay
             None if is_full => return None,
             None => {
                 (self.lap_began, self.lap_end) = (None, 0);

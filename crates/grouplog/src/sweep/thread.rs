@@ -14,11 +14,11 @@ use crate::{Error, shared::Shared};
 /// How often the thread checks whether a sweep is due.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The pause after a slice, as a multiple of its duration, so that most rounds have the disk to themselves. A sweep
-/// keeps up all the same, since a slice grows by what was appended before it.
+/// The pause after a slice, as a multiple of the slice's duration, so that most group commits have the disk to
+/// themselves. The sweep still keeps up, since each slice grows by the bytes appended since the previous one.
 const PAUSE_FACTOR: u32 = 3;
 
-/// Dropping it stops the thread after its present slice, and waits for it.
+/// The handle of the sweep thread. Dropping the handle stops the thread after the current slice, and joins it.
 #[derive(Debug)]
 pub(crate) struct Sweeper {
     stop: mpsc::Sender<()>,

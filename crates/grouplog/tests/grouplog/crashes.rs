@@ -18,7 +18,7 @@ fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
         let (log, mut work) = (create(&disk), Workload::new(seed, Model::new()));
         disk.record();
         let first = log.wal().first_index();
-        // Until a sweep has copied the first entries of group 1, and freed their segment.
+        // Run until a sweep has copied the first entries of group 1, and freed their segment.
         while log.wal().first_index() == first || log.stats().sweeps < 7 {
             work.step(&log).expect("no fault");
             disk.note(format!("{} {}", work.acknowledged, work.history.len()));
@@ -84,13 +84,13 @@ fn a_failing_disk_loses_nothing_that_was_acknowledged() {
         disk.fail_nth(op, work.random.u64(1..most), Fault::Io);
         reported += u64::from((0..2000).any(|_| work.step(&log).is_err()));
         for _ in 0..20 {
-            let _ = work.step(&log); // what succeeds now counts too
+            let _ = work.step(&log); // writes acknowledged after the fault must survive too
         }
         let outcome = work.random.choice(disk.outcomes(2)).expect("some");
         let log = options(&disk.reboot(outcome)).open(DIR).expect("it opens");
         let found = contents(&log).expect("readable");
         assert!(work.history[work.acknowledged..].contains(&found), "G1: seed {seed}");
     }
-    // A segment that cannot be recycled is created instead, which is no failure of the log.
+    // Not every fault is reported: if recycling a segment fails, the log creates a new one.
     assert!(reported > seeds(40).end / 2, "only {reported} failures were reported");
 }

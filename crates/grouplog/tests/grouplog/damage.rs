@@ -77,7 +77,7 @@ fn a_corrupt_record_in_the_replay_fails_the_open() {
     assert!(matches!(error, Error::Wal(wal::Error::Corrupt { .. })), "{error:?}");
 }
 
-/// The block is in a sealed segment, which the log below opens by its footer.
+/// The block is in a sealed segment, which the underlying log opens from the segment's footer.
 #[test]
 fn an_unreadable_block_is_damage_whether_it_is_replayed_or_older() {
     for sweeps in [0, 1] {
@@ -150,7 +150,7 @@ fn corrupt_entries_stay_unreadable_after_a_full_disk_frees_their_segment() {
 }
 
 #[test]
-fn a_rotten_sector_is_refused_or_harmless_and_never_changes_an_answer() {
+fn a_corrupt_sector_is_detected_or_harmless_and_never_yields_wrong_data() {
     let disk = SimDisk::new();
     let (log, mut work) = (create(&disk), Workload::new(1, Model::new()));
     for _ in 0..900 {

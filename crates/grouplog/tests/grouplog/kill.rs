@@ -64,7 +64,7 @@ fn a_killed_process_has_lost_nothing_of_a_thousand_groups() {
                 continue;
             };
             durable = round.parse().expect("a number");
-            // Within a sweep, or soon after one.
+            // Kill the process during a sweep, or soon after one.
             if swept != "0" && *kill_at.get_or_insert(durable + seed % 7) == durable {
                 writer.kill().expect("it runs");
             }

@@ -101,7 +101,7 @@ fn check_schedule(calls: [Call; 2], nth: u64, fault: Option<Fault>) -> bool {
 }
 
 #[test]
-fn no_pair_of_calls_loses_what_a_group_has_synced() {
+fn no_pair_of_concurrent_calls_loses_a_groups_synced_writes() {
     use Call::*;
     let calls = [Sync, Append, Create, Remove, Sweep, Mark, Close];
     for first in calls {

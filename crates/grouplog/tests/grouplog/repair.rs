@@ -1,4 +1,4 @@
-//! The repair of the underlying log does not take a sweep's mark for a snapshot (W14).
+//! A repair of the underlying log does not mistake a sweep's snapshot mark for a real snapshot (W14).
 
 use std::{path::Path, sync::Arc};
 

@@ -203,7 +203,7 @@ fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
                 log.close().expect("G5: closing needs no space");
                 log = sized(&disk, segment).open(DIR).expect("it opens");
             } else if case == "nearly full" {
-                disk.set_capacity(Some(101 * segment as usize)); // an ordinary sweep begins, and fills it
+                disk.set_capacity(Some(101 * segment as usize)); // an ordinary sweep fills the disk
             }
             sweep(&log);
             let context = format!("{case}, segments of {segment}, entries of {len}");
@@ -216,7 +216,7 @@ fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
 }
 
 #[test]
-fn tables_that_leave_no_space_for_the_copies_wait_for_a_release() {
+fn a_sweep_waits_for_a_release_if_its_tables_and_copies_do_not_fit() {
     let log = full_behind_live(&SimDisk::new(), SEGMENT, 20, 40, false);
     assert!(!log.sweep().expect("no fault"), "G5: a sweep that frees nothing");
     for group in 1..=4 {
@@ -263,7 +263,7 @@ fn a_sweep_skips_an_entry_that_exceeds_the_new_segment_size() {
 
 /// Sweeps bound space and replay, and wait for no group (G5).
 #[test]
-fn a_replay_reads_little_of_groups_that_were_removed() {
+fn removed_groups_add_little_to_the_replay() {
     const GROUPS: u64 = 2000;
     let disk = SimDisk::new();
     let log = options(&disk).sweep_bytes(64 << 20).create(DIR).expect("an empty disk");

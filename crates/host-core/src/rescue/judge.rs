@@ -102,7 +102,7 @@ impl Judge {
         RescuePlan { lost: self.lost.iter().copied().collect(), groups, refused }
     }
 
-    /// `survey` has the reports of all `hosts`, the slowest of which is at this `stage`.
+    /// Decides each group's next step. `survey` has the reports of all `hosts`, and `stage` is the slowest host's.
     pub fn judge(
         &mut self,
         survey: &mut ReportsByGroup,
@@ -144,7 +144,7 @@ impl Judge {
         if stage == Stage::Rescuing {
             self.bury_ancestors(survey, hosts, &mut round);
         }
-        // A new member may wait for the keys of a leaving member, which the program does not see.
+        // A new member may be waiting for keys that a leaving member owns. The program cannot see leaving members.
         for (group, host, why) in
             leavers.into_iter().filter(|leaver| round.awaited.contains(&leaver.1))
         {
@@ -153,8 +153,8 @@ impl Judge {
         Ok(round)
     }
 
-    /// Gives a tombstone to the absent founders of each first ancestor that is not rescued. An invitation to a
-    /// descendant would make them bootstrap it again, with the keys of all its descendants (H19).
+    /// Orders tombstones for the absent founders of each root ancestor that is not rescued. Otherwise, a founder that
+    /// is invited to a descendant would bootstrap the root again, with the keys of all descendants (H19).
     fn bury_ancestors(&self, survey: &ReportsByGroup, hosts: &BTreeSet<u32>, round: &mut Round) {
         let refused = BTreeSet::from_iter(round.refused.iter().map(|(group, _)| *group));
         let creations = survey.values().flatten().filter_map(|report| report.creation.as_ref());
@@ -258,7 +258,7 @@ impl Judge {
         reports: &[Report],
         counts: impl Fn(Option<&Report>) -> bool,
     ) -> bool {
-        // A host that has had the child under its first id joins the second only once that has had a leader (H14).
+        // A host that had the child's old id joins the renamed group only after that group has had a leader (H14).
         let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= FORK_INDEX;
         let survives = |id: &&u64| {
             let report = reports.iter().find(|report| report.member == **id);
@@ -379,8 +379,8 @@ impl Judge {
         self.incomplete.insert(group, rejoining);
     }
 
-    /// Whether all absent founders have a tombstone. If not, they get one: their repeated calls of `create` would
-    /// bootstrap the group again, under the same cluster id (H18).
+    /// Returns whether all absent founders have a tombstone, and orders the missing ones. Without a tombstone, a
+    /// founder's next `create` would bootstrap the group again, under the same cluster id (H18).
     fn bury_founders(
         &mut self,
         best: &Report,
@@ -404,8 +404,8 @@ impl Judge {
         are_buried
     }
 
-    /// Replaces the survivors that a rescue has left behind. Each keeps its data until the rescued member leads, and
-    /// has added its successor, so that a later call still finds what is left to do.
+    /// Replaces the survivors that a rescue did not choose. Each keeps its data until the rescued member leads and has
+    /// added that survivor's successor, so that a later call can resume the work.
     fn complete(
         &mut self,
         leader: &Report,
@@ -448,7 +448,7 @@ impl Judge {
             self.await_start(leader, *host, round);
         }
         if stage != Stage::Rescuing {
-            // One at a time, so that the group is never more than one copy short (H18).
+            // Retire one survivor at a time, so that the group is never more than one replica short (H18).
             let is_empty = |host: &u32| {
                 member_on(*host).is_some() && outdated().all(|report| report.host() != *host)
             };
@@ -459,7 +459,7 @@ impl Judge {
                 );
             }
             if let Some(&host) = hosts.iter().find(|host| member_on(**host).is_none()) {
-                // The rescued log may not know the last member there, whose tombstone would refuse the new one.
+                // The rescued log may not list the host's last member, whose tombstone would refuse too low an id.
                 let present =
                     reports.iter().find(|report| report.host() == host).map(|report| report.member);
                 let last = present.max(self.tombstones.get(&(group, host)).copied()).unwrap_or(0);

@@ -75,7 +75,7 @@ struct Ancestors<'a> {
     survey: &'a ReportsByGroup,
     /// The groups of each cluster id. A renamed child has two.
     groups: BTreeSet<(u64, u64)>,
-    /// By first ancestor: the number of generations that the lineage of some child does not reach, and that child.
+    /// By root ancestor: the most ancestors that any child's lineage omits, and the id of that child.
     unlisted: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -120,7 +120,7 @@ impl<'a> Ancestors<'a> {
         *known = unlisted.max(*known);
     }
 
-    /// A group that is older than the recorded lineage may be an ancestor that lacks the split.
+    /// Refuses each group that is older than a child's recorded lineage: it may be an ancestor that lacks a split.
     fn check_distant(&self, obstacles: &mut BTreeMap<u64, Obstacle>) {
         for (&group, reports) in self.survey {
             let Some(best) = best_of(reports) else { continue };

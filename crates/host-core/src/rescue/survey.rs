@@ -53,7 +53,7 @@ impl Report {
         }
     }
 
-    /// Why the `other` takes no part in this member's group until an operator acts.
+    /// The obstacle that keeps `other` from participating in this member's group until an operator acts.
     pub(super) fn failure_of(&self, other: &Self) -> Option<Obstacle> {
         let is_foreign = other.condition() != Condition::Busy && self.is_foreign(other);
         let hosts = [self.host(), other.host()];

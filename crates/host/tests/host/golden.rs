@@ -50,7 +50,7 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
 }
 
 #[test]
-fn a_fork_that_was_cut_short_before_its_data_is_undone() {
+fn a_fork_interrupted_before_its_data_is_written_is_rolled_back() {
     let sites = Sites::new(1);
     let mut child = Cluster::new(5);
     child

@@ -312,7 +312,7 @@ fn a_member_that_was_down_is_replaced_by_its_successor() {
 }
 
 #[test]
-fn one_call_creates_a_group_also_on_a_founder_that_was_away_while_the_caller_is_lost() {
+fn create_everywhere_reaches_an_offline_founder_even_after_the_caller_is_lost() {
     let sites = Sites::new(3);
     let (first, second) = (sites.start(1), sites.start(2));
     assert!(matches!(first.create_everywhere(1, [0, 1]), Err(Error::ZeroId)));
@@ -329,7 +329,7 @@ fn one_call_creates_a_group_also_on_a_founder_that_was_away_while_the_caller_is_
 }
 
 #[test]
-fn one_call_deletes_a_parent_also_on_a_host_that_was_away_while_the_caller_is_lost() {
+fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);

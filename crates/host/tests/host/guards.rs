@@ -114,7 +114,7 @@ fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
         .expect("five");
     let has_all = || node.status().peers.iter().all(|peer| peer.matched >= last);
     wait_until("all have acknowledged", has_all);
-    wait_asleep(&hosts); // the leader publishes what was acknowledged with its last tick
+    wait_asleep(&hosts); // the leader's last tick publishes the acknowledged indexes
     drop(hosts.remove(victim as usize - 1));
 
     let log = log_options().open(sites.path(victim).join("log")).expect("it opens");

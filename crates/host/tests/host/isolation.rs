@@ -14,7 +14,7 @@ use crate::support::{
 };
 
 #[test]
-fn more_hung_state_machines_than_threads_hold_up_no_other_group_and_no_shutdown() {
+fn more_hung_state_machines_than_threads_block_neither_other_groups_nor_shutdown() {
     let sites = Sites::new(1);
     let (builder, lists) =
         (sites.builder(1).config(config().stop_timeout(PATIENCE / 60)), sites.lists(1));
@@ -80,7 +80,7 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
     let mut waiting = Vec::new();
     for node in &stuck {
         wait_until("the flood is refused (H5)", || {
-            node.request_status().wait().expect("it runs"); // a pass, in which it learns its share
+            node.request_status().wait().expect("it runs"); // forces a pass, which updates the node's budget share
             let proposal = node.propose(vec![0; 16 << 10]);
             match proposal.is_ready() {
                 true => matches!(proposal.wait(), Err(ProposeError::Busy(_))),
@@ -129,7 +129,7 @@ fn a_short_log_is_not_compacted_for_a_long_one_that_cannot_shrink() {
     lists.set(1, Quirk::HangsInApply, true);
     drop(hung.propose(vec![0; 16 << 10]));
     wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
-    // More than an equal share of the budget, and more than the log that hangs leaves.
+    // This entry exceeds both an equal share of the budget and the space that the hung group's log leaves.
     short.propose(vec![0; 20 << 10]).wait().expect("it leads");
     for round in 1..=2 {
         long.propose(vec![0; 40 << 10]).wait().expect("it leads");
@@ -147,8 +147,8 @@ fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
     let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
     let sound = host.create(100, [1]).expect("it is founded");
     append(&host, 100, 5);
-    // All are bootstrapped first: without a share, a group that still writes its first entries would refuse the
-    // proposal.
+    // Bootstrap all groups first. A group without a budget share refuses proposals while it still writes its first
+    // entries.
     for group in 1..=20 {
         host.create(group, [1]).expect("it is founded");
         append(&host, group, 1);
@@ -159,8 +159,8 @@ fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
         waiting.push(host.group(group).expect("it runs").propose(vec![0; 60 << 10]));
     }
     wait_until("they hold the whole budget", || host.status().memory.backlog >= budgets.backlog);
-    append(&host, 100, 6); // with passes, in which it learns its share
-    lists.set(100, Quirk::HangsInApply, true); // so that none is answered before the last is proposed
+    append(&host, 100, 6); // forces passes, which update the group's budget share
+    lists.set(100, Quirk::HangsInApply, true); // so that the whole burst is pending at once
     let burst: Vec<_> = (0..16).map(|_| sound.propose(vec![0; 8])).collect();
     lists.set(100, Quirk::HangsInApply, false);
     let errors: Vec<_> = burst.into_iter().filter_map(|it| it.wait().err()).collect();
@@ -235,7 +235,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
 }
 
 #[test]
-fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
+fn hung_or_slow_snapshots_do_not_block_small_snapshots() {
     let sites = Sites::new(3);
     let slow = TcpOptions::new().snapshot_bandwidth(NonZeroU64::new(10_000));
     let mut hosts = sites.found(1..=6, |it| it.transport(slow.clone()));
@@ -260,7 +260,7 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
         _ = compacted.wait().expect("spare threads write it (H6)");
     }
 
-    // One host sends them all, and the small ones are asked for while a large one is on its way.
+    // Host 1 sends all snapshots. The small ones are requested while a large one is in flight.
     for group in 3..=6 {
         wait_until("host 1 leads", || leader(&hosts, group).transfer_leader(1).wait().is_ok());
     }
@@ -295,7 +295,7 @@ fn snapshots_that_hang_or_take_long_to_send_hold_up_no_small_one() {
 }
 
 #[test]
-fn a_handler_of_questions_that_hangs_holds_one_thread() {
+fn a_hung_question_handler_blocks_only_one_thread() {
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
     let node = host.create(1, [1]).expect("it is founded");

@@ -166,7 +166,7 @@ impl Run {
         (call, text)
     }
 
-    /// Calls until every group has acknowledged this many further writes, and leaves calls in progress.
+    /// Sends calls until every group has acknowledged `writes` more writes. Returns with calls still in flight.
     fn load(&mut self, writes: u32) {
         let mut missing: BTreeMap<u64, u32> = (1..=groups()).map(|group| (group, writes)).collect();
         let (first, deadline) =
@@ -184,7 +184,7 @@ impl Run {
             let (number, text) = self.answer();
             let (group, call) = &mut self.calls[number as usize];
             call.answered = text.parse().ok().map(|len| (self.began.elapsed(), len));
-            call.operation.take_if(|_| text == "refused"); // like a read without an answer
+            call.operation.take_if(|_| text == "refused"); // a refused write counts as an unanswered read
             if call.answered.is_some() && call.operation.is_some() && number >= first {
                 missing.entry(*group).and_modify(|left| *left -= 1);
                 missing.retain(|_, left| *left > 0);
@@ -235,7 +235,7 @@ fn hosts_that_are_killed_lose_no_write_of_any_group() {
         }
         run.load(3);
     }
-    run.list(1); // the calls in progress end
+    run.list(1); // waits for the calls in flight
     let lists = run.list(2);
     assert_eq!(lists.len() as u64, groups());
     assert!(run.list(1) == lists && run.list(3) == lists, "the hosts differ");

@@ -53,7 +53,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
 }
 
 #[test]
-fn one_call_evens_out_the_leaders_after_a_rolling_restart() {
+fn one_call_rebalances_the_leaders_after_a_rolling_restart() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=60, steady);
     for id in 1..=3 {
@@ -111,7 +111,7 @@ fn more_groups_add_no_metric_series_and_counters_never_decrease() {
     assert!(many["etcd_disk_wal_fsync_duration_seconds_count"] > 0.0);
     assert!(many["etcd_network_peer_sent_bytes_totalTo=\"2\""] > 0.0);
 
-    // What a group has done since the last request counts too.
+    // The counters include a removed group's work since the last scrape.
     for command in 0..5 {
         _ = append(&hosts[0], 7, command);
     }

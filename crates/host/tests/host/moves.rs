@@ -144,7 +144,7 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
     append(&hosts[0], 1, 5);
     let from = add_voter(&hosts[0], 1, 2);
     wait_asleep(&hosts);
-    // No snapshot is as new as the one that is asked for, and the next one hangs.
+    // The leader has no snapshot at the requested index, and hangs when it takes a new one.
     sites.lists(1).set(1, Quirk::HangsInSnapshot, true);
     let (term, index) = (node.vitals().term, node.vitals().commit);
     for (reject, request_snapshot) in [(true, index), (false, 0)] {

@@ -60,7 +60,7 @@ fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
 }
 
 #[test]
-fn a_lost_host_ends_when_it_dials_a_survivor_that_does_not_list_it() {
+fn a_lost_host_stops_when_it_dials_a_survivor_that_does_not_list_it() {
     let mut sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[0], 1, 5);

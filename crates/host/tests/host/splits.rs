@@ -22,7 +22,7 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
     hosts.pop();
     for parent in 1..=3 {
         wait_until("it splits", || {
-            // Its outcome may be unknown, but a later read on host 1 shows it.
+            // The proposal's outcome may be unknown, but a later read on host 1 reveals the outcome.
             let _ = leader(&hosts, parent).propose(split(parent + 1)).wait();
             hosts[0].group(parent).expect("it runs").read_index().wait().expect("a majority runs");
             hosts[0].group(parent + 1).is_ok()
@@ -45,8 +45,8 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
     }
 }
 
-/// Otherwise the voters could skip the split by a snapshot of the learner, once it leads, and the child would have no
-/// voter with its state.
+/// Otherwise the learner could become leader and send the voters a snapshot that skips the split. No voter of the child
+/// would then have the child's state.
 #[test]
 fn a_learner_splits_only_after_a_voter_has() {
     let sites = Sites::new(2);
@@ -99,7 +99,7 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     assert!(matches!(long, Err(Error::LongDescriptor { group: 2, .. })));
 }
 
-/// Splits the child 2 off group 1, which then has one command, and removes it.
+/// Appends one command to group 1, splits off child 2, and removes the child.
 fn host_with_a_removed_child(sites: &Sites) -> Host<Lists> {
     let host = sites.start(1);
     let parent = host.create(1, [1]).expect("it is founded");
@@ -179,7 +179,7 @@ fn a_split_that_was_made_during_a_downgrade_keeps_its_effect() {
     assert_eq!((append(&host, 1, 6), host.groups()), (2, vec![1]));
 }
 
-/// Waits for some visits, each of which would have removed a member that may leave.
+/// Creates and removes two groups in turn. By then, the host would have destroyed any member that is free to leave.
 fn outlast_removals(sites: &Sites, host: &Host<Lists>) {
     for _ in 0..2 {
         let group = host.new_group_id();
@@ -192,7 +192,7 @@ fn outlast_removals(sites: &Sites, host: &Host<Lists>) {
 }
 
 #[test]
-fn a_directory_with_a_paused_member_is_closed_to_versions_without_a_journal() {
+fn versions_without_a_journal_cannot_open_a_directory_with_a_paused_member() {
     let sites = Sites::new(1);
     let host = host_with_a_removed_child(&sites);
     host.group(1).expect("it runs").propose(split(2)).wait().expect_err("it collides");
@@ -346,7 +346,7 @@ fn a_parent_that_is_removed_on_all_hosts_at_once_splits_first() {
         host.remove(1).expect("it exists");
         assert!(matches!(host.group(1), Err(Error::Removed { group: 1 })));
     }
-    // Its removal takes as long as that of the parent would.
+    // Group 9 serves as a timer: its removal takes as long as an unblocked removal of the parent would.
     for host in &hosts {
         host.create(9, [host.id()]).and_then(|_| host.remove(9)).expect("it is new");
     }

@@ -320,7 +320,7 @@ pub(crate) fn add_voter(host: &Host<Lists>, group: u64, to: u32) -> u64 {
     host.group(group).expect("it runs").until_voter(id, PATIENCE).wait().expect("it catches up")
 }
 
-/// Appends a command, and returns the length of the list. A change of leaders may repeat it.
+/// Appends a command, and returns the length of the list. A leader change may duplicate the command.
 #[track_caller]
 pub(crate) fn append(host: &Host<Lists>, group: u64, command: u64) -> u64 {
     let node = host.group(group).expect("it runs");

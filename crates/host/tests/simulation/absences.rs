@@ -132,7 +132,7 @@ fn a_host_that_has_missed_a_split_and_a_deletion_completes_the_childs_majority()
 
 /// The leader and one follower have committed a second split. The other follower knows only of the first.
 #[test]
-fn an_invitation_to_one_child_releases_no_member_that_has_a_later_split() {
+fn a_removed_parent_with_a_second_split_stays_despite_an_invitation_to_the_first_child() {
     let mut fleet = founded(&HOSTS, 0);
     let (leader, followers) = hold_followers(&mut fleet, &HOSTS);
     let (away, inviter) = (followers[0], followers[1]);
@@ -161,7 +161,7 @@ fn an_invitation_to_one_child_releases_no_member_that_has_a_later_split() {
 
 /// Only the inviter has applied the split, and is then lost. The third host needs a vote to commit that entry.
 #[test]
-fn an_invitation_to_a_child_that_has_had_no_leader_releases_no_member() {
+fn a_removed_parent_stays_despite_an_invitation_to_a_child_that_never_had_a_leader() {
     run_seeds(seeds(LIFE_SEEDS), lose_the_inviter);
 }
 

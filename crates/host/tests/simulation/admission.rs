@@ -96,7 +96,7 @@ fn hosts_on_wrong_directories_do_not_outvote_one_that_knows_the_right_ones() {
     assert!(fleet.failure(1).is_none(), "(H2)");
 }
 
-/// Host 3 has met a start of host 1 that its directory lacks, and host 2 has not. Host 1 has just started.
+/// Restarts host 1 on a stale copy of its directory. Host 3 has seen a later start of host 1, but host 2 has not.
 fn with_two_copies() -> Fleet {
     let mut fleet = founded(&[1, 2, 3], 1);
     let copy = fleet.copy(1);
@@ -142,7 +142,7 @@ fn a_removal_in_another_history_destroys_no_member() {
     let removed = fleet.node(1, 1).expect("it runs").change_members(Change::Remove(namesake));
     fleet.until("it is removed", |_| removed.is_ready());
     fleet.add_voter(1, 1, 3);
-    // Host 3 invites a successor, and answers the original member's question whether it was removed.
+    // Host 3 invites a successor, and answers the original member's removal query.
     fleet.add(1, 1, 2);
     fleet.partition(&[]);
     fleet.steps(500);
@@ -159,7 +159,7 @@ fn a_deletion_in_another_history_destroys_no_member() {
     fleet.start(&[1, 3]);
     fleet.found(1, &[1]);
     fleet.add_voter(1, 1, 3);
-    // This one has another cluster id, and no history.
+    // Group 2 on host 2 has a different cluster id than on host 3, and no history id.
     let namesake = fleet.create(2, 2, &[2, 3]).expect("it is admitted");
     fleet.found(2, &[3]);
     fleet.ledger.lock().deleted.insert(2);
@@ -178,7 +178,7 @@ fn a_removed_member_does_not_wait_for_a_peer_of_another_history() {
     fleet.found(1, &[1]);
     fleet.add_voter(1, 1, 2);
     let [_, earlier] = [1, 2].map(|host| fleet.wipe(host));
-    // Host 3 never meets the second directory of host 2, and so hears the first.
+    // Host 3 never connects to the wiped host 2, so it later accepts host 2's original directory.
     fleet.network.0.lock().cuts = [(2, 3), (3, 2)].into_iter().collect();
     fleet.start(&[1, 2, 3]);
     fleet.found(1, &[1]);

@@ -1,4 +1,4 @@
-//! Faults and calls that cluster around a split or a move. At random times, they would hardly ever meet one.
+//! Faults and calls that cluster around a split or a move. Random timing would hardly ever hit either.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(crate) const OUTAGE_MS: u64 = 9000;
 /// A split on a calm network is committed after this many milliseconds.
 const COMMIT_MS: u64 = 150;
 
-/// Something that is due at a later time. All but the loss of a host name a group.
+/// A scheduled event. Every variant except `Lose` names a group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
     Write(u64),
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Schedules some of the calls after which a member has to give up its log.
+    /// Schedules a random subset of the calls that make a member discard log entries.
     fn schedule_aftermath(&mut self, parent: u64, leading: u32, silent: Option<u32>) {
         let (soon, later) = (COMMIT_MS..2 * COMMIT_MS, COMMIT_MS..AMBUSH_MS);
         if self.random.u8(..4) > 0 {
@@ -139,8 +139,8 @@ impl World {
         self.random.choice(keys)
     }
 
-    /// Cuts the power of the chosen followers that have just acknowledged a split. Their answers are on their way or
-    /// have arrived, and the notice of the commit cannot come before the next step.
+    /// Cuts the power of the chosen followers that have just acknowledged a split. Their acknowledgements are already
+    /// sent, and the new commit index cannot reach them before the next step.
     pub(crate) fn cut_power_after_answers(&mut self) {
         let answers = std::mem::take(&mut self.lists.0.lock().splits.answers);
         for place @ (host, _) in answers {

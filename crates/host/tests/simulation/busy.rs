@@ -152,7 +152,7 @@ fn a_follower_stays_awake_until_it_knows_its_entries_to_be_committed() {
     let written = leaders[0].propose(encode(ORIGINAL, 7));
     fleet.processes[&leader].pass();
     let paused = fleet.processes.remove(&leader).expect("it runs");
-    fleet.steps(3 * TICK); // less than it takes to end a link, and more than any tick is postponed
+    fleet.steps(3 * TICK); // shorter than the link timeout, and longer than any tick's delay
     assert!(fleet.processes.values().all(|it| it.host().status().asleep == 0));
     fleet.processes.insert(leader, paused);
     until_all_sleep(&mut fleet);

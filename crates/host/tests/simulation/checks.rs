@@ -32,7 +32,7 @@ impl World {
                     if self.sites[&host].had_disk_fault => {}
                 Some(NodeError::Panicked { message, .. }) if message.starts_with(MACHINE_FAULT) => {
                 }
-                // A fork fails with the disk, and when its host or its parent stops.
+                // A fork may fail on a disk fault, or because the host or the parent stops.
                 Some(NodeError::Apply { source, .. })
                     if source
                         .downcast_ref()

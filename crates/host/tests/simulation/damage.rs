@@ -1,5 +1,5 @@
-//! Damages a copy of a stopped host's disk, and starts the host on it, without a network. The run goes on with the
-//! undamaged disk, as after an operator has put that back.
+//! Damages a copy of a stopped host's disk, and starts the host on the copy, without a network. The run then continues
+//! on the undamaged disk, as if an operator had restored it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -100,7 +100,7 @@ fn failure(process: &ManualHost<Lists>, group: u64) -> Option<String> {
     }
 }
 
-/// The groups whose entries are refused as damaged. All else must be as in the undamaged log.
+/// The groups whose entries fail to read because of the damage. Everything else must match the undamaged log.
 fn unreadable(damaged: &GroupLog, whole: &GroupLog) -> BTreeSet<u64> {
     assert_eq!(damaged.groups(), whole.groups(), "damage has changed the groups (G4)");
     let is_unreadable = |group: &u64| {

@@ -58,13 +58,13 @@ impl Fleet {
         Directory { disk: disk.after(Unsynced::Kept), machines: machines.clone() }
     }
 
-    /// Stops a host, gives it this directory, and returns the one that it had.
+    /// Stops a host, mounts `directory` on it, and returns the previous directory.
     pub(crate) fn mount(&mut self, host: u32, directory: Directory) -> Directory {
         self.stop(host);
         self.directories.insert(host, directory).expect("a host")
     }
 
-    /// Mounts an empty directory, whose founders begin a later history.
+    /// Mounts an empty directory, and returns the previous one. Groups bootstrapped after the wipe get a new history.
     pub(crate) fn wipe(&mut self, host: u32) -> Directory {
         self.mount(host, self.empty(ORIGINAL + 1))
     }
@@ -113,7 +113,7 @@ impl Fleet {
         }
     }
 
-    /// Cuts these hosts off from all others, and mends earlier cuts.
+    /// Partitions the hosts in `side` from all others, and heals earlier partitions.
     pub(crate) fn partition(&self, side: &[u32]) {
         let others = self.directories.keys().filter(|host| !side.contains(host));
         let pairs =
@@ -156,7 +156,7 @@ impl Fleet {
                 _ = process.pass();
             }
         }
-        // Several exchanges in a step, since each step costs ticks and beats.
+        // Exchange messages several times per step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |_| true);
             let mut has_worked = false;
@@ -194,7 +194,7 @@ impl Fleet {
         panic!("waited in vain until {what}");
     }
 
-    /// Waits until each running host has met all others.
+    /// Waits until each running host has connected to all others.
     pub(crate) fn meet(&mut self) {
         self.until("all are linked", |it| {
             it.processes

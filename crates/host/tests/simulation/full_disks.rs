@@ -121,7 +121,7 @@ fn a_disk_that_is_full_of_entries_is_freed_by_compaction() {
 }
 
 #[test]
-fn one_full_disk_gives_up_its_leaderships_and_catches_up_when_it_has_room() {
+fn a_host_with_a_full_disk_transfers_its_leaderships_and_catches_up_once_it_has_space() {
     let mut disks = Disks::new();
     let full = host_of(disks.0.leader(&HOSTS, 1).expect("it has one").id());
     let other = full % 3 + 1;
@@ -210,7 +210,7 @@ fn a_new_member_recovers_from_a_full_disk_at_any_point_of_its_boot() {
 }
 
 #[test]
-fn a_removal_is_recorded_when_not_even_a_vote_has_room() {
+fn a_removal_is_recorded_on_a_disk_too_full_for_a_vote() {
     let mut disks = Disks::new();
     disks.limit(1, Some(0));
     let mut filler = disks.0.processes[&1].log().create_group(99, 1).expect("it has room");

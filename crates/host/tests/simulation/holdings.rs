@@ -1,4 +1,4 @@
-//! The entries that a host's disk holds, and those that it has given up.
+//! Tracks the entries that a host's disk holds, and those that the host has discarded.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ type Member = (u64, u64);
 pub(crate) struct Holdings {
     /// The term of each entry, by its index.
     held: BTreeMap<Member, BTreeMap<u64, u64>>,
-    /// The cause, by member, index and term.
+    /// The reason why each entry was discarded, by member, index and term.
     given_up: BTreeMap<(Member, u64, u64), &'static str>,
 }
 
 impl Holdings {
-    /// An entry that a leader overwrites is not given up, because its holder has not helped to commit it.
+    /// Records an append. Overwritten entries do not count as discarded, because this member did not help commit them.
     pub(crate) fn append(&mut self, member: Member, first: u64, count: u64, term: u64) {
         let held = self.held.entry(member).or_default();
         held.split_off(&first);
         held.extend((first..first + count).map(|index| (index, term)));
     }
 
-    /// Gives up the entries before `first_kept`.
+    /// Marks the entries before `first_kept` as discarded.
     pub(crate) fn give_up(&mut self, member: Member, first_kept: u64, cause: &'static str) {
         let Some(held) = self.held.get_mut(&member) else { return };
         let kept = held.split_off(&first_kept);
@@ -50,7 +50,7 @@ impl Holdings {
         }
     }
 
-    /// Why the member has given up this entry, if it has.
+    /// Why the member has discarded this entry, if it has.
     pub(crate) fn cause(&self, member: Member, index: u64, term: u64) -> Option<&'static str> {
         self.given_up.get(&(member, index, term)).copied()
     }

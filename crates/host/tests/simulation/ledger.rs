@@ -92,7 +92,7 @@ impl Machines for Tallies {
     }
 
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
-        // A later history may be below level 5, and then believes any removal.
+        // A group bootstrapped after a wipe may be below level 5. It then has no history id, and obeys any removal.
         let is_original =
             self.states.lock().remove(&group.id).is_some_and(|it| it.label == ORIGINAL);
         let is_removed = self.ledger.lock().removed.contains(&((group.id, ORIGINAL), group.member));

@@ -125,7 +125,7 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
 /// seconds afterwards.
 #[test]
 fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
-    // A host looks at its removed members once a second, and that has to happen before the survivors elect a leader.
+    // A host checks its removed members once a second. One check must run before the survivors elect a leader.
     for held_steps in (120..140).step_by(3) {
         restart_and_hold(held_steps);
     }
@@ -150,7 +150,7 @@ fn restart_and_hold(held_steps: u32) {
     assert_child_outlives(&mut fleet, first, &others);
 }
 
-/// A split takes the child's members from the node, and the state machine may come to it before the node's next pass.
+/// A split reads the child's members from the node, and may be applied before the node's next pass.
 #[test]
 fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
     let mut fleet = Fleet::new(4, 0);
@@ -161,7 +161,7 @@ fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members
     fleet.held.insert(3);
     write(&mut fleet, 1, PARENT, "the majority serves");
     let added = fleet.add(1, PARENT, 4);
-    // A change of the members after the snapshot would let the node publish them anyway.
+    // A membership change after the snapshot would make the node publish its members anyway.
     fleet.until("it votes", |it| {
         it.node(1, PARENT).is_some_and(|node| node.cluster().voters().any(|it| it.id == added))
     });
@@ -187,7 +187,7 @@ fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members
     );
 }
 
-/// Gives a host another group with the child's id, or the tombstone of one. Returns its cluster id if it stays.
+/// Occupies the child's id on a host with another group or its tombstone. Returns the cluster id if the group `stays`.
 fn take_id(fleet: &mut Fleet, host: u32, stays: bool) -> Option<u64> {
     if stays {
         return Some(fleet.create(host, CHILD, &[host]).expect("it is new").cluster().id());

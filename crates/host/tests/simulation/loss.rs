@@ -18,7 +18,7 @@ use crate::world::{ELECTION_TIMEOUT, World};
 const PATIENCE: Duration = ELECTION_TIMEOUT.saturating_mul(15);
 
 impl World {
-    /// Does nothing unless this run has yet to lose a host.
+    /// Loses `host` permanently, if this run is meant to lose a host and has not lost one yet.
     pub(crate) fn lose(&mut self, host: u32) {
         if !self.loses_host || self.lost.is_some() {
             return;
@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// Starts a host with a new id, and returns that.
+    /// Starts a new host, and returns its id.
     fn add_host(&mut self) -> u32 {
         let (survivors, new) = (self.hosts(), self.listed.len() as u32 + 1);
         self.add_site(new);
@@ -172,7 +172,7 @@ impl World {
         Some(format!("the rescued group {group} does not grow"))
     }
 
-    /// Follows the guide for a removed member of host `id` that waits for something that can never happen.
+    /// Discards the unapplied entries of a removed member on host `id` if its wait can never end, as the guide advises.
     fn discard_if_in_vain(&mut self, id: u32, member: &RemovedMember, lost: u32) {
         let is_in_vain = match &member.waits_for {
             Awaited::Majority { hosts } => hosts.contains(&lost),

@@ -60,7 +60,7 @@ pub(crate) struct Observed {
     pub(crate) splits: Splits,
     /// The members that each node has published last.
     published: BTreeMap<Place, Vec<u64>>,
-    /// The last configuration that each member has applied, by group and member. Member 0 has that of a child's split.
+    /// The last applied configuration, by group and member. Member 0 stands for a child's configuration at its split.
     pub(crate) voters: BTreeMap<(u64, u64), Voters>,
     /// The highest commit index in any message, by group.
     pub(crate) commits: BTreeMap<u64, u64>,
@@ -343,7 +343,7 @@ impl StateMachine for List {
     /// The length of the key's list; `None` if the key is another range's.
     type Output = Option<u64>;
 
-    /// A number below [`KEYS`] splits at that key, and another is appended to the list of its key.
+    /// A command below [`KEYS`] splits the range at that key. Any other command is appended to its key's list.
     fn apply(&mut self, entry: &Committed<'_>) -> Result<Option<u64>, ApplyError> {
         if self.lists.0.lock().doomed.remove(&self.place) {
             std::panic::resume_unwind(Box::new(MACHINE_FAULT)); // without the hook's output

@@ -147,7 +147,7 @@ fn a_drain_does_not_begin_a_cancelled_move_again_and_ends_when_waiting_cannot_he
 }
 
 #[test]
-fn a_drain_takes_along_a_child_that_is_split_off_meanwhile() {
+fn a_drain_also_moves_a_child_that_is_split_off_meanwhile() {
     let mut fleet = fleet_of(4, 3, 1..=1, 4);
     let call = fleet.host(3).drain(3, |_| vec![4], LONG);
     fleet.until("the move has begun", |it| moving(it) == 1);
@@ -158,7 +158,7 @@ fn a_drain_takes_along_a_child_that_is_split_off_meanwhile() {
 }
 
 #[test]
-fn a_lost_host_is_drained_from_another_evenly_over_the_targets() {
+fn draining_a_lost_host_from_another_host_spreads_its_members_evenly() {
     let mut fleet = fleet_of(5, 3, 1..=10, 5);
     fleet.stop(3);
     let call = fleet.host(1).drain(3, |_| vec![1, 2, 4, 5], LONG);
@@ -242,7 +242,7 @@ fn balancing_skips_silent_hosts_stopped_members_and_lower_priorities() {
 }
 
 #[test]
-fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none() {
+fn the_status_lists_under_replicated_sleeping_groups_without_waking_them() {
     let mut fleet = fleet_of(3, 3, 1..=6, 7);
     fleet.found(7, &[1, 2]);
     rest(&mut fleet);
@@ -274,7 +274,7 @@ fn the_status_names_the_sleeping_groups_that_are_short_of_copies_and_wakes_none(
 }
 
 #[test]
-fn an_empty_member_without_a_leader_is_short_of_copies() {
+fn an_empty_member_without_a_leader_counts_as_under_replicated() {
     let mut fleet = fleet_of(2, 1, 1..=1, 7);
     let _added = fleet.host(1).add_member(1, 2).expect("it runs");
     fleet.until("the new member starts", |it| it.node(2, 1).is_some());

@@ -29,7 +29,7 @@ impl World {
         self.await_writes(Self::has_majority);
     }
 
-    /// Checks the groups beside the state machines that hang for good, and then restarts the hosts of those.
+    /// Checks the groups while state machines hang permanently, and then restarts the hosts of the hung machines.
     pub(crate) fn check_hangs(&mut self) {
         let mut hosts = self.hosts();
         hosts.retain(|host| self.sites[host].hung.1 == Duration::MAX);
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Whether most voters are healthy, in the group's last configuration and in the last that a healthy member knows.
+    /// Whether a majority is healthy, both in the latest configuration and in the latest that a healthy member knows.
     ///
     /// A destroyed voter counts as missing only if the others have not learned that its removal is committed (H13).
     /// An outgoing voter that has never started is missing too, unless it is a founder.
@@ -101,7 +101,7 @@ impl World {
         self.sites[&host].hung == (group, Duration::MAX)
     }
 
-    /// H13's limit: the host has an ancestor of the group that has yet to split, and that hangs or has no majority.
+    /// Whether an ancestor on `host` blocks the group: it has yet to split, and hangs or has no majority (H13's limit).
     fn is_kept_off(&self, host: u32, group: u64) -> bool {
         let observed = self.lists.0.lock();
         let parent = |child: &u64| observed.splits.committed.get(child).map(|split| split.parent);

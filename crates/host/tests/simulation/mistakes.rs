@@ -19,7 +19,7 @@ use crate::ledger::{Labelled, ORIGINAL, Tallies, encode};
 
 const HOSTS: [u32; 5] = [1, 2, 3, 4, 5];
 const FOUNDERS: [u32; 3] = [1, 2, 3];
-/// In most runs, these start only after the mistake, and so admit any directory.
+/// Spare hosts. In most runs they start only after the mistake, and so accept a peer with any directory.
 const SPARES: [u32; 2] = [4, 5];
 /// The group that host 1 bootstraps alone, and the group that all founders share.
 const GROWN: u64 = 1;
@@ -33,7 +33,7 @@ enum Answer {
 struct Run {
     fleet: Fleet,
     random: Rng,
-    /// The right directories of the hosts that run on wrong ones.
+    /// The original directories of the hosts that currently run on a wrong directory.
     set_aside: BTreeMap<u32, Directory>,
     next_call: u64,
     waiting: Vec<(Labelled, ListCall, Answer)>,
@@ -92,7 +92,7 @@ impl Run {
         self.go_on(10, &[]);
     }
 
-    /// No group has a sole voter, whose old copy would serve until it reaches another host.
+    /// Restarts a host on a stale copy. No group has a sole voter, whose copy would serve until it reaches a peer.
     fn roll_back(&mut self) {
         self.grow(&HOSTS, false);
         let host = self.random.u32(1..=3);
@@ -114,7 +114,7 @@ impl Run {
         self.count("old copies that ended", true);
     }
 
-    /// Only the `witnesses` meet the first directories.
+    /// Wipes some founders. Only the `witnesses` have seen the original directories.
     fn wipe(&mut self, witnesses: &[u32]) {
         self.grow(witnesses, true);
         if witnesses == FOUNDERS {
@@ -168,7 +168,7 @@ impl Run {
         }
     }
 
-    /// Takes steps with power cuts, in which the operator grows the later histories that the `new` hosts lead.
+    /// Runs steps with power cuts, while the operator grows the re-bootstrapped groups that the `new` hosts lead.
     fn go_on(&mut self, steps: u32, new: &[u32]) {
         for _ in 0..steps {
             let host = self.random.u32(1..=150);

@@ -94,7 +94,7 @@ impl World {
         if !is_own {
             return self.stop(host);
         }
-        // Taken first, so that the process commits nothing while it is dropped.
+        // Take the store first, so that the process commits nothing while it is dropped.
         let mut store = std::mem::take(self.lists.0.lock().store(host));
         let lost = store
             .crash(|unflushed| [unflushed, 0, self.random.usize(..=unflushed)][usize::from(how)]);
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// Starts a host on an empty disk, or on a copy from an earlier start, if all others have met a later one.
+    /// Restarts a host on an empty disk or a stale copy, provided that all peers have seen a later start of the host.
     fn swap_disk(&mut self, host: u32) {
         let is_wiped = self.random.bool();
         let backup = self.site(host).backup.take_if(|_| !is_wiped);

@@ -62,7 +62,7 @@ pub(crate) struct State {
     /// The groups whose large snapshots do not arrive for now, and the number of snapshots that this has held up.
     pub(crate) congested: BTreeSet<u64>,
     pub(crate) held_up: u64,
-    /// For each pair of hosts, the second one's last start that the first has admitted while on its own disk.
+    /// By pair `(a, b)`: the last start of host `b` that host `a` has admitted while `a` ran on its own disk.
     pub(crate) met: BTreeMap<Pair, u64>,
 }
 
@@ -137,7 +137,7 @@ impl Network {
         }
     }
 
-    /// Dials, and delivers what is due to the hosts that `is_running`.
+    /// Dials, and delivers the due messages to the hosts for which `is_running` holds.
     pub(crate) fn step(&self, now: Duration, is_running: impl Fn(u64) -> bool) {
         self.0.lock().now = now;
         let pairs: Vec<Pair> = self.0.lock().connections.keys().copied().collect();

@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// A listed host without a member of the group. The operator does not know yet whether it is lost.
+    /// A listed host without a member of the group. The host may be lost, which the operator does not know yet.
     fn free_host(&mut self, cluster: &Cluster) -> Option<u32> {
         let is_free = |host: &u32| cluster.members().all(|member| host_of(member.id) != *host);
         let free: Vec<_> = self.listed.iter().copied().filter(is_free).collect();
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// Creates, restarts or removes a group on a host, as is due. A call may fail, by a fault or because it is early.
+    /// Creates, restarts or removes a group on a host, as needed. A call may fail on a fault, or if it comes too early.
     pub(crate) fn ensure(&mut self, id: u32, group: u64) {
         let Some(host) = self.host(id) else { return };
         if self.deleted == Some(group) {
@@ -225,7 +225,7 @@ impl World {
                 let _ = (founders.iter().find(can_invite) == Some(&id))
                     .then(|| host.create_everywhere(group, founders));
             } else if matches!(host.create(group, founders), Err(Error::Removed { .. })) {
-                // The keys were kept for a group that was deleted before this host has created it.
+                // The group was deleted before this host created it, so free the keys that were reserved for it.
                 let observed = &mut *self.lists.0.lock();
                 if observed.store(id).current.get(&group).is_some_and(|it| !it.keys.is_empty()) {
                     observed
@@ -244,7 +244,7 @@ impl World {
         }
     }
 
-    /// The operator restarts only the members that it has shut down, and those that the host leaves to it.
+    /// Whether the operator must restart a member: after a manual shutdown, or a failure that the host does not handle.
     fn needs_restart(&self, id: u32, group: u64) -> bool {
         let Some(host) = self.host(id) else { return false };
         match host.group(group) {

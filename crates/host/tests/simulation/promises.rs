@@ -1,7 +1,7 @@
 //! Checks each message against its sender's disk, as a power cut at that moment would leave it.
 //!
-//! Opening the log for each message would take most of a run. So this follows the records that the underlying log has
-//! synced, and opens the disk only for a message that they do not justify.
+//! Opening the log for each message would dominate the run time. So the check tracks the records that the underlying
+//! log has synced, and opens the disk only if those records do not justify a message.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

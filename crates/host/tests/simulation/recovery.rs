@@ -53,7 +53,7 @@ impl World {
         call.wait()
     }
 
-    /// One step. Before some steps, the operator creates, restarts and removes the groups for which that is due.
+    /// Runs one step. Before some steps, the operator creates, restarts and removes groups as needed.
     fn step_with_routine(&mut self) {
         if self.now.as_millis().is_multiple_of((STEP * ROUTINE_STEPS).as_millis()) {
             for group in self.groups() {
@@ -91,7 +91,7 @@ impl World {
             && clusters.all(|it| it.voters().count() == 2 && it.voters().any(|it| is_gone(it.id)))
     }
 
-    /// Frees the groups that have met the limit of O19, by a rescue that names no host (H10).
+    /// Recovers the stranded groups (the limit of O19) with a rescue that declares no host lost (H10).
     fn rescue_stranded(&mut self) {
         let id = self.any_host();
         let host = self.host(id).expect("the faults have ended").clone();
@@ -240,7 +240,7 @@ impl World {
         let begun = self.now;
         self.joint.clear();
         self.settle(|world| {
-            // Only late, so that the other groups have to wake by themselves.
+            // This read wakes the nodes. Delay it, so that the other groups have to wake by themselves.
             if world.now > begun + RECOVERY / 2 {
                 world.read_joint_configurations();
             }

@@ -80,7 +80,7 @@ impl Slow {
         (1..=GROUPS).map(term).collect()
     }
 
-    /// The steps until the other hosts lead group 1 and have no link to its leader, whose disk has begun to hang.
+    /// Hangs the disk of group 1's leader. Returns the steps until another host leads and the hung host has no links.
     fn failover(&mut self) -> u32 {
         let leader = self.fleet.leader(&HOSTS, 1).expect("it has a leader");
         let hung = host_of(leader.id());

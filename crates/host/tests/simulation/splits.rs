@@ -1,4 +1,4 @@
-//! The splits of a run, and the check that no host gives one up before it has applied it (H13).
+//! The splits of a run, and the check that no host discards a split's entry before applying it (H13).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(crate) struct Split {
 
 #[derive(Default)]
 pub(crate) struct Splits {
-    /// The splits that some host has reached, so that they are committed; by child.
+    /// The splits that some host has begun to apply, and that are therefore committed, by child.
     pub(crate) committed: BTreeMap<u64, Split>,
     /// The hosts that have applied a split, each with the child.
     pub(crate) applied: BTreeSet<Place>,
@@ -97,7 +97,7 @@ fn is_split(entry: &Entry) -> bool {
 }
 
 impl World {
-    /// A host whose disk has held a committed split has applied it, or still holds it.
+    /// Checks that each host that has stored a committed split has either applied the entry or still stores it.
     pub(crate) fn check_splits(&self) {
         for site in self.sites.values() {
             site.promises.lock().catch_up();
@@ -110,7 +110,7 @@ impl World {
             }
             for &member in members {
                 let place @ (host, _) = (host_of(member), child);
-                // A fork of own data that a fault has cut short is completed without the parent.
+                // If the child has own data, a fork that a fault interrupted completes without the parent.
                 if applied.contains(&place) || observed.has_own_data(place) {
                     continue;
                 }

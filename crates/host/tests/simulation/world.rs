@@ -57,7 +57,7 @@ pub(crate) struct Site {
     pub(crate) promises: Arc<Mutex<Promises>>,
     /// The number of its last start.
     pub(crate) start: u64,
-    /// The microseconds of its own clock, and how many of them a step takes.
+    /// The host's clock in microseconds, and the clock's advance per step.
     micros: Arc<AtomicU64>,
     speed: u64,
     /// The ends of three faults: the host is down or paused, its disk stalls, and a group's state machine hangs.
@@ -66,9 +66,9 @@ pub(crate) struct Site {
     pub(crate) hung: (u64, Duration),
     /// A copy of the disk, with the number of the start that it was taken in.
     pub(crate) backup: Option<(SimDisk, u64)>,
-    /// The right disk, while the host runs on a wiped or an old one.
+    /// The host's original disk, while the host runs on a wiped or stale one.
     pub(crate) set_aside: Option<SimDisk>,
-    /// Without a fault, an error of the disk fails the run.
+    /// Whether a disk fault was injected. If not, any disk error fails the run.
     pub(crate) had_disk_fault: bool,
 }
 
@@ -128,7 +128,7 @@ struct Settings {
     log_bytes: u64,
     /// The maximum number of turns of a host in a step.
     turns: usize,
-    /// The state machines run in one of this many steps, so that batches queue up.
+    /// The state machines run once in this many steps, so that batches queue up.
     apply_every: u32,
     has_leases: bool,
 }
@@ -265,7 +265,7 @@ impl World {
             own_data: random.u64(..),
             invites: random.u64(..),
         });
-        // Own data covers the keys of a group from before its creation, so that `accept` takes no child first.
+        // Reserve a group's keys in the store before the group is created, so that `accept` admits no child first.
         for (&family, founders) in &families {
             let observed = &mut *lists.0.lock();
             let kinds = observed.kinds;

@@ -81,7 +81,7 @@ fn a_plan_changes_nothing_and_a_refused_rescue_has_no_later_effect() {
     assert!(plan.to_string().contains("group 1 goes on from host 2"), "{plan}");
     site.partition(&[1]);
     site.lost.remove(&5);
-    site.start(5); // only host 2 hears it
+    site.start(5); // only host 2 can reach host 5
     site.network.0.lock().cuts.retain(|pair| [pair.0, pair.1].contains(&5));
     site.steps(10);
     let refused = site.wait(site.host(1).rescue(&plan, TIMEOUT));
@@ -92,7 +92,7 @@ fn a_plan_changes_nothing_and_a_refused_rescue_has_no_later_effect() {
 }
 
 #[test]
-fn a_survivor_that_the_callers_log_does_not_know_is_asked_too() {
+fn a_rescue_also_surveys_a_survivor_that_the_callers_log_does_not_list() {
     let mut site = site(4, 3);
     lead(&mut site, 2);
     site.stop(1);
@@ -238,7 +238,7 @@ fn a_parent_that_lacks_the_split_of_its_child_is_refused_by_name() {
     assert!(site.leader(1).is_none() && site.node(1, 1).is_some() && keys(&site, 4) == [57]);
 }
 
-/// As after the limit of H10: the old voter is gone, and the new one does not know that its removal was committed.
+/// This is the limit of H10: the old voter is gone, and the new voter does not know that the removal was committed.
 #[test]
 fn a_group_whose_other_voter_was_removed_is_rescued_without_a_lost_host() {
     let mut site = site(2, 2);
@@ -308,7 +308,7 @@ fn copies_are_rescued_under_a_new_history_and_the_hosts_they_came_from_are_refus
 
 /// The parent's copies are equal, but only host 3 has applied the split. Host 1 applies it after its rescue.
 #[test]
-fn a_child_that_a_rescued_copy_splits_off_gives_way_to_its_newer_copy() {
+fn a_newer_copy_of_a_child_supersedes_the_child_forked_by_a_rescued_parent() {
     let mut site = site(3, 3);
     lead(&mut site, 3);
     site.stalled.insert(1);
@@ -374,7 +374,7 @@ fn record_version(site: &Site, host: u32) -> u8 {
 }
 
 #[test]
-fn a_directory_with_rescue_state_is_closed_to_earlier_releases() {
+fn earlier_releases_cannot_open_a_directory_with_rescue_state() {
     let mut site = two_survivors();
     interrupt(&mut site, |it| it.is_held(1, 1));
     assert_eq!(record_version(&site, 1), 2, "with a mark (H17)");
@@ -474,7 +474,7 @@ fn a_removed_member_with_entries_left_to_apply_is_refused_by_name() {
     let mut site = site(3, 3);
     lead(&mut site, 2);
     site.stop(3);
-    site.command(2, 1, &[7]); // only the state machine could tell it from a split
+    site.command(2, 1, &[7]); // the host cannot tell an unapplied command from a split
     site.lose(&[2, 3]);
     site.host(1).remove(1).expect("it exists");
     let refused = [(1, Obstacle::Leaving { host: 1 })];

@@ -23,7 +23,7 @@ fn move_member(site: &mut Site, on: u32, group: u64, from: u32, to: u32) {
     site.wait(site.host(on).move_member(group, from, to, TIMEOUT)).expect("a majority runs");
 }
 
-/// The second chain is longer than a lineage.
+/// The second chain has more splits than a lineage records.
 #[test]
 fn an_ancestor_that_lacks_a_split_is_refused_however_many_splits_lie_between() {
     for generations in [2, 20] {
@@ -103,7 +103,7 @@ fn empty_founders_do_not_bootstrap_an_ancestor_again_that_has_no_copy() {
 }
 
 #[test]
-fn survivors_give_their_data_up_one_at_a_time_and_a_second_call_waits_for_them() {
+fn survivors_are_replaced_one_at_a_time_and_a_second_rescue_waits_for_them() {
     let mut site = site(3, 3);
     site.command(1, 1, &[7]);
     site.steps(10);
@@ -129,7 +129,7 @@ fn survivors_give_their_data_up_one_at_a_time_and_a_second_call_waits_for_them()
 }
 
 #[test]
-fn a_group_that_is_refused_keeps_no_other_from_rejoining() {
+fn a_refused_group_does_not_block_other_groups_from_rejoining() {
     let mut site = site(3, 3);
     site.found(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
     site.damage.lock().insert((1, 2));
@@ -158,9 +158,9 @@ fn a_group_whose_majority_needs_a_member_that_is_down_is_refused_by_name() {
     site.command(3, 1, &[7]);
 }
 
-/// The parent and every second child have left all hosts on which the absent one knew them.
+/// While host 3 is down, every second group among the first seven moves to hosts 4 to 6, away from all its old hosts.
 #[test]
-fn a_host_that_was_away_has_its_groups_within_ten_election_timeouts() {
+fn a_returning_host_catches_up_on_its_groups_within_ten_election_timeouts() {
     for (seed, generations) in [(1, 2), (2, 7), (3, 24)] {
         let mut site = Site::new(6, seed);
         site.found(1, &[1, 2, 3], &super::cases::backup(&[]));

@@ -1,5 +1,5 @@
-//! Hosts 1 and 2 commit a split, and host 2 loses its power before it hears of the commit. No order makes host 2 give
-//! up that entry, so the child's keys survive the loss of host 1 (H13).
+//! Hosts 1 and 2 commit a split, and host 2 loses power before it learns of the commit. Nothing makes host 2 discard
+//! that entry, so the child's keys survive the loss of host 1 (H13).
 
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ fn a_member_applies_its_split_before_it_obeys_its_removal() {
 }
 
 #[test]
-fn a_successor_replaces_no_failed_member_that_has_a_split_to_apply() {
+fn a_failed_member_with_an_unapplied_split_is_not_replaced_by_its_successor() {
     let mut site = moved_off_host_2();
     site.damage.lock().insert((2, PARENT));
     site.start(2);
@@ -277,7 +277,7 @@ fn a_returning_member_learns_of_its_split_from_a_host_that_has_left_and_restarte
     site.until("the parent has left", |it| it.host(2).status().removals == 0);
 }
 
-/// Host 4 has the split's entry, and host 5 has not. The child needs both.
+/// Host 4 has the split's entry, and host 5 lacks it. The child needs both hosts for a majority.
 #[test]
 fn no_removed_member_waits_for_a_child() {
     let mut site = with_key(5, 5);
@@ -292,9 +292,9 @@ fn no_removed_member_waits_for_a_child() {
     assert_child_serves(&mut site, 5);
 }
 
-/// Host 4 lags, and the proof that host 5 has left behind long before the deletion decides its log.
+/// Host 5 leaves long before the deletion. Its proof of commit decides every entry in the log of host 4, which lags.
 #[test]
-fn the_proof_of_an_earlier_removal_releases_no_member_of_a_deleted_group() {
+fn a_member_of_a_deleted_group_stays_despite_the_proof_of_an_earlier_removal() {
     let mut site = with_key(5, 5);
     site.stop(4);
     site.host(5).remove(PARENT).expect("it exists");
@@ -311,9 +311,9 @@ fn the_proof_of_an_earlier_removal_releases_no_member_of_a_deleted_group() {
     assert_child_serves(&mut site, 2);
 }
 
-/// Host 3 has an empty member of the grandchild. That overlaps the child on host 2, which has yet to split.
+/// Host 3 has an empty member of the grandchild, whose keys overlap those of the unsplit child on host 2.
 #[test]
-fn a_host_that_refuses_a_parent_for_its_child_tells_it_of_the_split() {
+fn a_host_that_refuses_a_parent_overlapping_its_child_reports_the_split_to_the_parent() {
     const GRANDCHILD: u64 = CHILD + 1;
     for has_empty_parent in [false, true] {
         let mut site = with_key(3, 3);
@@ -334,7 +334,7 @@ fn a_host_that_refuses_a_parent_for_its_child_tells_it_of_the_split() {
     }
 }
 
-/// The child on host 3 is empty or has yet to start, and the one on host 2 needs its vote to commit a split.
+/// The child's member on host 3 is empty or has yet to start. Host 2 needs that member's vote to commit a split.
 #[test]
 fn a_voter_without_entries_votes_although_its_group_is_deleted() {
     const GRANDCHILD: u64 = CHILD + 1;
@@ -404,7 +404,7 @@ fn a_deleted_id_is_refused_with_other_founders() {
 }
 
 #[test]
-fn a_deleted_id_serves_again_if_most_founders_never_had_it() {
+fn a_deleted_id_can_be_reused_if_most_founders_never_had_it() {
     for founders in [&[4, 5][..], &[3, 4, 5]] {
         let mut site = with_key(5, 3);
         delete(&mut site, 1);

@@ -58,7 +58,7 @@ fn a_later_rescue_accepts_a_lost_host_that_is_no_longer_listed() {
 }
 
 #[test]
-fn lost_hosts_end_also_if_the_survivor_does_not_list_them() {
+fn lost_hosts_stop_even_if_the_survivor_does_not_list_them() {
     let mut site = rescued();
     restart_alone(&mut site);
     for host in [2, 3] {

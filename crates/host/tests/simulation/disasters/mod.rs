@@ -44,7 +44,7 @@ struct Run {
 }
 
 #[test]
-fn rescues_keep_all_that_a_survivor_has_whatever_crashes() {
+fn rescues_keep_every_write_that_reached_a_survivor_despite_crashes() {
     let expected = [
         "calls that were interrupted",
         "children of a kept tail",
@@ -249,7 +249,7 @@ impl Run {
                     }
                     self.site.network.0.lock().loss_percent = 0;
                     self.splits = 0;
-                    // This also disarms the cuts that have not come.
+                    // The restart also cancels the pending power cuts.
                     for host in hosts.iter() {
                         self.site.start(*host);
                     }
@@ -314,7 +314,7 @@ impl Run {
         let keys = self.site.host(hosts[0]).machines().keys();
         let missing: Vec<_> = acknowledged.difference(&keys).collect();
         assert!(missing.is_empty(), "acknowledged keys are lost: {missing:?} (H18)");
-        self.site.steps(10); // so that all hosts have all that was acknowledged
+        self.site.steps(10); // so that every acknowledged write reaches all hosts
     }
 
     #[track_caller]

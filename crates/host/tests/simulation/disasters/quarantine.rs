@@ -12,7 +12,7 @@ fn is_quarantined(site: &Site, host: u32) -> bool {
     site.node(host, 1).is_some_and(|it| it.vitals().is_quarantined)
 }
 
-/// Group 1 is on the first three of four hosts. These hosts go back to before the key 7.
+/// Runs group 1 on the first three of four hosts, and rolls the disks of `hosts` back to before the write of key 7.
 fn reverted(hosts: &[u32]) -> Site {
     let mut site = site(4, 3);
     lead(&mut site, 1);

@@ -15,7 +15,7 @@ pub(super) const CREATED: u64 = 1 << 40;
 /// The groups whose state machine cannot be opened, each with its host.
 pub(super) type Damage = Arc<Mutex<BTreeSet<(u32, u64)>>>;
 
-/// The first range of a group with such an id.
+/// The initial range of a group whose id is at least [`CREATED`].
 pub(super) const fn first_range(group: u64) -> Range<u64> {
     (group - CREATED) * super::WIDTH..(group - CREATED + 1) * super::WIDTH
 }

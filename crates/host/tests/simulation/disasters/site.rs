@@ -153,7 +153,7 @@ impl Site {
         self.try_start(host).expect("it starts");
     }
 
-    /// Cuts these hosts off from all others, and mends earlier cuts.
+    /// Partitions the hosts in `side` from all others, and heals earlier partitions.
     pub(super) fn partition(&self, side: &[u32]) {
         let others = self.disks.keys().filter(|host| !side.contains(host));
         let pairs =
@@ -186,14 +186,14 @@ impl Site {
         matches!(self.host(host).group(group), Err(Error::Down { source, .. }) if is_held(&source))
     }
 
-    /// A host whose power was cut in the middle of a write restarts.
+    /// Runs one step, and restarts any host that lost power in the middle of a write.
     pub(super) fn step(&mut self) {
         self.now += STEP;
         *self.clock.lock() += STEP;
         for process in self.processes.values() {
             process.tick();
         }
-        // Several exchanges in a step, since each step costs ticks and beats.
+        // Exchange messages several times per step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |host| !self.disks[&(host as u32)].is_off());
             let mut has_worked = false;

@@ -1,5 +1,5 @@
-//! A group with a healthy majority takes writes: beside a stuck leader (O45), beside a removed parent (H13), and in a
-//! joint configuration (H4).
+//! A group with a healthy majority accepts writes despite a stuck leader (O45), a removed parent (H13), or a joint
+//! configuration (H4).
 
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Member};
 use oarlock_host::{Awaited, host_of};
@@ -50,7 +50,7 @@ fn a_stuck_leader_hands_over_during_a_removal_or_a_joint_change() {
     }
 }
 
-/// The successor needs the vote of the stuck member, which gives it only after it has applied the change (O7).
+/// The successor needs the stuck member's vote, and that member votes only after applying the change (O7).
 #[test]
 fn two_voters_complete_a_move_once_their_leaders_stall_ends() {
     let mut site = with_key(3, 2);
@@ -85,7 +85,7 @@ fn a_follower_is_no_longer_reported_as_stuck_once_it_has_caught_up_or_left() {
     }
 }
 
-/// Hosts 1 and 3 are the majority of the outgoing voters, and the incoming voters have none until host 4 starts.
+/// Hosts 1 and 3 are a majority of the outgoing voters. The incoming voters have no majority until host 4 starts.
 #[test]
 fn an_outgoing_voter_stays_until_its_group_has_left_the_joint_configuration() {
     for restarts in [false, true] {

@@ -23,7 +23,7 @@ impl Run {
             if step == leaves_at {
                 self.send_away();
             }
-            // The youngest groups are drawn most often, which makes chains.
+            // Prefer the youngest groups, to produce chains of splits.
             let count = self.groups.len();
             let Some(youngest) = count.checked_sub(1) else { return };
             let at = if self.random.bool() { youngest } else { self.random.usize(..count) };
@@ -67,7 +67,7 @@ impl Run {
         self.site.leader(group)
     }
 
-    /// Whether the group has applied the command, and has the key.
+    /// Proposes a command. Returns whether the group applied it and owned its key.
     fn command(&mut self, group: u64, command: &[u64]) -> bool {
         let Some(leader) = self.leader(group) else { return false };
         self.site.wait(leader.propose(encode(command.to_vec()))).is_ok_and(|it| it.output)
@@ -86,7 +86,7 @@ impl Run {
         let key = range.start + (range.end - range.start) / self.random.u64(2..5);
         self.next_child += 1;
         let child = self.next_child;
-        // After an unknown outcome, the parent may own no more than this.
+        // Shrink the parent's range first, since a split with an unknown outcome may have taken effect.
         self.groups[at].1.end = key;
         let moved = self.given_up.iter().filter(|it| it.1 == group).map(|it| (it.0, child));
         self.given_up.extend(Vec::from_iter(moved));

@@ -69,7 +69,7 @@ impl Run {
         }
         self.site.damage.lock().remove(&(host, group));
         match self.site.host(host).restart(group) {
-            // A deletion may have reached it since. A member that is held waits for the next call.
+            // The group may have been deleted meanwhile. A held member waits for the next rescue call.
             Ok(_) | Err(Error::Removed { .. } | Error::NotFound { .. }) => {}
             Err(error) => assert!(format!("{error:?}").contains("is held"), "{error:?}"),
         }
