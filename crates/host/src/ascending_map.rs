@@ -1,4 +1,4 @@
-//! An ordered map that is cheap to fill in ascending order, as a start does from a compacted journal (H27).
+//! An ordered map with cheap inserts in ascending key order, which is how a compacted journal is loaded (H27).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

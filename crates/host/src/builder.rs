@@ -61,7 +61,9 @@ pub struct HostBuilder {
 
 impl HostBuilder {
     /// Sets up the host `id`. Ids start at 1. The host's data is in `log` and `snapshots` below `dir`, which is created
-    /// if necessary. An id belongs to one directory for ever: a host that has lost it needs a new id.
+    /// if necessary.
+    ///
+    /// An id belongs to one directory for ever: a host that has lost its directory needs a new id.
     pub fn new(id: u32, dir: impl Into<PathBuf>) -> Self {
         Self {
             id,
@@ -291,8 +293,8 @@ impl HostBuilder {
         }
         // Snapshot directories are opened later, when the working directory may have changed.
         let dir = snapshot_vfs.absolute(&dir).unwrap_or(dir);
-        // A member that replayed a split from before it was added would hold keys of other groups. A child whose state
-        // only a learner held could not elect a leader (H9).
+        // A member that replayed a split from before it was added would hold keys of other groups. A child could not
+        // elect a leader if only a learner held its state (H9).
         let config = config.join_by_snapshot(true);
         let config = config.learners_trail_leader(true);
         let waits = config.wait_for_founders.unwrap_or(false);

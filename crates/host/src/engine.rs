@@ -41,7 +41,7 @@ pub(crate) struct Round {
 }
 
 impl Engine {
-    /// Names this host in the thread's log lines, and the group unless it is 0.
+    /// Returns a log scope that tags log lines with this host's id, and with the group id unless that is 0.
     pub(crate) fn log_scope(&self, group: u64) -> LogScope {
         LogScope::new(self.guard.host.into(), group)
     }

@@ -349,10 +349,10 @@ pub enum Error {
          host id and an empty directory"
     )]
     DeclaredLost {
-        /// The host that has said so.
+        /// The host that reported the rescue.
         by: u32,
     },
-    /// A host that is named as lost has no URL here, so the rescue cannot check that it does not run.
+    /// A host that is named as lost has no URL here, so the rescue cannot check that the host has stopped.
     #[error(
         "host {host} is named as lost, and is not listed here, so it may still run: check the id, or list it again by \
          `Host::add_host` with its last URL"

@@ -27,7 +27,7 @@ pub struct Group {
 /// The initial state of a forked group; `None` if its state machine stores that state itself.
 pub(crate) type FirstState = Option<Box<dyn SnapshotView>>;
 
-/// Makes the first state of a child, at a machine level.
+/// Builds a child's initial state at the given machine level.
 pub(crate) type MakeChild<'a> = Box<dyn FnOnce(Group, u32) -> Result<FirstState, ApplyError> + 'a>;
 
 pub(crate) trait Fork: Send + Sync {
@@ -56,8 +56,8 @@ impl Group {
     }
 
     /// Whether [`Host::create`](crate::Host::create) has created this member, so that it begins with the group's
-    /// initial state. Any other member covers nothing until it has restored a snapshot, or has received its own data
-    /// from a fork.
+    /// initial state. Any other member owns no keys until it has restored a snapshot, or has received its own data from
+    /// a fork.
     #[must_use]
     pub const fn is_founder(&self) -> bool {
         generation_of(self.member) == 0
@@ -124,7 +124,7 @@ impl Group {
     }
 }
 
-/// Takes the state of a child's machine, and drops the machine.
+/// Snapshots or flushes a child's state machine, and drops the state machine.
 pub(crate) fn first_state(
     mut machine: impl StateMachine,
     level: u32,

@@ -1,4 +1,4 @@
-//! [`Guard`]: admits other hosts and the first member, and ends the host (H2, H11).
+//! [`Guard`]: checks handshakes with other hosts, gates the first bootstrap, and records fatal errors (H2, H11).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::handshakes::{HandshakeOutcome, Handshakes, Objection, PROBE_TIMEOUT};
 use crate::peers::HostGuard;
 use crate::record::{Checked, Hello, Record};
 
-/// The host's record, and the first error after which the host must not go on.
+/// The host's record, and the host's first fatal error.
 pub(crate) struct Guard {
     pub(crate) host: u32,
     dir: PathBuf,
@@ -27,7 +27,7 @@ pub(crate) struct Guard {
     pub(crate) handshakes: Mutex<Handshakes>,
     handshakes_changed: Condvar,
     failure: Mutex<Option<Arc<Error>>>,
-    /// Set with the lock of `failure`.
+    /// Set while `failure` is locked.
     is_stopped: AtomicBool,
     ended: Condvar,
 }
@@ -126,8 +126,8 @@ impl Guard {
         Err(Error::Stopped)
     }
 
-    /// The stage to report to a rescue's coordinator, which must also end the restore on a host that has only heard of
-    /// it.
+    /// The restore stage to report to a rescue's coordinator. A host that has only seen a restoring peer reports
+    /// `Rejoining`, so that the coordinator ends the restore on that host too.
     pub(crate) fn stage(&self) -> Stage {
         let has_heard = self.handshakes.lock().has_restoring_peer();
         self.record.stage().max(if has_heard { Stage::Rejoining } else { Stage::Complete })

@@ -9,12 +9,11 @@ use oarlock_raftnode::transport::Refusal;
 
 use crate::Error;
 
-/// After this time, a host about which the transport has reported nothing counts as silent. It is longer than a dial
-/// and a handshake may take by default.
+/// A host counts as silent if the transport reports nothing about it for this long. The value exceeds the default dial
+/// and handshake timeouts together.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// This suffix of a refusal says that the refuser's own directory has passed the check against the refused host's
-/// hello.
+/// A host appends this suffix to a refusal if its own directory has passed the check against the peer's hello.
 const UNDISPUTED: &str = " (undisputed)";
 
 /// Why a host's start does not descend from the start that a peer has recorded.
@@ -57,9 +56,9 @@ pub(crate) enum HandshakeOutcome {
     /// The peer was not reached, or has said nothing about the directory.
     Silent,
     Admits,
-    /// The peer objects, and its own directory may be the wrong one.
+    /// The peer rejects this host's directory, but the peer's own directory may be the wrong one.
     Disputes(Objection),
-    /// The peer objects, and passes this host's check.
+    /// The peer rejects this host's directory, and the peer's own directory passes this host's check.
     Objects(Objection),
 }
 
@@ -86,7 +85,7 @@ impl HandshakeOutcome {
     }
 }
 
-/// Another listed host, during this start.
+/// The handshake state of another listed host, since this host started.
 #[derive(Default)]
 struct Peer {
     /// `None` until the peer was tried.
@@ -94,7 +93,7 @@ struct Peer {
     /// Whether the first outcome was an objection, which the peer has not withdrawn.
     has_always_objected: bool,
     has_admitted: bool,
-    /// Whether the peer's last hello showed a restart from copies, and this host has not heard that it is over (H19).
+    /// Whether the peer's last hello showed a restore from copies that is not known to be complete (H19).
     is_restoring: bool,
     /// When the peer counts as silent if it still has no outcome.
     deadline: Option<Instant>,
@@ -162,12 +161,12 @@ impl Handshakes {
         has_expired
     }
 
-    /// Whether the first member has to wait.
+    /// Whether the directory's first member must wait, because some listed host has no handshake outcome yet.
     pub(crate) fn is_probing(&self) -> bool {
         !self.has_members && self.peers.values().any(|peer| peer.outcome.is_none())
     }
 
-    /// Whether this host and those that have admitted this start are a majority of the listed ones.
+    /// Whether this host and the peers that have admitted it since its start are a majority of the listed hosts.
     fn has_majority(&self) -> bool {
         let admitted = self.peers.values().filter(|peer| peer.has_admitted).count();
         2 * (admitted + 1) > self.peers.len() + 1

@@ -13,7 +13,7 @@ use crate::machines::Output;
 use crate::threads::{Threads, run_within};
 use crate::{Error, GroupStatus, HostStatus, Machines, RemovedMember};
 
-/// How long a shutdown waits for the log to close. A disk that hangs keeps it open beyond that.
+/// How long a shutdown waits for the log to close. If the disk hangs, the log stays open after the shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running host. Clones refer to the same host; dropping the last one [shuts it down](Self::shutdown). The handles
@@ -53,7 +53,7 @@ impl<M: Machines> Host<M> {
         &self.0.groups
     }
 
-    /// Counts the threads that are stuck, without keeping the host running.
+    /// Returns a function that counts the stuck threads. The function does not keep the host running.
     pub(crate) fn stuck_threads(&self) -> impl Fn() -> usize + Send + Sync + use<M> {
         let count = self.0.threads.as_ref().map(Threads::stuck);
         move || count.as_ref().map_or(0, |count| count())
@@ -65,7 +65,7 @@ impl<M: Machines> Host<M> {
         self.0.groups.engine.guard.host
     }
 
-    /// The value with which the host was started.
+    /// The [`Machines`] with which the host was started.
     #[must_use]
     pub fn machines(&self) -> &M {
         &self.0.groups.machines
@@ -149,8 +149,8 @@ impl<M: Machines> Host<M> {
     /// the two ids ever gets a leader, and the hosts remove their members of the other. A split that was proposed on
     /// this host ends with an unknown outcome.
     ///
-    /// A member pauses only when it learns that the split is committed. If most voters pause before that, it has no
-    /// leader until they are resumed, and pauses afterwards. So check the other hosts again after this call.
+    /// A member pauses only when it learns that the split is committed. If most voters pause first, the member has no
+    /// leader until they are resumed, and pauses only then. So check the other hosts again after this call.
     ///
     /// # Errors
     /// [`Error::NotPaused`]; as for [`restart`](Self::restart). The call is safe to retry.
@@ -185,10 +185,10 @@ impl<M: Machines> Host<M> {
     /// longer found here. In the background, the node then stops, and its log, snapshots and [data](Machines::destroy)
     /// are destroyed. This work continues after a restart.
     ///
-    /// The member first applies its committed entries, because one of them may be a split. It learns from a majority
-    /// which those are, or from a member that has left before it. That usually takes up to two seconds. Without either,
-    /// the member waits, and [`removed_members`](Self::removed_members) lists it. Until the node stops, handles that
-    /// you have kept still work, and **their proposals can be acknowledged**: drop them before this call.
+    /// The member first applies its committed entries, because one of them may be a split. It learns the commit index
+    /// from a majority, or from a member that left earlier. That usually takes up to two seconds. Without either, the
+    /// member waits, and [`removed_members`](Self::removed_members) lists it. Until the node stops, handles that you
+    /// have kept still work, and **their proposals can be acknowledged**: drop them before this call.
     ///
     /// If the member fails meanwhile, it keeps its data until you [`restart`](Self::restart) it. **For a member that
     /// has failed or did not start, this call discards the data at once**, also if it is repeated, and a split that the
@@ -227,8 +227,8 @@ impl<M: Machines> Host<M> {
     }
 
     /// Deletes a group that has a member on this host. Each of the group's hosts [`remove`](Self::remove)s its member,
-    /// but one that has failed keeps its data until it is [restarted](Self::restart). Groups that were split off from
-    /// the group are not deleted. Do not create another group with the same id.
+    /// but a failed member keeps its data until it is [restarted](Self::restart). Groups that were split off from the
+    /// group are not deleted. Do not create another group with the same id.
     ///
     /// The call resolves when this host, and each host of a member that is [linked](HostStatus::linked), has recorded
     /// the deletion durably. The call needs no majority, unless the member here knows no history id yet. A host that is
@@ -305,8 +305,8 @@ impl<M: Machines> Host<M> {
     /// list](crate::HostBuilder::hosts) changes.
     ///
     /// # Errors
-    /// [`Error::Url`], also for 0 and for this host's own id; [`Error::LostHost`]. After [`Error::Record`], the host is
-    /// added until this one stops.
+    /// [`Error::Url`], also for 0 and for this host's own id; [`Error::LostHost`]. After [`Error::Record`], the other
+    /// host stays known only until this host stops.
     pub fn add_host(&self, host: u32, url: &str) -> Result<(), Error> {
         if self.0.groups.engine.guard.record.is_lost(host) {
             return Err(Error::LostHost { host });

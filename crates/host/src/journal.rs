@@ -37,10 +37,10 @@ pub(crate) struct Fact {
     group: u64,
     #[prost(fixed64, tag = "2")]
     cluster: u64,
-    /// `None` for a kind of a later version, which is skipped, and for a fact that has only a proof.
+    /// `None` if the fact holds only a proof, or has an unknown kind from a later version. Unknown kinds are skipped.
     #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16")]
     kind: Option<Kind>,
-    /// The encoded proof that a destroyed member has left behind (H13), or nothing.
+    /// The encoded proof of commit of a destroyed member (H13); empty if there is none.
     #[prost(bytes = "bytes", tag = "13")]
     proof: Bytes,
     /// The key of a list of hosts, or 0. Deletions refer to their list, because many groups have the same hosts (H27).
@@ -50,7 +50,7 @@ pub(crate) struct Fact {
 
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum Kind {
-    /// The last index that a version without a journal has left in the group's log.
+    /// The group's last log index at the upgrade from a version without a journal.
     #[prost(uint64, tag = "4")]
     Inherited(u64),
     #[prost(message, tag = "5")]
@@ -64,7 +64,7 @@ pub(crate) enum Kind {
     /// The group was removed from all hosts, in the history with this id; 0 for none.
     #[prost(fixed64, tag = "8")]
     Deleted(u64),
-    /// Whether this host has yet to tell others of a deletion that was called here.
+    /// Whether a deletion that was requested on this host has yet to reach other hosts.
     #[prost(bool, tag = "9")]
     Undelivered(bool),
     #[prost(message, tag = "10")]
@@ -75,7 +75,7 @@ pub(crate) enum Kind {
     /// Only these hosts have yet to confirm an undelivered deletion.
     #[prost(message, tag = "12")]
     Unconfirmed(Hosts),
-    /// The hosts that have had members of the deleted groups which refer to this list. The fact names no group.
+    /// A list of former hosts, shared by the deletions that refer to its key. This fact belongs to no group.
     #[prost(message, tag = "16")]
     List(Hosts),
 }
@@ -86,7 +86,7 @@ pub(crate) struct Hosts {
     pub(crate) ids: Vec<u32>,
 }
 
-/// A pause of a member at a split whose child's id is taken, or the end of that pause.
+/// Records that a member has paused at a split because the child's id is taken, or that the pause has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Pause {
     #[prost(uint64, tag = "1")]
@@ -128,7 +128,7 @@ pub(crate) struct Journal {
     booted: BTreeSet<(u64, u64)>,
     /// Pairs of a parent's id and a child's id, for peers of a release without proofs.
     children: BTreeSet<(u64, u64)>,
-    /// The index and the term of each group's last split that an origin names, by group and cluster id.
+    /// The index and term of each group's latest split among the recorded origins, by group and cluster id.
     last_splits: BTreeMap<(u64, u64), (u64, SplitTerm)>,
     /// By group and cluster id. The proofs stay encoded, because few of them are ever asked for.
     proofs: AscendingMap<(u64, u64), Bytes>,
@@ -200,9 +200,9 @@ impl Journal {
         self.stored >= self.compacted + self.compacted / 8 + MIN_COMPACTED_FACTS
     }
 
-    /// For each group that `is_gone`, drops the facts that only a local member needs. A child keeps its split until the
-    /// child is deleted. So this host, even under an earlier release, does not help the child to a majority under its
-    /// other id (H14).
+    /// For each group that `is_gone`, drops the facts that only a local member needs. A child's split stays recorded
+    /// until the child is deleted, so that this host never votes under the child's other id, even after a downgrade
+    /// (H14).
     pub(crate) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
         self.inherited.retain(|(_, group), _| !is_gone(*group));
         self.origins.retain(|&(cluster, group), origin| {
@@ -255,12 +255,13 @@ impl Journal {
             }
         }
         facts.extend(self.lists.iter().map(|(list, hosts)| Fact::of_list(*list, hosts)));
-        // A proof shares the fact of its group's deletion (H27).
+        // A deleted group's proof is stored in the same fact as the deletion (H27).
         let mut proofs =
             BTreeMap::from_iter(self.proofs.iter().map(|(key, proof)| (key, proof.clone())));
         for ((group, cluster, history), &list) in self.deleted.iter() {
             let proof = proofs.remove(&(group, cluster)).unwrap_or_default();
-            // A host with a proof refuses the id by its own tombstone, so it needs the list only to tell others.
+            // A proof implies a local tombstone, which already blocks reuse of the group id. The list of former hosts
+            // is then needed only to deliver the deletion.
             let needs_list = proof.is_empty() || self.undelivered.contains_key(&(group, cluster));
             let list = if needs_list { list } else { 0 };
             facts.push(Fact { proof, list, ..Kind::Deleted(history).about(group, cluster) });
@@ -294,7 +295,7 @@ impl Journal {
             match kind {
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
                 Some(Kind::Origin(mut origin)) => {
-                    // An earlier release has recorded only the split.
+                    // An origin written by an earlier release has a split but no lineage.
                     origin.lineage = origin.lineage.or_else(|| Some(self.lineage(origin.split?)));
                     self.children.extend(origin.split.map(|split| (split.parent, group)));
                     note_splits(&mut self.last_splits, &origin);
@@ -384,7 +385,7 @@ impl Journal {
         self.children.range((parent, 0)..=(parent, u64::MAX)).map(|(_, child)| *child).collect()
     }
 
-    /// The proof that the group's last member on this host has left behind.
+    /// The stored proof of commit of the group's last destroyed member on this host.
     pub(crate) fn proof(&self, group: u64, cluster: u64) -> Option<Proof> {
         Proof::decode(&self.proofs.get((group, cluster))?[..]).ok()
     }
@@ -394,7 +395,7 @@ impl Journal {
         if hosts.is_empty() {
             return vec![deletion];
         }
-        // The key is stored, so another build may hash differently.
+        // The hash need not be stable across builds, because the key is stored.
         let list = BuildHasherDefault::<DefaultHasher>::new().hash_one(hosts).max(1);
         let new_list = (!self.lists.contains_key(&list)).then(|| Fact::of_list(list, hosts));
         new_list.into_iter().chain([Fact { list, ..deletion }]).collect()

@@ -3,7 +3,7 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
-// So that each `log::warn!` of this crate names the host and the group for which its thread works.
+// Routes `log::warn!` and the like to macros that tag each line with the thread's current host and group.
 extern crate self as log;
 use oarlock_grouplog::logstore::log_scope::macros::*;
 

@@ -46,8 +46,8 @@ pub trait Machines: Send + Sync + 'static {
     ///
     /// In the same atomic step, reserve the keys that you accept, in addition to those that you have accepted for the
     /// group before. The reservation lasts until the group's state machine is restored, opened with a state, or
-    /// [destroyed](Self::destroy). Keep reservations in memory: after a restart, the host asks again for those
-    /// that matter.
+    /// [destroyed](Self::destroy). Keep reservations in memory: after a restart, the host calls this method again for
+    /// the reservations that are still needed.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
         let _ = (group, descriptor);
         true

@@ -1,4 +1,4 @@
-//! The calls that drain a host, and even out the leaders.
+//! The calls that drain a host and balance leadership.
 
 use std::sync::Arc;
 use std::time::Duration;

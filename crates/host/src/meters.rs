@@ -80,7 +80,7 @@ mod recording {
 
     #[derive(Default)]
     pub(crate) struct Meters {
-        /// The sums of the nodes that were removed or restarted.
+        /// The summed counters of the nodes that were removed or restarted.
         pub(crate) retired: Mutex<Counts>,
         /// The highest sums that were reported.
         pub(crate) reported: Mutex<Counts>,

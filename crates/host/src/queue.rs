@@ -92,7 +92,7 @@ pub(crate) struct Jobs {
     pub(crate) long: Queue<Job>,
 }
 
-/// Submits and counts the jobs of one member. Its files and data may be reused only when it has none.
+/// Submits and counts one member's jobs. The member's files and data may be reused only when no job is left.
 pub(crate) struct MemberJobs {
     jobs: Arc<Jobs>,
     /// Each job holds a permit.

@@ -28,9 +28,9 @@ const PROTOCOL_VERSION: u32 = 1;
 /// The group that holds the record, and its member.
 pub(crate) const RECORD_GROUP: u64 = 0;
 const RECORD_MEMBER: u64 = 1;
-/// How many earlier starts a host remembers. Their nonces take half of what a hello may hold.
+/// How many earlier starts a host remembers. Their nonces take half of a hello's size limit.
 const LINEAGE: usize = 256;
-/// How many of the lost hosts a hello names, besides its receiver.
+/// The maximum number of lost hosts that a hello lists. A lost receiver is listed even beyond this limit.
 const LOST_IN_HELLO: usize = 128;
 
 /// One start of a host.
@@ -75,8 +75,8 @@ struct Stored {
     /// The first snapshots of new members that were accepted, and may not have been restored yet.
     #[prost(message, repeated, tag = "10")]
     reservations: Vec<Reservation>,
-    /// The host whose objection has ended this one as wiped. This is stored, because each further start would otherwise
-    /// serve until it reached that host again.
+    /// The peer that has found this directory wiped. This is stored, because after each restart the host would
+    /// otherwise serve until it reached that peer again.
     #[prost(uint32, tag = "11")]
     wiped_by: u32,
     /// The hosts that were added by `Host::add_host`, in this start or an earlier one.
@@ -91,7 +91,7 @@ struct Stored {
     /// The hosts that a rescue has declared lost, ascending (H17).
     #[prost(uint32, repeated, tag = "20")]
     lost: Vec<u32>,
-    /// The host that has told this one that it was declared lost.
+    /// The peer that has reported that a rescue declared this host lost.
     #[prost(uint32, tag = "21")]
     lost_by: u32,
     /// The name of the last restart from copies (H19).
@@ -99,7 +99,7 @@ struct Stored {
     restore: Option<String>,
     #[prost(enumeration = "Stage", tag = "23")]
     stage: i32,
-    /// Whether the log of a member may have the mark of a rescue.
+    /// Whether any member's log may carry a rescue's hold mark.
     #[prost(bool, tag = "24")]
     has_marks: bool,
 }
@@ -146,7 +146,7 @@ impl Stored {
 struct AddedHost {
     #[prost(string, tag = "1")]
     url: String,
-    /// The added host's URL in the list with which this host had started; empty if it was not listed.
+    /// The URL that `HostBuilder::hosts` had for the host when it was added; empty if the host was not listed.
     #[prost(string, tag = "2")]
     listed: String,
 }
@@ -185,12 +185,12 @@ pub(crate) struct Hello {
     version: u32,
     #[prost(message, required, tag = "2")]
     start: Start,
-    /// The newest start of the receiver that the sender has met.
+    /// The receiver's latest start, as recorded by the sender.
     #[prost(message, optional, tag = "3")]
     yours: Option<Start>,
     #[prost(fixed64, repeated, tag = "4")]
     lineage: Vec<u64>,
-    /// Hosts that were declared lost, so that those which were added later refuse them too.
+    /// The hosts that were declared lost. The hello lists them so that hosts added after the rescue refuse them too.
     #[prost(uint32, repeated, tag = "5")]
     lost: Vec<u32>,
     #[prost(enumeration = "Stage", tag = "6")]
@@ -236,13 +236,14 @@ impl Start {
 /// For each of two hosts, whether its start descends from the one that the other host has recorded.
 pub(crate) struct Checked {
     pub(crate) own: Result<(), Objection>,
-    /// The number of the peer's start.
+    /// The peer's start number, or this host's objection to the peer.
     pub(crate) theirs: Result<u64, Objection>,
-    /// Whether the peer passes, and waits for the end of a restart from copies.
+    /// Whether the peer has passed the check, and is in an unfinished restore from copies.
     pub(crate) is_restoring: bool,
 }
 
-/// The journal and the copied sets of hosts have locks of their own, so that their readers wait for no sync.
+/// The host's record and journal. The journal and the cached host sets have separate locks, so that their readers never
+/// wait for a sync.
 pub(crate) struct Record {
     state: Mutex<(GroupStore, Stored)>,
     journal: RwLock<Journal>,
@@ -377,7 +378,7 @@ impl Record {
         self.state.lock().1.has_journal
     }
 
-    /// Adds facts, marks the journal as up to date, and gives the record the version that it needs then.
+    /// Adds facts, marks the journal as up to date, and recomputes the record's format version.
     pub(crate) fn update_journal(&self, facts: Vec<Fact>) -> Result<(), Error> {
         self.add(facts)?;
         self.update(|stored| stored.has_journal = true)
@@ -468,7 +469,7 @@ impl Record {
         self.lost.read().contains(&host)
     }
 
-    /// Whether the host ran a release without proofs of commit when this one last met it.
+    /// Whether `host` ran a release without proofs of commit at its last handshake with this host.
     pub(crate) fn lacks_proofs(&self, host: u32) -> bool {
         self.without_proofs.read().contains(&host)
     }
@@ -493,7 +494,7 @@ impl Record {
         self.state.lock().1.has_marks
     }
 
-    /// Records durably that members are about to be marked, or that none is any more.
+    /// Records durably that hold marks are about to be written, or that no hold mark is left.
     pub(crate) fn set_marks(&self, has_marks: bool) -> Result<(), Error> {
         self.update(|stored| stored.has_marks = has_marks)
     }
@@ -556,7 +557,7 @@ impl Record {
         Ok(Some(cluster))
     }
 
-    /// Records durably that a new member takes a snapshot with this descriptor (H9).
+    /// Records durably that a new member accepts a snapshot with this descriptor (H9).
     pub(crate) fn reserve(
         &self,
         GroupMember { id: group, member }: GroupMember,

@@ -21,7 +21,8 @@ pub struct RemovedMember {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Awaited {
-    /// Only a majority of the voters can tell which entries are committed, and one of them may need this member's vote.
+    /// The member needs a majority of the voters to learn which entries are committed, and another voter may need its
+    /// vote.
     Majority {
         /// The hosts of the other voters that are not known to have left, in ascending order.
         hosts: Vec<u32>,
@@ -34,7 +35,7 @@ pub enum Awaited {
     RenameChild,
     /// The member can commit nothing, because it is [held](crate::Error::Held) or in quarantine, or has a verdict.
     Discard,
-    /// A voter on a host of an earlier release may have a split to apply, and reads no proof of its commit.
+    /// A voter on an earlier release may have a split to apply, and cannot read the proof that the split is committed.
     EarlierRelease {
         /// The hosts of such voters, and of the members that stay for them, in ascending order.
         hosts: Vec<u32>,

@@ -37,7 +37,7 @@ pub(crate) struct Call {
     id: u64,
     purpose: Purpose,
     judge: Judge,
-    /// The lost hosts that some host refuses already, or that this call has begun to refuse.
+    /// The lost hosts that are already banned, by an earlier rescue or by this call.
     banned: BTreeSet<u32>,
     /// Empty before the first round.
     hosts: BTreeMap<u32, Exchange>,
@@ -51,7 +51,7 @@ pub(crate) struct Call {
     quiet_rounds: u32,
     /// The number of stalled groups, and the time of the last progress.
     stalled: (usize, Instant),
-    /// The highest stage in this round's answers, and the one that the hosts are told.
+    /// The highest restore stage in this round's answers, and the stage to send to the hosts.
     stage: Stage,
     next_stage: Option<Stage>,
     /// When the next round begins; `None` during one.
@@ -66,7 +66,7 @@ struct Exchange {
     orders: Vec<Order>,
     /// The first group on which the host has yet to report in this round.
     report_from: Option<u64>,
-    /// The request that has no answer, and when to repeat it.
+    /// The unanswered request, and the time at which to resend it.
     open: Option<(Bytes, Instant)>,
     heard: Instant,
 }
@@ -205,7 +205,7 @@ impl Call {
         if exchange.orders.is_empty() {
             exchange.report_from = answer.more_from;
         }
-        // An earlier call may have told only some hosts.
+        // An earlier call may have delivered its list of lost hosts to only some survivors.
         for &host in &answer.lost {
             self.judge.lost.insert(host);
             self.banned.insert(host);
@@ -281,7 +281,7 @@ impl Call {
         if !self.judge.forced.is_empty() {
             self.banned.clone_from(&self.judge.lost);
         }
-        // A parent that was not rescued makes its hosts defer its children, so those may never rejoin.
+        // Hosts defer the children of a parent that was not rescued, so those children may never rejoin.
         let has_rejoined = rejoining.is_empty() || is_overdue && !refused.is_empty();
         let have_leaders = unsettled.is_empty() && electing.is_empty() && stalled.is_empty();
         let is_quiet = have_leaders && has_rejoined && orders.is_empty();

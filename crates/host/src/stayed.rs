@@ -18,8 +18,8 @@ pub enum Stayed {
     /// The calling host knows no leader of the group.
     #[error("it has no leader: check that a majority of its hosts runs")]
     NoLeader,
-    /// The group has a learner or another move, and accepts only one new member at a time. The new member may be this
-    /// one, and may already vote.
+    /// The group has a learner or another move, and accepts only one new member at a time. The member to be drained may
+    /// itself be the new member, and may already vote.
     #[error(
         "it has a learner, or another move under way: wait for that, or remove the new member with \
          `NodeHandle::change_members`"

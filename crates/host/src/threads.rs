@@ -1,4 +1,4 @@
-//! The threads of a host. Each takes turns from one queue of the [`Engine`](crate::engine::Engine).
+//! The threads of a host. Each thread serves one queue of the [`Engine`](crate::engine::Engine).
 //!
 //! | thread, after `oarlock-` | number | may block |
 //! |---|---|---|
@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 const LONG_JOB_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_SPARES: usize = 64;
 const MAX_LONG_JOB_SPARES: usize = 8;
-/// How long a host that stops waits for its threads. Those that hang are left behind.
+/// How long a shutdown waits to join the threads. Threads that hang are detached.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waits for work, and runs one turn. Calls its argument when the turn begins. Returns `false` when the queue is
@@ -47,15 +47,15 @@ struct Pool {
 struct PoolThread {
     handle: JoinHandle<()>,
     activity: Arc<Activity>,
-    /// The turn in which the thread was last seen, and since when.
+    /// The last observed value of the thread's turn counter, and the time since which that turn has been observed.
     seen: (u64, Instant),
 }
 
 #[derive(Default)]
 struct Activity {
-    /// Rises when a turn begins and when it ends, so it is odd during a turn.
+    /// Incremented when a turn begins and when it ends, so the value is odd during a turn.
     turns: AtomicU64,
-    /// Whether a spare has taken this thread's place, so that it ends after its turn.
+    /// Whether a spare has replaced this thread. A replaced thread exits after its turn.
     is_replaced: AtomicBool,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Threads {
 
 impl Threads {
     /// Starts all threads. The timer thread wakes every `grain`, so that deadlines within one grain share bundles.
-    /// While no group runs, the pause doubles, up to the heartbeat interval.
+    /// While no group runs, the pause is two grains, capped at the heartbeat interval.
     pub(crate) fn start<M: Machines>(
         &self,
         groups: &Arc<Groups<M>>,

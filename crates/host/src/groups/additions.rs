@@ -26,7 +26,7 @@ impl<M: Machines> Groups<M> {
         {
             return Err(Error::HasMember { group, host });
         }
-        // Read first, because a lagging member may not know the generations that were removed and have left tombstones.
+        // Do a linearizable read first: a lagging member may not know which generations already have tombstones.
         let (resolver, added) = pending();
         let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
         self.register_call(move |_, _| {

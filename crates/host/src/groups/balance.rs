@@ -1,4 +1,4 @@
-//! Evens out the leaders of the groups that have a voter here (H23).
+//! Balances leadership across hosts, for the groups that have a local voter (H23).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::summary::sound_followers;
 use super::table::Groups;
 use crate::{Error, Machines};
 
-/// The maximum number of transfers at a time. Each group refuses proposals during its own.
+/// The maximum number of concurrent leadership transfers. A group refuses proposals during its transfer.
 const MAX_TRANSFERS: usize = 256;
 /// How many election timeouts the call waits for a transfer, or for a group's election.
 const WAIT_TIMEOUTS: u32 = 3;
 
-/// A caller that waits until the leaders are even.
+/// A pending call of `Host::balance_leaders`.
 pub(super) struct Balance {
     /// The job that makes the next plan.
     planning: Option<Pending<(Plan, PlanState), Error>>,
@@ -188,7 +188,7 @@ impl<M: Machines> Groups<M> {
         candidates.sort_unstable_by_key(|voter| host_of(*voter));
         let hosts = candidates.iter().copied().map(host_of).collect();
         candidates.retain(|voter| *voter == node.id() || linked.contains(&host_of(*voter)));
-        // A slow host would give its leaderships up again (O51).
+        // Prefer hosts whose disk is not slow, because a slow host would transfer its leaderships away again (O51).
         let priority =
             |voter: &u64| (!slow.contains(&host_of(*voter)), cluster.profile(*voter).priority());
         let highest = candidates.iter().map(priority).max()?;

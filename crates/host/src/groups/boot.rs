@@ -1,7 +1,7 @@
 //! Boots and starts members: those that the log already holds, founders, and invited members.
 //!
-//! A founder still starts in a group that has a lost founder, if it is invited, or if another founder says that it runs
-//! the group. Under `start_manual`, no other founder is asked (H17).
+//! If a founder's host is lost, another founder starts only if it is invited, or if a surviving founder reports that
+//! the group is running. Under `start_manual`, the other founders are not queried (H17).
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,7 +30,7 @@ use crate::{Error, Group, Machines};
 /// Why this host bootstraps a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Founding {
-    /// The program has asked for it.
+    /// The application has requested the bootstrap.
     Called,
     /// The group exists on another host.
     Invited,
@@ -45,7 +45,7 @@ pub(super) struct Booted {
     recorded: Result<(), Error>,
 }
 
-/// A log whose syncs wait for [`Claim::start`], so that many boots share one.
+/// A log store that defers its syncs until [`Claim::start`], so that many boots share one sync.
 struct DeferredSync(GroupStore);
 
 impl LogStore for DeferredSync {
@@ -88,7 +88,7 @@ impl<M: Machines> Groups<M> {
         for id in self.engine.log.groups() {
             if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
                 let (claim, store) = (self.claim(id)?, self.engine.log.open_group(id)?);
-                // A log without an owner is left from an interrupted creation, which will be repeated.
+                // An uninitialised log is left over from an interrupted creation, which will be retried.
                 if is_initialised(&store)? {
                     let group = GroupMember { id, member: store.member() };
                     booted.push((claim.boot(store, &Boot::Restart), group, claim));
@@ -363,7 +363,7 @@ impl<M: Machines> Claim<M> {
         })
     }
 
-    /// The history that the member here knows.
+    /// The history id that the local member knows.
     pub(super) fn history(&self) -> Option<History> {
         let logged = self.groups.replica(self.id).and_then(|replica| replica.endpoint.history());
         logged.or_else(|| self.groups.started_node(self.id).ok()?.cluster().history())
@@ -371,7 +371,7 @@ impl<M: Machines> Claim<M> {
 
     /// Whether the local member has the same history as this cluster, or knows no history (H12).
     fn shares_history(&self, cluster: &Cluster) -> bool {
-        // A child that was forked here after it was rescued elsewhere has seen no election, so it holds no new entries.
+        // A child that was forked here after its rescue on another host has seen no election, so it has no new entries.
         let is_late = || self.groups.node(self.id).is_ok_and(|node| node.vitals().term <= 1);
         self.history().is_none_or(|own| Some(own) == cluster.history())
             || cluster.epoch() > 0 && is_late()

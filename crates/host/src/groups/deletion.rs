@@ -22,7 +22,7 @@ use crate::{Error, Machines};
 const MAX_UNRECORDED: usize = 16_384;
 /// The maximum number of deletions that one visit repeats.
 const MAX_PER_VISIT: usize = 1024;
-/// The longest pause between two attempts of a caller that waits.
+/// The maximum backoff between two resends of a deletion while its caller waits.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(super) struct Deletions {
     /// The deletions that wait to be recorded, each with its group's hosts. One job records them together.
     unrecorded: Vec<(Note, Vec<u32>)>,
     has_job: bool,
-    /// The deletions that were called here, by group and cluster id.
+    /// The deletions that were requested on this host, by group and cluster id.
     orders: BTreeMap<(u64, u64), Order>,
     /// The key of the order with which the next visit begins.
     next: (u64, u64),
@@ -47,8 +47,7 @@ impl Order {
     /// The hosts for which the caller waits.
     fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
         let has_confirmed = |member: &&Member| self.confirmed.contains(&host_of(member.id));
-        // Members that know a history ignore a deletion that names none. So without a history id, a majority must
-        // confirm.
+        // A member with a history id ignores a deletion without one. So a majority must confirm such a deletion.
         let is_sure = self.history != 0
             || 2 * members.voters().filter(has_confirmed).count() > members.voters().count();
         let hosts = members.members().map(|member| host_of(member.id));
@@ -148,7 +147,7 @@ impl<M: Machines> Groups<M> {
         hosts.into_iter().collect()
     }
 
-    /// The hosts that have to confirm a deletion. One that was declared lost never will.
+    /// The hosts that must confirm a deletion. Hosts that were declared lost are excluded, because they never answer.
     fn confirming_hosts(&self) -> Vec<u32> {
         let (guard, listed) = (&self.engine.guard, self.engine.links.ids().into_iter());
         listed.filter(|host| !guard.record.is_lost(*host)).chain([guard.host]).collect()
@@ -245,7 +244,8 @@ impl<M: Machines> Groups<M> {
             Subject::Query => {
                 let journal = self.engine.guard.record.journal();
                 let histories: Vec<_> = journal.deletions(group, cluster).collect();
-                // The member may know no host that has a final proof, if the group has moved without it (H13).
+                // Attach the stored proof: if the group has moved, the querying member may know no host with a final
+                // proof (H13).
                 let kept = journal.proof(group, cluster);
                 drop(journal);
                 for history in histories {
@@ -326,7 +326,7 @@ impl<M: Machines> Groups<M> {
                 .map(|entry| (entry.group, matches!(entry.state, State::Removing(_))));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
             let is_new = !record.journal().deletions(group, cluster).any(|known| known == history);
-            // The wait of a member that was removed earlier begins anew, because its group has continued since.
+            // A member that is already leaving restarts its wait, because its group has kept running since the removal.
             let must_wait = (is_new || !self.is_leaving(group)) && !leaving.contains_key(&group);
             match member {
                 Some(_) if !is_of_history(claim.history(), history) => continue,

@@ -23,13 +23,13 @@ const MAX_VISITS: usize = 1024;
 /// The caller's function that returns the target hosts for a group.
 type Targets = Arc<dyn Fn(u64) -> Vec<u32> + Send + Sync>;
 
-/// The groups that are left, each with its targets. The last one goes first.
+/// The remaining groups, each with its target hosts. Groups are popped from the end.
 type Round = Vec<(u64, Vec<u32>)>;
 
 /// The moves under way, by group, each with the host of the new member.
 type Moves = BTreeMap<u64, (u32, Pending<(), Error>)>;
 
-/// A caller that waits until a host is empty.
+/// A pending call of `Host::drain`.
 pub(super) struct Drain {
     from: u32,
     targets: Targets,
@@ -76,7 +76,7 @@ impl<M: Machines> Groups<M> {
         drained
     }
 
-    /// Takes the next steps of the drains, and answers those that are over.
+    /// Advances each drain, and answers the callers of the drains that have ended.
     pub(super) fn advance_drains(self: &Arc<Self>, drains: &mut Vec<Drain>, now: Instant) {
         let mut newest = BTreeMap::new();
         for mut drain in std::mem::take(drains) {
@@ -109,8 +109,8 @@ impl<M: Machines> Groups<M> {
                     | Error::UnknownHost { .. }
                     | Error::LostHost { .. }),
                 ) => _ = drain.given_up.insert(group, Stayed::Failed(error)),
-                // The move belongs to an earlier call, and continues. List again, so that it is resumed before another
-                // move takes its slot.
+                // An earlier call began this move, which is still running. List the groups again, so that the move is
+                // resumed before another takes its slot.
                 Err(Error::MoveTimedOut { .. }) => {
                     (drain.round, drain.listing) = (Vec::new(), None);
                 }

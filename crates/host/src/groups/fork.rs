@@ -83,8 +83,8 @@ impl<M: Machines> Groups<M> {
         self.engine.scheduler.mode.with_ids(random_id) | HANDED_OUT
     }
 
-    /// The term of a split that its parent is applying. It comes from the log, because a program can pass any term to
-    /// [`Group::fork`].
+    /// Returns the term of the split entry that the parent is applying. The term is read from the log, because the
+    /// application can pass any term to [`Group::fork`].
     fn term_of(&self, split: Split) -> Option<SplitTerm> {
         let (node, replica) = self.started_member(split.parent)?;
         let history = node.cluster().history().map_or(0, |history| history.id);
@@ -222,7 +222,7 @@ impl<M: Machines> Claim<M> {
         self.groups.engine.guard.record.set_fork(self.id, None)
     }
 
-    /// Completes or undoes the fork of this child, if one was cut short.
+    /// Completes or rolls back an interrupted fork of this child, if there is one.
     pub(super) fn resume_fork(&self) -> Result<(), Error> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
         let Some(cluster) = engine.guard.record.fork(self.id)? else { return Ok(()) };

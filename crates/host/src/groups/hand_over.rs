@@ -12,7 +12,7 @@ use crate::{Error, Machines};
 /// The maximum number of transfers at a time.
 const MAX_TRANSFERS: usize = 512;
 
-/// A caller that waits until the host leads nothing.
+/// A pending call of `Host::hand_over`.
 pub(super) struct HandOver {
     /// The groups of this round whose transfer has not been requested yet.
     waiting: Vec<u64>,
@@ -22,7 +22,7 @@ pub(super) struct HandOver {
     transfers: Vec<(Pending<(), TransferError>, Instant)>,
     rounds: u64,
     next_round: Instant,
-    /// When a round looks at all groups again, and not only at those that are left.
+    /// The time of the next scan of all groups. Until then, a round retries only the remaining groups.
     next_search: Instant,
     deadline: Instant,
     resolver: Resolver<(), Error>,
@@ -47,7 +47,7 @@ impl<M: Machines> Groups<M> {
         handed
     }
 
-    /// Whether this host leads the group, and it has another voter.
+    /// Whether this host leads the group, and the group has another voter.
     fn is_transferable(&self, group: u64) -> bool {
         self.node(group).is_ok_and(|node| {
             node.vitals().role == Role::Leader && node.cluster().voters().count() > 1

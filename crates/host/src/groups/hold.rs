@@ -28,7 +28,7 @@ pub(super) fn mark_of(store: &GroupStore) -> Result<Option<Condition>, LogError>
     Ok(mark.condition.map(|_| mark.condition()))
 }
 
-/// Writes the mark, which is durable after the next sync. A log without an owner is not marked.
+/// Writes the mark, which is durable after the next sync. An uninitialised log is not marked.
 pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), LogError> {
     let (metadata, mark) = (store.state()?.metadata, Mark { condition: Some(condition.into()) });
     if metadata.is_empty() {
@@ -71,7 +71,8 @@ impl<M: Machines> Groups<M> {
         Err(Error::Held { group: store.group() })
     }
 
-    /// Lets earlier releases open the directory again, once no member is marked and no restore can mark one.
+    /// Clears the record's `has_marks` flag once no member is held and no restore is in progress, so that earlier
+    /// releases can open the directory again.
     pub(super) fn forget_marks(&self) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         if !record.has_marks() || record.stage() != Stage::Complete {

@@ -52,7 +52,7 @@ impl<M: Machines> Claim<M> {
     }
 }
 
-/// The part of a report that follows from a member's committed `cluster`, and from the voters that it needs.
+/// Builds the membership part of a report from the member's committed `cluster` and the voter sets in `quorums`.
 pub(super) fn describe(
     group: GroupMember,
     cluster: &Cluster,

@@ -28,7 +28,7 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
     child.vitals().commit > Group::FORK_INDEX
 }
 
-/// Whether the child of an invitation has had a leader. Its members publish their birth ids as soon as it has one.
+/// Whether an invited child has had a leader. A child's members publish their birth ids after its first election.
 fn has_had_leader(child: &Cluster) -> bool {
     child.members().any(|member| child.birth(member.id).is_some())
 }
@@ -119,8 +119,9 @@ impl<M: Machines> Groups<M> {
         });
     }
 
-    /// Answers the `query` of a child's member, if the child had a leader under its other id and is no longer here. Its
-    /// deletion names only that id, and only a member that has committed an entry leaves a proof behind (H14).
+    /// Answers `query` with `RivalWon` if the child had a leader under its other id, and that local member is
+    /// destroyed. A deletion names only that other id. A stored proof shows that the member had committed an entry
+    /// (H14).
     pub(super) fn tell_of_destroyed_rival(&self, query: Note) {
         let journal = self.engine.guard.record.journal();
         let rival = journal.ids_of(query.cluster).find(|id| *id != query.group);

@@ -27,12 +27,12 @@ use crate::{Awaited, Error, Group, Machines, RemovedMember};
 
 /// The maximum number of members that one visit looks at.
 const MAX_PER_VISIT: usize = 4096;
-/// How often a member asks its peers before it leaves, if one of them runs a release without proofs. That peer relies
-/// on its `Needed` being heard, and asks as often itself.
+/// How many times a leaving member queries its peers if one of them runs a release without proofs. Such a peer relies
+/// on its `Needed` answer arriving, and sends the same number of queries itself.
 const QUESTIONS_BESIDE_EARLIER_RELEASE: u32 = 3;
 /// After this many visits, the host logs a warning.
 const WARN_VISITS: u32 = 60;
-/// From then on, a member asks its peers only once in this many visits.
+/// After the warning, a member queries its peers only once in this many visits.
 const SLOW_VISITS: u32 = 5;
 
 #[derive(Default)]
@@ -47,14 +47,14 @@ pub(super) struct Leaver {
     visits: u32,
     /// Whether the group was deleted when this wait began.
     is_deleted: bool,
-    /// How many visits have asked the peers.
+    /// The number of visits in which the member has queried its peers.
     questions: u32,
-    /// The read that is under way, and the result of the first one that has succeeded.
+    /// The pending read index request, and the index that the first successful request returned.
     read: Option<Pending<u64, ReadError>>,
     read_index: Option<u64>,
-    /// The last of the member's entries that a proof has covered.
+    /// The highest index in the member's log that a proof has shown to be committed.
     covered: u64,
-    /// The longest final proof that a peer has left behind.
+    /// The most advanced final proof received from the host of a destroyed peer.
     final_proof: Option<Proof>,
     /// The peers whose last answer was `Gone`, and those whose last answer was `Needed`.
     gone: BTreeSet<u64>,
@@ -69,7 +69,7 @@ impl Leaver {
     }
 }
 
-/// Whether no other member needs this one, and it has nothing left to apply.
+/// Whether this member is the group's only one, and has applied its whole log.
 fn is_alone_and_done<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
     replica.unapplied() == 0 && node.cluster().members().len() == 1
 }
@@ -167,7 +167,7 @@ impl<M: Machines> Groups<M> {
             };
             return Some(if may_start { Awaited::Restart } else { Awaited::Discard });
         };
-        // Check the end first, because a collision and a pause are noted before it.
+        // Check `node.end()` first, because collisions and pauses are recorded before the node ends.
         let (has_ended, is_paused) = (node.end().is_some(), self.is_paused(id));
         if has_ended && self.collisions.lock().contains_key(&id) {
             return Some(Awaited::RenameChild);
@@ -186,7 +186,8 @@ impl<M: Machines> Groups<M> {
             return unless_stopped(Awaited::Apply);
         }
         let has_applied_log = replica.unapplied() == 0;
-        // The rescue that declares a host lost must not destroy the entries of a member that it names (H18).
+        // A lost peer counts as gone only once the log is applied, so that a rescue destroys no unapplied entries
+        // (H18).
         let is_gone = |member: u64| {
             leaver.gone.contains(&member)
                 || !self.engine.links.contains(host_of(member))
@@ -210,8 +211,8 @@ impl<M: Machines> Groups<M> {
         (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
     }
 
-    /// The voters of a leaving member's group. An empty member does not know them, but one of them may need its vote.
-    /// So if the group is deleted, each listed host stands for a voter, until it says that it has no member with
+    /// Returns the voters of a leaving member's group. An empty member knows no voters, but one may need its vote. So
+    /// in a deleted group, each listed host counts as a voter until that host reports that it has no member with
     /// entries.
     fn awaited_voters(&self, node: &NodeHandle<Output<M>>, replica: &Replica) -> Vec<u64> {
         if replica.log.last_index() == 0 && self.deletion_of(replica).is_some() {
@@ -220,7 +221,8 @@ impl<M: Machines> Groups<M> {
         node.cluster().voters().map(|voter| voter.id).collect()
     }
 
-    /// The id of the history in which the member's group was deleted, or 0; `None` if it was not.
+    /// The history id in the group's recorded deletion, or 0 if the deletion has none; `None` if the group is not
+    /// deleted.
     fn deletion_of(&self, replica: &Replica) -> Option<u64> {
         let journal = self.engine.guard.record.journal();
         journal.deletions(replica.group.id, replica.endpoint.cluster_id()).max()
@@ -231,14 +233,15 @@ impl<M: Machines> Groups<M> {
             |member: &Member| self.engine.guard.record.lacks_proofs(host_of(member.id));
         let is_mixed =
             self.started_node(id).is_ok_and(|node| node.cluster().members().any(lacks_proofs));
-        // The peers have had a visit's time to answer with their proofs.
+        // A query from an earlier visit has given the peers one visit interval to answer with their proofs.
         let least = if is_mixed { QUESTIONS_BESIDE_EARLIER_RELEASE } else { 1 };
         let has_asked =
             self.leavers.read().members.get(&id).is_some_and(|own| own.questions >= least);
         has_asked && self.awaited(id).is_none()
     }
 
-    /// Queues the removal of the members that may leave. Each visited member also reads, and asks its peers.
+    /// Queues the removal of the members that may leave. Each visited member also requests a read index, and queries
+    /// its peers.
     pub(super) fn advance_leavers(self: &Arc<Self>) {
         let ids: Vec<u64> = {
             let Leavers { members, next } = &mut *self.leavers.write();
@@ -271,7 +274,7 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Takes the result of a leaving member's read, and begins another until one has succeeded.
+    /// Polls a leaving member's read index request, and retries the request until it succeeds.
     fn advance_read(&self, id: u64) {
         let is_due = self.leavers.write().members.get_mut(&id).is_some_and(|leaver| {
             if let Some(read) = leaver.read.take_if(|read| read.is_ready()) {
@@ -290,8 +293,8 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Asks for the votes of members that have never started, if the peers' answers have left entries undecided. The
-    /// hosts of a deleted group would not start those members otherwise.
+    /// Invites voters that have never started, if the leaving member still cannot tell which entries are committed. The
+    /// hosts of a deleted group would not start those voters otherwise.
     fn invite_absent_voters(&self, id: u64) {
         let Some(replica) = self.replica(id) else { return };
         let gone = self.leavers.read().members.get(&id).map(|leaver| leaver.gone.clone());
@@ -327,7 +330,7 @@ impl<M: Machines> Groups<M> {
         let (cluster, from, proof) = (replica.endpoint.cluster_id(), node.id(), replica.proof());
         let deleted = self.deletion_of(&replica);
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
-        // The history may have begun since the deletion.
+        // The group may have got its history id after the deletion was recorded.
         let history = if proof.history == 0 { deleted.unwrap_or(0) } else { proof.history };
         let note = Note { subject, group, cluster, history, from, to: from };
         if deleted == Some(0) && history != 0 {
@@ -357,7 +360,7 @@ impl<M: Machines> Groups<M> {
         let is_here = |entry: &Entry<_>| match &entry.state {
             _ if entry.group.member != to && !asks_any_member => false,
             State::Started { replica, .. } => {
-                // A group that was bootstrapped twice has the same member ids twice (H12).
+                // If a group was bootstrapped twice, both histories use the same member ids (H12).
                 replica.endpoint.cluster_id() == cluster
                     && (history == 0 || [0, history].contains(&replica.history()))
                     && !(asks_any_member && replica.log.last_index() == 0)
@@ -372,7 +375,7 @@ impl<M: Machines> Groups<M> {
             drop(journal);
             return self.engine.links.send_note_with(note.answer(Subject::Gone), left);
         }
-        // A host of an earlier release leaves no proof behind, so its member has to stay for this one's read.
+        // An earlier release stores no final proof, so the sender must stay until the local member has a read index.
         let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(group);
         let is_needed = proof.is_none() && leaves_too && self.needs_majority(group)
             || !self.voters_that_need_a_majority(group).is_empty();
@@ -380,8 +383,9 @@ impl<M: Machines> Groups<M> {
         self.engine.links.send_note(note.answer(subject));
     }
 
-    /// The voters of an earlier release, while a local child may have the only copy of its data. They read no proof, so
-    /// the parent has to keep its majority until they have split, or the child has committed an entry.
+    /// Returns the parent's voters on releases without proofs, while a local child may hold the only copy of its data.
+    /// The parent must keep its majority until those voters have applied the split, or the child has committed an
+    /// entry.
     fn voters_that_need_a_majority(&self, parent: u64) -> Vec<u64> {
         let Ok(node) = self.started_node(parent) else { return Vec::new() };
         let (record, cluster) = (&self.engine.guard.record, node.cluster());
@@ -410,7 +414,7 @@ impl<M: Machines> Groups<M> {
         !self.leavers.read().members.get(&id).is_some_and(|leaver| leaver.knows_commits(&replica))
     }
 
-    /// Takes the answer of a leaving member's peer. Its proof must have been [heard](Self::hear_proof).
+    /// Handles a peer's answer to a leaving member. First pass the answer's proof to [`hear_proof`](Self::hear_proof).
     pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
         let is_asker = |replica: Arc<Replica>| {
             (replica.group.member, replica.endpoint.cluster_id()) == (to, cluster)
@@ -487,7 +491,7 @@ impl<M: Machines> Claim<M> {
         }
     }
 
-    /// Hides the group's member, which may have yet to start.
+    /// Hides the group's member from the application. The member need not have started yet.
     pub(super) fn hide(&self, is_deleted: bool) {
         self.groups
             .leavers

@@ -64,10 +64,10 @@ impl<M: Machines> Groups<M> {
     /// Restarts the groups that are down for lack of space, also removed ones, which may have a split to complete.
     /// `ended` are the groups that may have ended since the last visit.
     ///
-    /// A node whose log found no space is restarted at once: a burst can outrun the refusal of commands, and such a
-    /// group still has reads to answer and a log to compact. Any other node would repeat its failed write, such as the
-    /// snapshot of a child. Only a retry shows whether that fits, so those groups are tried at intervals, while the log
-    /// has room. A removed member is tried without room too, because it frees its space only after it has run.
+    /// A node whose log write ran out of space is restarted at once: a burst can fill the disk before commands are
+    /// refused, and the group must still serve reads and compact its log. Any other node would repeat its failed write,
+    /// such as a child's snapshot. Only a retry shows whether the write fits, so those nodes are restarted periodically
+    /// while the log has room. A removed member is restarted even without room, because it must run to free its space.
     pub(super) fn restart_without_space(
         self: &Arc<Self>,
         space: &mut LogSpace,

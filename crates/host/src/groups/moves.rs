@@ -19,7 +19,7 @@ use crate::{Error, Machines};
 
 pub(super) type PendingChange = Pending<Arc<Cluster>, ChangeMembersError>;
 
-/// A caller that waits for a move.
+/// A pending call of `Host::move_member`.
 pub(super) struct Move<R> {
     group: u64,
     from: u32,
@@ -163,7 +163,7 @@ impl<R: Send + 'static> Move<R> {
             self.step = Step::Replacing { old, successor };
             return self.advance();
         }
-        // A placeholder that is ready: the step is replaced below, or the move ends.
+        // The placeholder is never polled: the step is replaced below, or the move ends.
         let is_current = match std::mem::replace(&mut self.step, Step::Reading(pending().1)) {
             Step::Reading(read) => {
                 read.wait().is_ok() && node.end().is_none() && cluster == node.cluster()

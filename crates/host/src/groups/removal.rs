@@ -1,4 +1,4 @@
-//! Removes a member: a durable decision, the node's end, a tombstone, and then its data (H4).
+//! Removes a member in four steps: persist the decision, stop the node, write a tombstone, destroy the data (H4).
 //!
 //! A decision is a fact in the journal. The host's record lists the members whose data is being destroyed, because
 //! every release looks for them there. The record is rewritten as a whole, so one write covers the steps of many
@@ -21,8 +21,8 @@ use crate::record::RECORD_GROUP;
 use crate::run::Replica;
 use crate::{Error, Machines};
 
-/// A rewrite of the record may list `LISTED_PER_STEP` removals for each step that it records, and `LISTED_PER_VISIT`
-/// more for each visit that it has waited. So all rewrites together take linear time.
+/// Amortises rewrites of the record, so that their total cost is linear. A rewrite is delayed while the record lists
+/// more than `LISTED_PER_STEP` removals per due step, plus `LISTED_PER_VISIT` per visit waited.
 const LISTED_PER_STEP: usize = 8;
 const LISTED_PER_VISIT: usize = 64;
 
@@ -137,7 +137,7 @@ impl<M: Machines> Groups<M> {
         Ok(())
     }
 
-    /// Decides durably that these claimed members are destroyed, and asks their nodes to stop.
+    /// Persists the decision to destroy these claimed members, and asks their nodes to stop.
     pub(super) fn discard(&self, claims: &[&Claim<M>]) -> Result<(), Error> {
         let (mut facts, mut members) = (Vec::new(), Vec::new());
         for claim in claims {
@@ -224,8 +224,8 @@ impl<M: Machines> Claim<M> {
         false
     }
 
-    /// Whether the member has applied its entries that the proof in its successor's invitation covers (H13). If it
-    /// runs, it begins to. One that has failed keeps its data, because it may have failed at a split.
+    /// Whether the member has applied the entries that the proof in its successor's invitation covers (H13). A running
+    /// member starts applying them. A failed member keeps its data, because it may have failed at a split.
     pub(super) fn has_caught_up(&self, proof: &Proof) -> bool {
         let has_caught_up = match self.groups.replica(self.id) {
             Some(replica) => replica.catch_up(proof),
@@ -245,7 +245,7 @@ impl<M: Machines> Claim<M> {
         has_caught_up
     }
 
-    /// Decides the removal durably, and asks the node to stop.
+    /// Persists the decision to remove the member, and asks its node to stop.
     pub(super) fn begin_removal(&self) -> Result<(), Error> {
         if !self.groups.table.read().contains_key(&self.id) {
             return Err(Error::NotFound { group: self.id });

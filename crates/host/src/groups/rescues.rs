@@ -17,7 +17,7 @@ use crate::permits::Permits;
 use crate::rescue::{Call, Purpose, send};
 use crate::{Error, Machines, RescuePlan};
 
-/// A host's part in rescues.
+/// This host's rescue state, as coordinator and as participant.
 #[derive(Default)]
 pub(crate) struct Rescues {
     caller: Mutex<Option<Caller>>,

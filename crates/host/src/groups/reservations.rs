@@ -29,8 +29,8 @@ impl<M: Machines> Groups<M> {
         accepts
     }
 
-    /// Whether a member accepts a snapshot. Only its first is checked, because later ones cover no more than its state
-    /// does.
+    /// Whether a member accepts a snapshot. Only the first snapshot is checked, because later ones cover no keys beyond
+    /// the member's state.
     pub(super) fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
         let Ok(node) = self.started_node(group.id) else { return false };
         if node.vitals().applied > 0 {
@@ -50,8 +50,9 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Tells the `peer` of a new member that the split of a local descendant is committed. The descendant overlaps the
-    /// peer's state until that has split, and the peer may need the new member to learn of the commit (H13).
+    /// Tells the `peer` of a new member that the split which created a local descendant is committed. The peer's state
+    /// overlaps the descendant until the peer applies the split, and the peer may have no other way to learn of the
+    /// commit (H13).
     pub(super) fn tell_of_split(&self, new: GroupMember, cluster: u64, peer: u64) {
         let proof = self.engine.guard.record.journal().proof_of_split(new.id, cluster);
         if proof.is_some() && peer != 0 {
@@ -73,7 +74,7 @@ impl<M: Machines> Groups<M> {
         }
     }
 
-    /// Whether the member has a state, or is gone.
+    /// Whether the member has applied a snapshot or an entry, or was removed.
     fn needs_no_reservation(&self, group: GroupMember) -> bool {
         let table = self.table.read();
         match table.get(&group.id).filter(|entry| entry.group == group).map(|entry| &entry.state) {

@@ -1,4 +1,4 @@
-//! The snapshot files of each member, in a directory that is made with the first one.
+//! Each member's snapshot files. A member's directory is created with its first snapshot.
 
 use std::io;
 use std::path::PathBuf;

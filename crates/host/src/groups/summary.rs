@@ -26,7 +26,7 @@ pub(super) fn missing_voters<R: Send + 'static>(
 ) -> Vec<u32> {
     let (cluster, own) = (node.cluster(), node.id());
     if cluster.voters().next().is_none() && node.vitals().leader == 0 {
-        return vec![host_of(own)]; // it is empty, so it knows no voters, and no leader will fill it
+        return vec![host_of(own)]; // an empty member knows no voters, and has no leader to send it a snapshot
     }
     let has_ended = node.end().is_some() || node.vitals().is_quarantined;
     let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
@@ -48,7 +48,7 @@ impl<M: Machines> Groups<M> {
         self.settings.token_id
     }
 
-    /// The nodes that have not been retired, also those that have ended or are leaving.
+    /// All started nodes in the table, including those that have ended or are leaving.
     #[cfg(feature = "metrics")]
     pub(crate) fn nodes(&self) -> Vec<NodeHandle<crate::machines::Output<M>>> {
         self.started().into_iter().map(|(node, _)| node).collect()

@@ -30,12 +30,12 @@ use crate::{Error, Machines, host_of};
 /// After this time without a request, a host drops its cached reports for a call.
 const CACHE_TIME: Duration = Duration::from_secs(60);
 
-/// The cluster id stays, because splits that are applied again, and repeated calls of `create`, depend on it. Old
-/// members are refused by their hosts' ids, by their member ids, and by the new history id.
+/// A rescue keeps the cluster id, because replayed splits and repeated calls of `create` depend on that id. Old members
+/// are fenced off by their host ids, their member ids and the new history id.
 pub(super) const RESCUE: Standalone =
     Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true };
 
-/// The call that this host serves.
+/// The state of the rescue call in which this host participates.
 #[derive(Default)]
 pub(crate) struct ServedCall {
     call: u64,
@@ -63,7 +63,7 @@ impl ServedCall {
         is_idle
     }
 
-    /// Returns the answer; `None` for a request that was overtaken by its successor.
+    /// Serves a request, and returns the answer; `None` if a later request has already been served.
     pub(crate) fn serve<M: Machines>(
         &mut self,
         groups: &Arc<Groups<M>>,

@@ -73,7 +73,7 @@ pub(crate) struct Groups<M: Machines> {
     is_stopping: AtomicBool,
     /// How often a new member was deferred, by [`Machines::accept`] or to wait for its parent's split.
     pub(crate) deferrals: AtomicU64,
-    /// Whether the members of earlier starts are open.
+    /// Whether startup has finished reopening the members stored in the log.
     pub(super) has_reopened: AtomicBool,
     /// `None` once the host stops.
     pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
@@ -133,7 +133,7 @@ impl<M: Machines> Groups<M> {
         })
     }
 
-    /// Adds the hosts that earlier starts have added.
+    /// Reloads the hosts that `Host::add_host` stored before this start.
     pub(super) fn recall_hosts(&self) -> Result<(), Error> {
         let listed = self.listed.get_or_init(|| self.engine.links.urls());
         for (host, url) in self.engine.guard.record.added_hosts(listed)? {
@@ -322,12 +322,12 @@ impl<M: Machines> Groups<M> {
         self.table.read().values().filter_map(started).collect()
     }
 
-    /// Refuses further changes, and asks all nodes to stop. With `wait`, waits for that, within their stop timeout.
+    /// Refuses further changes, and asks all nodes to stop. With `wait`, blocks until they stop or time out.
     pub(crate) fn stop_nodes(&self, wait: bool) {
         if self.is_stopping.swap(true, SeqCst) && !wait {
             return;
         }
-        drop(self.claims.lock()); // a caller of `claim` has seen the flag, or waits
+        drop(self.claims.lock()); // a caller of `claim` has now seen the flag, or waits on the condvar
         self.claim_ended.notify_all();
         let upkeep = self.upkeep.lock().take();
         let calls = self.calls.lock().take();

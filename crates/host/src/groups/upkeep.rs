@@ -27,7 +27,7 @@ pub(super) struct Upkeep<R> {
     pub(super) hand_overs: Vec<HandOver>,
     pub(super) drains: Vec<Drain>,
     pub(super) balances: Vec<Balance>,
-    /// The removals that successors here have proposed, by group.
+    /// The pending proposals with which local successors remove their predecessors, by group.
     removals: BTreeMap<u64, Option<PendingChange>>,
     log_space: LogSpace,
 }

@@ -1,4 +1,5 @@
-//! The names and help texts of the metrics. Where a node has the name too, the help and the labels are the node's.
+//! The names and help texts of the metrics. A metric that a standalone node also exports has the same help text and
+//! labels here.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -28,7 +29,7 @@ pub(super) struct Reading {
 pub(super) struct Nodes {
     pub(super) counts: Counts,
     pub(super) pending: u64,
-    /// By host, the most seconds for which a follower there has taken no entries.
+    /// The longest time, in seconds, for which a follower has accepted no entries, by the follower's host.
     pub(super) stuck: BTreeMap<u32, u64>,
     /// The hosts whose state differs from their group's majority; 0 stands for a group without a majority.
     pub(super) differing: BTreeSet<u32>,

@@ -4,10 +4,10 @@
 //! A beat repeats all notices that were sent and are not acknowledged, so they arrive in order and none is lost.
 //!
 //! A stalled host keeps sending beats, but acknowledges nothing new. So the link goes down as if the host were silent.
-//! Yet the other host always has a beat to acknowledge between two of its own stalls (H20).
+//! The beats continue so that a peer that also stalls has one to acknowledge between its stalls (H20).
 //!
-//! A host is stalled while a worker has been in one turn for a heartbeat interval. The same holds for its writer,
-//! unless the other host writes as slowly.
+//! A host is stalled while one turn of a worker has lasted for a heartbeat interval. An equally long round of the
+//! writer is a stall too, unless the peer's writes are similarly slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -47,7 +47,7 @@ impl Timing {
 pub(crate) struct Health {
     /// Whether a worker has been in one turn for a tick.
     pub(crate) is_stuck: bool,
-    /// The age of the writer's round; zero if it has none.
+    /// The elapsed time of the writer's current round; zero between rounds.
     pub(crate) round: Duration,
     /// The duration of the writer's last round with a sync.
     pub(crate) last_round: Duration,
@@ -66,7 +66,7 @@ impl Health {
 
 /// This host's end of a link.
 pub(super) struct Beats {
-    /// Higher than the ids of all links that this host has had before.
+    /// The link id, which is higher than that of any earlier link of this host.
     pub(super) id: u64,
     /// The id of the other end.
     peer_id: AtomicU64,
@@ -76,7 +76,7 @@ pub(super) struct Beats {
     ups: AtomicU64,
     /// Locked while notices are delivered.
     received: Mutex<Received>,
-    /// No other lock is taken with this one.
+    /// No other lock is acquired while this one is held.
     outgoing: Mutex<Outgoing>,
 }
 
@@ -102,7 +102,7 @@ struct Outgoing {
     next_tick: Option<Instant>,
     /// Whether to send a beat before the next tick.
     is_awaited: bool,
-    /// The notices that were sent and are not acknowledged, and the number of those before them.
+    /// The sent but unacknowledged notices, and the sequence number of the first of them.
     sent: VecDeque<Notice>,
     first_notice: u64,
     /// The newest unsent notice for each pair of members.
@@ -208,7 +208,7 @@ impl Beats {
             *received = Received { link: beat.link, ..Received::default() };
             self.peer_id.store(beat.link, Relaxed);
         }
-        // Notices before the first were acknowledged by an earlier start of this host, whose members are gone.
+        // Notices before `first_notice` were acknowledged by an earlier start of this host, whose members are gone.
         let known = received.notices.saturating_sub(beat.first_notice);
         let news =
             beat.notices.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();

@@ -10,7 +10,7 @@ pub(super) const QUERY: &str = "oarlock.groups";
 /// An answer to a query has at most 1 MiB.
 const MAX_GROUPS: usize = 65_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an answer, or a failed query, is cached for the groups that are created.
+/// How long a query's answer or failure is cached for later group creations.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 pub(super) fn encode(groups: impl Iterator<Item = (u64, u64)>) -> Bytes {
@@ -34,14 +34,14 @@ impl Catalog {
         Self { urls: urls.to_vec(), ..Self::default() }
     }
 
-    /// Whether a host answers at the URL, if only with a refusal.
+    /// Whether a host answers at the URL. A refusal counts as an answer.
     pub(super) fn is_reachable(&self, host: u32, transport: &dyn Transport) -> bool {
         let answer =
             transport.query(host.into(), &self.urls, QUERY, Bytes::new(), 3 * QUERY_TIMEOUT);
         matches!(answer, Ok(_) | Err(QueryError::Insecure { .. } | QueryError::Refused { .. }))
     }
 
-    /// The cluster id under which the host runs a group. Blocks if it has to ask.
+    /// The cluster id under which the host runs a group. Blocks on a query if no recent answer is cached.
     pub(super) fn cluster_of(
         &mut self,
         group: u64,

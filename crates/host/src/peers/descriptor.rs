@@ -34,7 +34,7 @@ impl Descriptor {
         self.current.lock().1
     }
 
-    /// The descriptor of the state at an applied index, unless it has changed since.
+    /// The descriptor of the state at an applied index; `None` if the descriptor may have changed since that index.
     pub(super) fn at(&self, index: u64) -> Option<Bytes> {
         let (bytes, since) = &*self.current.lock();
         (index >= *since).then(|| bytes.clone())

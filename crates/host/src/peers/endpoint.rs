@@ -1,7 +1,8 @@
 //! One member's [`Transport`]: its messages as rows, and its handshake with each other member (H1).
 //!
 //! The handshake is the same as for a node with its own transport, so birth ids, rollbacks and levels are checked for
-//! each group. A row is accepted only if it names the runs of two members that have admitted each other.
+//! each group. A row is accepted only if its session id matches the run ids of two members that have admitted each
+//! other.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
@@ -40,9 +41,9 @@ pub(crate) trait Owner: Send + Sync {
     fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
     /// Whether `member` was removed, and is not an outgoing voter of a joint configuration (H4).
     fn is_gone(&self, member: u64) -> bool;
-    /// The proof of what the member has applied.
+    /// The member's proof of commit, which covers its applied entries.
     fn proof(&self) -> Proof;
-    /// Whether the member has applied all its entries that the proof covers. If not, it begins to.
+    /// Whether the member has applied all its entries that the proof covers. If not, the member starts applying them.
     fn catch_up(&self, proof: &Proof) -> bool;
 }
 
@@ -51,14 +52,14 @@ pub(crate) struct Endpoint {
     identity: Identity,
     pub(super) owner: Weak<dyn Owner>,
     pub(crate) descriptor: Arc<Descriptor>,
-    /// A random number for this start of the member.
+    /// The run id: a random number that identifies this start of the member.
     run: u64,
     pub(super) links: Arc<Links>,
     pub(super) clock: Clock,
     pub(crate) jobs: MemberJobs,
     /// `None` before the node has started, and once it has stopped. Never called with a lock held.
     handler: RwLock<Option<Arc<dyn Handler>>>,
-    /// Whether there is a handler. The router asks that for every row.
+    /// Whether `handler` is set. The router checks this flag for every row.
     is_running: AtomicBool,
     pub(super) sessions: Mutex<Sessions>,
     /// These two track changes to the sessions and the links: `upkeep` since [`maintain`](Self::maintain) last ran, and
@@ -67,9 +68,9 @@ pub(crate) struct Endpoint {
     pub(crate) liveness: Seen,
     pub(super) wakefulness: Wakefulness,
     pub(super) is_paused: AtomicBool,
-    /// Whether the member is removed, and has entries that only a majority can decide (H13).
+    /// Whether the member is removed, and needs a majority to learn which of its entries are committed (H13).
     pub(crate) needs_votes: AtomicBool,
-    /// The last member that has refused this one as removed; 0 for none.
+    /// The last peer that has answered this member with `Refusal::Removed`; 0 for none.
     removed_by: AtomicU64,
     /// The number of snapshots that were sent inline.
     pub(super) snapshots_sent: AtomicU64,
@@ -149,7 +150,7 @@ impl Endpoint {
         self.is_running.load(SeqCst)
     }
 
-    /// The member that has last said that this one was removed.
+    /// The last peer that has reported this member's removal.
     pub(crate) fn removed_by(&self) -> Option<u64> {
         Some(self.removed_by.load(Relaxed)).filter(|member| *member != 0)
     }
@@ -188,7 +189,7 @@ impl Endpoint {
         has_room.then(|| change(sessions.entry(member).or_default()))
     }
 
-    /// The number of the present session with `member`.
+    /// The id of the current session with `member`.
     fn admitted(&self, member: u64) -> Option<u64> {
         let mut sessions = self.sessions.lock();
         let handshake = sessions.handshake(member)?;
@@ -202,7 +203,7 @@ impl Endpoint {
         }
     }
 
-    /// The session for a row to `member`. Without one, the row counts as lost.
+    /// The session id for a row to `member`. If there is no session, the row counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
         let admitted = self.admitted(member);
         let note_loss = |session: &mut Session| {
@@ -210,7 +211,7 @@ impl Endpoint {
             !std::mem::replace(&mut session.needs_hello, true)
         };
         if admitted.is_none() && self.with_session(member, note_loss) == Some(true) {
-            self.wake(); // the writer sends too, and no pass follows that
+            self.wake(); // the writer thread also sends rows, and no pass follows its sends
         }
         admitted
     }
@@ -293,7 +294,8 @@ impl Endpoint {
         self.owner.upgrade().map(|owner| Box::new(owner.proof()))
     }
 
-    /// Whether the member may obey an order to give up its log. An order of an earlier release has no proof (H13).
+    /// Whether the member has applied the entries that `proof` covers, and so may discard its log. An earlier
+    /// release sends no proof, and the result is then `true` (H13).
     pub(super) fn catch_up(&self, proof: Option<&Proof>) -> bool {
         self.owner.upgrade().zip(proof).is_none_or(|(owner, proof)| owner.catch_up(proof))
     }
@@ -313,7 +315,8 @@ impl Endpoint {
         }
     }
 
-    /// Answers a removal query: refuses the member `from` if it was removed from `cluster`. `run` is that member's run.
+    /// Answers a removal query: refuses the member `from` if it was removed from `cluster`. `run` is the sender's run
+    /// id.
     pub(super) fn answer_removal_query(&self, from: u64, cluster: u64, run: u64) {
         self.wake_if_dormant(); // for the next query, since it may not have applied the removal yet
         if cluster == self.identity.cluster
@@ -343,8 +346,8 @@ impl Endpoint {
         self.send_row(member, run, Body::Refused(refused));
     }
 
-    /// A group that was bootstrapped twice has the same member ids twice, so a removal counts only in its history
-    /// (H12).
+    /// Decodes a refusal. A removal counts only within its own history, because a group that was bootstrapped twice
+    /// uses the same member ids in both histories (H12).
     fn read_refusal(&self, refused: Refused) -> Refusal {
         if refused.is_removed && self.history().is_some_and(|own| own.id != refused.history) {
             return Refusal::rejected(OTHER_HISTORY);
@@ -359,7 +362,7 @@ impl Endpoint {
         Box::new(Greeting { run, cluster, incarnation, hello, max_frame, ..Greeting::default() })
     }
 
-    /// Asks the node to admit a member, and tells the member if it is refused. Returns the session.
+    /// Asks the node to admit a member, and tells the member if it is refused. Returns the session id.
     fn admit(&self, handler: &dyn Handler, from: u64, greeting: Greeting) -> Option<u64> {
         let link = self.links.get(host_of(from))?;
         let mut peer = PeerInfo::new(from, greeting.cluster);
@@ -382,7 +385,7 @@ impl Endpoint {
         self.with_session(from, |session| session.admit(id, &link, now)).map(|()| id)
     }
 
-    /// Takes a row from the member `from`.
+    /// Handles a row from the member `from`.
     pub(super) fn receive(
         &self,
         from: u64,

@@ -30,12 +30,11 @@ pub(crate) struct Links {
     pub(super) jobs: Arc<Jobs>,
     pub(crate) timing: Timing,
     hosts: RwLock<BTreeMap<u32, Arc<Link>>>,
-    /// The id for the next link: this host's start times 2^32, plus a count.
+    /// The next link id: this host's start number in the upper 32 bits, and a counter in the lower 32.
     next_id: AtomicU64,
     /// The hosts whose link has come up or gone down, and whose groups have not been woken for that yet.
     pub(super) changed: Mutex<BTreeSet<u32>>,
-    /// Rises with each change or loss on any link, so that a pass can skip the links while it stays the same. It is
-    /// never 0.
+    /// Incremented on each link change or message loss, so that a pass can skip unchanged links. Never 0.
     version: AtomicU64,
     /// The number of threads that will flush soon.
     flush_delays: AtomicUsize,
@@ -43,18 +42,18 @@ pub(crate) struct Links {
     pub(crate) bundles_sent: AtomicU64,
 }
 
-/// Another host.
+/// The link to another host.
 pub(super) struct Link {
     pub(super) beats: Beats,
     /// Each snapshot that is being taken for the host, or sent to it, holds a permit.
     pub(super) snapshot_slots: Permits,
-    /// The number of the host's newest admitted start.
+    /// The highest start number with which the other host was admitted.
     pub(super) start: AtomicU64,
-    /// How often the transport has reported lost messages to it.
+    /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
     catalog: Mutex<Catalog>,
     lanes: [Mutex<Bundles>; 2],
-    /// The snapshots for voters and for learners that wait for the one being sent; `None` while none is being sent.
+    /// The queues of outgoing snapshots, for voters and for learners; `None` while no snapshot is in flight.
     snapshots: Mutex<Option<[VecDeque<OutgoingSnapshot>; 2]>>,
 }
 
@@ -158,7 +157,8 @@ impl Links {
         self.change(host);
     }
 
-    /// The cluster id under which another host runs a group, if it does and answers. May block for a second.
+    /// The cluster id of a group on another host; `None` if that host lacks the group or is silent. May block for a
+    /// second.
     pub(crate) fn cluster_on(&self, host: u32, group: u64) -> Option<u64> {
         self.get(host)?.catalog.lock().cluster_of(group, host, &*self.transport)
     }
@@ -178,7 +178,7 @@ impl Links {
         self.transport.max_frame().saturating_sub(ROW_OVERHEAD)
     }
 
-    /// Whether anything answers at the URL of `host`, if only with a refusal. May block for some seconds.
+    /// Whether anything answers at the URL of `host`, even with a refusal. May block for some seconds.
     pub(crate) fn is_reachable(&self, host: u32) -> bool {
         self.get(host).is_some_and(|link| link.catalog.lock().is_reachable(host, &*self.transport))
     }
@@ -221,7 +221,7 @@ impl Links {
     /// Ends the links that have been silent for too long, and sends the beats that are due.
     pub(crate) fn beat(&self, now: Instant, health: Health) {
         let mut beats = Vec::new();
-        let hosts = self.hosts.read().clone(); // a beat waits for the delivery of notices, which reads this
+        let hosts = self.hosts.read().clone(); // `poll` waits for notice delivery, which also locks `hosts`
         for (host, link) in hosts {
             if link.beats.tick(now, self.timing, health) {
                 log::warn!(

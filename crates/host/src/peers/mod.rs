@@ -1,4 +1,4 @@
-//! Carries the messages of all groups over one transport. It knows neither the log nor the threads.
+//! Carries the messages of all groups over one transport. This module knows neither the log nor the threads.
 //!
 //! A node sends through its [`Endpoint`], which makes a `row` of each message. The [`Links`] put rows into bundles, and
 //! the [`Router`] of the other host passes them to the endpoint there.

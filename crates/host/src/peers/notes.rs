@@ -34,16 +34,16 @@ pub(crate) enum Subject {
     /// The group is deleted. The receiver records that, also if it has no member yet, and confirms.
     Delete = 1,
     Confirmed = 2,
-    /// The group is deleted. A host without a member of the group ignores this. The note has the proof that the
-    /// sender's member has left behind, if any.
+    /// The group is deleted. A host without a member of the group ignores this note. The note carries the stored proof
+    /// of the sender's destroyed member, if any.
     Deleted = 3,
-    /// The sender is about to leave. The note has its proof, unless it is from an earlier release. The answer is
+    /// The sender is about to leave. The note carries the sender's proof, except from an earlier release. The answer is
     /// `Gone`, `Needed` or `NotNeeded`.
     Leaving = 4,
     /// Like `Leaving`, and the reason is that the group is deleted.
     LeavingDeleted = 5,
-    /// The member that was asked is not on its host, or has stopped for its removal. The note has the proof that the
-    /// member has left behind, if any.
+    /// The queried member is not on its host, or has stopped for its removal. The note carries that member's stored
+    /// proof, if any.
     Gone = 6,
     /// The member that was asked still needs the leaving one. That happens only if some host runs a release without
     /// proofs.
@@ -53,7 +53,7 @@ pub(crate) enum Subject {
     RivalWon = 9,
     /// Answers an invitation: the member cannot start yet, and is to be invited again soon.
     Deferred = 10,
-    /// Answers an invitation or a first snapshot that is refused: the note has the proof of a later split.
+    /// Answers a refused invitation or first snapshot with the proof that a later split is committed.
     Committed = 11,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Note {
     pub(crate) subject: Subject,
     pub(crate) group: u64,
     pub(crate) cluster: u64,
-    /// The id of the history in which the group was deleted, or else that of the sender; 0 for none.
+    /// The history id of the deletion, or the sender's history id if there is no deletion; 0 for none.
     pub(crate) history: u64,
     /// The ids of the sending and the receiving member. For a deletion, only their hosts matter.
     pub(crate) from: u64,

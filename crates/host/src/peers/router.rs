@@ -22,8 +22,8 @@ use super::notes::{Attachments, Note, NoteBody};
 use super::row::{Beat, Body, Notice, Row, unbundle};
 use super::warm_up::WarmUp;
 
-/// The maximum number of queued invitations, and the most bytes of one. Others are dropped, and their senders repeat
-/// them.
+/// The limits on the number and the size of queued invitations. An invitation beyond either limit is dropped, and its
+/// sender retries.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
 /// The maximum number of queued notes. Further ones are dropped, and their senders repeat them.
@@ -32,13 +32,13 @@ const MAX_NOTES: usize = 32_768;
 const MAX_RESCUE_MESSAGES: usize = 1024;
 /// The maximum number of large snapshots that are received at a time.
 const MAX_RECEIVING: usize = 2;
-/// The maximum number of groups that one tick looks at, to find those that it has to wake.
+/// The maximum number of groups that one tick scans for members to wake.
 pub(super) const MAX_VISITS: usize = 8192;
 
 /// The handshake between hosts.
 pub(crate) trait HostGuard: Send + Sync + 'static {
     fn hello(&self, peer: u32) -> Bytes;
-    /// Returns the number of the peer's start.
+    /// Checks the peer's hello, and returns the peer's start number.
     fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal>;
     /// The answer to a peer that is not listed.
     fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal;
@@ -49,7 +49,7 @@ pub(crate) trait HostGuard: Send + Sync + 'static {
 
 /// A hello that asks this host to start a member.
 pub(crate) struct Invitation {
-    /// The member that has sent it.
+    /// The inviting member.
     pub(crate) from: u64,
     pub(crate) member: u64,
     /// The group's members, encoded.
@@ -79,7 +79,7 @@ pub(crate) struct Router {
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// The received messages of rescues, each with its sending host.
     pub(crate) rescue_messages: Mutex<Vec<(u32, Bytes)>>,
-    /// For each host whose link has changed, the first group that has not been woken for it.
+    /// The scan cursor for each host whose link has changed: the next group to check for a wakeup.
     unwoken: Mutex<BTreeMap<u32, u64>>,
     pub(super) warm_up: Mutex<WarmUp>,
     receiving: AtomicUsize,
@@ -216,7 +216,7 @@ impl Router {
         }
     }
 
-    /// Takes a row from the host `from` for a member that does not run here.
+    /// Handles a row from the host `from` for a member that does not run here.
     fn receive_unrouted(&self, from: u32, row: Row) {
         if let (Some(Body::Message(_)), Some(links)) = (&row.body, self.links.upgrade()) {
             let body = Some(Body::Absent(()));

@@ -28,7 +28,7 @@ pub(super) struct Row {
     /// How many of the bundle's payloads belong to this row.
     #[prost(uint32, tag = "5")]
     pub(super) payloads: u32,
-    /// `None` for a kind of a later version, which is skipped.
+    /// `None` for an unknown kind from a later version. Such a row is skipped.
     #[prost(oneof = "Body", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 30")]
     pub(super) body: Option<Body>,
 }
@@ -61,22 +61,22 @@ pub(super) enum Body {
     /// The answer to a hello that was admitted.
     #[prost(message, boxed, tag = "8")]
     Welcome(Box<Greeting>),
-    /// The answer to a hello or a welcome that was refused. The row's session is the run of the refused member.
+    /// Rejects a `Hello` or a `Welcome`. The row's `session` field holds the run id of the rejected member.
     #[prost(message, tag = "9")]
     Refused(Refused),
-    /// The content is the row's payload, or follows on a connection of its own.
+    /// A snapshot. Its content is the row's payload, or follows on a separate connection.
     #[prost(message, tag = "10")]
     Snapshot(Snapshot),
     #[prost(message, tag = "11")]
     SnapshotOutcome(SnapshotOutcome),
-    /// The answer to a message for a member that does not run. The session has ended.
+    /// Reports that the receiver of a message is not running, which ends the session.
     #[prost(message, tag = "12")]
     Absent(()),
-    /// From host to host, in a row without a group.
+    /// A heartbeat between hosts. Its row names no group.
     #[prost(message, boxed, tag = "13")]
     Beat(Box<Beat>),
     /// Asks the group's member on the receiving host, of any generation, whether the sender was removed from this
-    /// cluster. The row's session is the sender's run. A sender that is still a member gets no answer.
+    /// cluster. The row's `session` field holds the sender's run id. A sender that is still a member gets no answer.
     #[prost(fixed64, tag = "14")]
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
@@ -84,7 +84,7 @@ pub(super) enum Body {
     /// A message of a rescue, from host to host, in a row without a group.
     #[prost(bytes = "bytes", tag = "20")]
     Rescue(Bytes),
-    /// Asks the leader to hand over.
+    /// Asks the leader to transfer its leadership.
     #[prost(message, tag = "30")]
     Transfer(Transfer),
 }
@@ -101,19 +101,19 @@ pub(super) struct Transfer {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Beat {
-    /// The id of the sender's link. Beats and notices are counted for each id.
+    /// The sender's link id. Each link numbers its beats and notices separately.
     #[prost(uint64, tag = "1")]
     pub(super) link: u64,
     #[prost(uint64, tag = "2")]
     pub(super) number: u64,
     #[prost(message, required, tag = "3")]
     pub(super) received: Received,
-    /// The number of notices before those of this beat.
+    /// The sequence number of this beat's first notice, counted from 0.
     #[prost(uint64, tag = "4")]
     pub(super) first_notice: u64,
     #[prost(message, repeated, tag = "5")]
     pub(super) notices: Vec<Notice>,
-    /// The milliseconds of the sender's last round with a sync, or of its present round if that is longer.
+    /// The duration in milliseconds of the sender's last synced round, or of its current round if that is longer.
     #[prost(uint32, tag = "6")]
     pub(super) round_millis: u32,
     /// Whether the sender's members give up leaderships because its disk is slow.
@@ -151,7 +151,7 @@ pub(super) struct Notice {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Greeting {
-    /// A random number for each start of the sender.
+    /// The sender's run id, which is chosen at random at each start.
     #[prost(fixed64, tag = "1")]
     pub(super) run: u64,
     #[prost(fixed64, tag = "2")]
@@ -161,7 +161,7 @@ pub(super) struct Greeting {
     /// The node's own hello.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) hello: Bytes,
-    /// In a hello that invites its receiver: the group's members, with which its host can start it.
+    /// In an invitation: the encoded member list, which the receiving host needs to start the invited member.
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) members: Bytes,
     #[prost(uint64, tag = "6")]
@@ -189,17 +189,17 @@ pub(super) struct Refused {
     pub(super) is_removed: bool,
     #[prost(string, tag = "2")]
     reason: String,
-    /// With a removal, the id of the history that holds it; 0 for none.
+    /// If `is_removed`: the id of the history in which the member was removed; 0 for none.
     #[prost(fixed64, tag = "3")]
     pub(super) history: u64,
-    /// With a removal, the sender's proof of commit.
+    /// If `is_removed`: the sender's proof of commit.
     #[prost(message, optional, boxed, tag = "4")]
     pub(super) proof: Option<Box<Proof>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Snapshot {
-    /// Counts the sender's inline snapshots, so that it can tell their outcomes apart.
+    /// The sequence number of an inline snapshot, by which the sender matches an outcome to its snapshot.
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -237,8 +237,9 @@ impl From<Refused> for Refusal {
 
 /// Calls `take` with each row of a bundle and its payloads.
 ///
-/// The payloads of a bundle share one buffer. So each row gets a copy of its own, unless it is alone: otherwise one
-/// small entry in a quiet group's cache would keep a whole bundle in memory, and no budget would count that.
+/// The payloads of a bundle share one buffer. So a row's payloads are copied, unless the bundle has no others.
+/// Otherwise one small entry in a quiet group's cache would keep a whole bundle in memory, and no budget would count
+/// that.
 pub(super) fn unbundle(
     mut head: Bytes,
     mut payloads: Vec<Bytes>,

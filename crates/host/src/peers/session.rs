@@ -36,7 +36,7 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    /// The number of the session, unless the member's host has restarted since.
+    /// The session id, unless the member's host has restarted since the handshake.
     pub(super) fn session(&self, link: &Link) -> Option<u64> {
         is_present_start(self.host_start, link).then_some(self.session)
     }
@@ -79,18 +79,18 @@ pub(super) struct Session {
     /// Whether the member votes, as far as the node knows.
     pub(super) is_voter: bool,
     last_greeting: Option<LastGreeting>,
-    /// The last notice to the member, and the last from it, unless they were withdrawn.
+    /// The last notice sent to the member, and the last received from it. Each is `None` once withdrawn.
     pub(super) announced: Option<Announcement>,
     pub(super) heard: Option<Announcement>,
     /// Whether the other member has refused this one since their last handshake.
     was_refused: bool,
     /// Whether a message of the node was dropped, and the node does not know yet.
     pub(super) has_dropped: bool,
-    /// The link's count of losses when the node was last told of one.
+    /// The value of the link's loss counter when a loss was last reported to the node.
     losses: u64,
     /// The slot of a snapshot that is being taken for the member.
     pub(super) slot: Option<Permit>,
-    /// With a slot, when it was last used. Without one, the earliest time at which the member may get one.
+    /// The time of the slot's last use. If `slot` is `None`, the earliest time at which the member may acquire a slot.
     pub(super) slot_time: Option<Instant>,
     /// The snapshot that was sent inline, in one message, and has no outcome yet.
     pub(super) snapshot: Option<Box<SentSnapshot>>,
@@ -115,10 +115,10 @@ struct LastGreeting {
     epoch: u64,
 }
 
-/// A run of the other member that the node has admitted.
+/// A completed handshake with one run of the other member.
 #[derive(Clone, Copy)]
 pub(super) struct Admitted {
-    /// The value that rows of this session carry.
+    /// The session id, which the session's rows carry.
     pub(super) session: u64,
     /// The start number of the other member's host. The handshake is valid only for that start.
     host_start: u64,

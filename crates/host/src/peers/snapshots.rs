@@ -22,10 +22,10 @@ use super::session::{SentSnapshot, Session};
 
 /// The maximum bytes of an inline snapshot, with its head.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
-/// How long the outcome of such a snapshot is awaited. The row or its answer may be lost.
+/// How long the sender waits for the outcome of an inline snapshot. The row or its answer may be lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of snapshots that are being taken for one host, or wait to be sent to it. Each holds a view, and
-/// then a file.
+/// The maximum number of snapshots that are being taken for one host, or wait to be sent to it. Each snapshot holds a
+/// `SnapshotView` at first, and a file later.
 const SLOTS: usize = 16;
 /// The lower limit for learners. It leaves slots for voters, whose groups are short of a copy.
 const LEARNER_SLOTS: usize = 12;
@@ -34,7 +34,7 @@ const LEARNER_SLOTS: usize = 12;
 const SLOT_TIMEOUTS: (u32, u32) = (3, 10);
 
 impl Endpoint {
-    /// Takes a slot for a new snapshot for `member`. Returns whether it has one.
+    /// Acquires a snapshot slot for `member`. Returns whether the member's session now holds a slot.
     pub(crate) fn take_snapshot_slot(&self, member: u64) -> bool {
         let Some(link) = self.links.get(host_of(member)) else { return false };
         let now = (self.clock)();
@@ -166,7 +166,7 @@ impl Endpoint {
         });
     }
 
-    /// Lets the node store a snapshot, and waits for that.
+    /// Passes a snapshot to the node, and blocks until the node has stored or refused it.
     pub(super) fn store(
         &self,
         from: u64,
@@ -175,7 +175,7 @@ impl Endpoint {
         len: u64,
         content: &mut dyn Read,
     ) -> Result<(), Refusal> {
-        let _job = self.jobs.enter(); // first, so that a member that has stopped and has no job gets none
+        let _job = self.jobs.enter(); // before the handler check, so that no job starts on a finished member
         let handler = self.handler().ok_or(Refusal::Stopping)?;
         if !self.is_admitted(from, session) {
             return Err(Refusal::UnknownMember);
@@ -190,7 +190,8 @@ impl Endpoint {
     }
 
     /// Commits the member's entries that the snapshot with this `head` contains. The node applies them before it
-    /// accepts the snapshot (H13). If it began only after the transfer, it would refuse the snapshot and get it again.
+    /// accepts the snapshot (H13). If applying began only after the transfer, the snapshot would be refused and sent
+    /// again.
     fn apply_during_transfer(&self, head: Bytes) {
         let Ok(message) = decode_snapshot(head) else { return };
         let announced = SnapshotHead::parse_announcement(message.get_snapshot().data.clone());

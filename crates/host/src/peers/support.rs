@@ -66,7 +66,7 @@ impl Endpoint {
         }
     }
 
-    /// Takes a notice of the member `from`, which came over the other host's `link`.
+    /// Handles a notice from the member `from`, which came over the other host's `link`.
     pub(super) fn hear(&self, from: u64, &Notice { session, term, .. }: &Notice, link: u64) {
         if term > 0 {
             self.with_session(from, |known| {
@@ -78,7 +78,7 @@ impl Endpoint {
         self.wake();
     }
 
-    /// Whether a message to `member` would be sent, and its host is alive.
+    /// Whether `member` has a session with this endpoint, and the link to its host is up.
     pub(crate) fn reaches(&self, member: u64) -> bool {
         let link = self.links.get(host_of(member)).filter(|link| link.beats.is_up());
         link.is_some_and(|link| {

@@ -1,4 +1,4 @@
-//! A voter's request that its leader hand the leadership to some voter (H23).
+//! Requests for a leadership transfer, which a voter sends to its leader (H23).
 
 use super::endpoint::Endpoint;
 use super::router::Router;

@@ -69,7 +69,7 @@ impl Endpoint {
 pub(super) struct WarmUp {
     /// The next group; `None` between two rounds.
     next: Option<u64>,
-    /// Whether another round is to follow, and how often this one has begun anew.
+    /// Whether another round is due, and how often the current round has restarted.
     is_due: bool,
     restarts: u8,
     /// The members that were woken and have no leader yet, each with the time at which it stops counting towards the

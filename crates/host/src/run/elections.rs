@@ -30,7 +30,7 @@ pub(crate) struct Elections {
     slots: Mutex<Slots>,
     /// Whether the host hands its leaderships over, so that its members campaign last.
     pub(crate) is_draining: AtomicBool,
-    /// Until when this host's disk counts as slow, as reported by any member (O51).
+    /// The time until which this host's disk counts as slow, as reported by any member (O51).
     pub(crate) slow_until: Mutex<Option<Instant>>,
 }
 
@@ -43,7 +43,7 @@ struct Slots {
 }
 
 impl Elections {
-    /// Frees the slots that have expired, and wakes the groups that get one for `timeout`.
+    /// Frees expired slots, grants free slots to waiting groups for `timeout`, and wakes those groups.
     pub(crate) fn tick(&self, now: Instant, timeout: Duration) {
         let (mut slots, mut granted) = (self.slots.lock(), Vec::new());
         slots.taken.retain(|_, until| now < *until);
@@ -160,7 +160,7 @@ impl Candidacy {
                 };
                 let rank =
                     voters.iter().filter(|id| !silent.contains(id) && is_before(**id)).count();
-                // A live leader is heard within two ticks.
+                // A message from a live leader would arrive within two ticks.
                 now + 2 * timing.tick + attempt / 2 * rank as u32
             }
         };

@@ -1,4 +1,4 @@
-//! Decides which group runs next, and how much memory it may hold. It knows neither the log nor the threads.
+//! Decides which group runs next, and how much memory it may hold. This module knows neither the log nor the threads.
 
 mod budget;
 pub(crate) use budget::Budgets;

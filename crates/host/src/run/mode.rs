@@ -1,4 +1,4 @@
-//! Whether a host runs for real, or in a simulation.
+//! Whether a host runs on its own threads, or is driven by a simulation.
 
 use oarlock_raftnode::hosted::with_seeded_ids;
 

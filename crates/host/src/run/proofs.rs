@@ -16,16 +16,16 @@ impl Replica {
         self.node.get().and_then(Hosted::history).map_or(0, |history| history.id)
     }
 
-    /// The proof of what the member has applied.
+    /// The member's proof of commit, which covers its applied entries.
     pub(crate) fn proof(&self) -> Proof {
-        // The applied index comes first, because the ends of all earlier terms are published before it.
+        // Read the applied index first, because the node publishes the ends of all earlier terms before that index.
         let applied = self.vitals().applied;
         let ends = self.node.get().map(Hosted::term_ends).unwrap_or_default();
         let last = self.log.term(applied).ok().map(|term| (applied, term));
         Proof::new(self.history(), ends.into_iter().chain(last))
     }
 
-    /// Whether the proof is of the member's history, or the member knows none (H12).
+    /// Whether the proof has the member's history id, or the member has no history id yet (H12).
     pub(crate) fn accepts(&self, proof: &Proof) -> bool {
         [0, proof.history].contains(&self.history())
     }
@@ -47,8 +47,8 @@ impl Replica {
         index
     }
 
-    /// Whether the member has applied all its entries that the proof covers. If not, it begins to. A member in
-    /// quarantine can commit nothing, and has to be replaced all the same.
+    /// Whether the member has applied all its entries that the proof covers. If not, the member starts applying them.
+    /// Always `true` for a member in quarantine, which can commit nothing but must still be replaced.
     pub(crate) fn catch_up(&self, proof: &Proof) -> bool {
         self.vitals().is_quarantined || self.commit_covered(proof) <= self.vitals().applied
     }
@@ -58,7 +58,7 @@ impl Replica {
         self.log.last_index().saturating_sub(self.vitals().applied)
     }
 
-    /// Whether the proof says of each entry in the log whether it is committed.
+    /// Whether the proof determines the commit status of every entry in the log.
     pub(crate) fn is_decided_by(&self, proof: &Proof) -> bool {
         let last = self.log.last_index();
         last == 0 || self.log.term(last).is_ok_and(|term| proof.decides(last, term))

@@ -1,7 +1,7 @@
 //! A running member, and the queues in which its work waits.
 //!
-//! Preferring groups whose write is under way would revisit a member while its state may still be in the cache. With
-//! many busy groups that is no faster, and it lets the traffic of other hosts delay local callers.
+//! The queues are FIFO. Prioritising groups with a write in progress could improve cache locality, but is no faster
+//! with many busy groups, and lets traffic from other hosts delay local callers.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use crate::queue::{Clock, Queue};
 
 const WORKS: [Work; 3] = [Work::Pass, Work::Write, Work::Apply];
 
-/// Two limits per worker: the queue length up to which a tick wakes groups, and the number that it may always wake.
+/// Two limits per worker: the queue length up to which a tick wakes groups, and the wakeups allowed at any length.
 const WAKES: (usize, usize) = (256, 16);
 
 /// Per worker: how many dormant members may be electing at a time. The second number applies while more than `BEHIND`
@@ -76,7 +76,7 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
     work();
 }
 
-/// The groups that have work, in the order in which they got it. A group that has more after its turn queues again.
+/// The FIFO run queues of the groups. A group that still has work after its turn is queued again.
 pub(crate) struct Scheduler {
     pub(crate) mode: Mode,
     pub(crate) clock: Clock,
@@ -89,7 +89,7 @@ pub(crate) struct Scheduler {
     /// The groups that may need a step of a removal or a fork, or a restart after a full disk. So a visit need not scan
     /// all groups.
     pub(crate) unsettled: Mutex<BTreeSet<u64>>,
-    /// The groups whose member here has to remove the one that it replaces.
+    /// The groups whose local member is the successor in a move, and must now remove its predecessor.
     pub(crate) successors: Mutex<BTreeSet<u64>>,
     queues: [Queue<Arc<Replica>>; 3],
     /// By deadline and group.
@@ -345,7 +345,7 @@ impl Replica {
         is_due
     }
 
-    /// Appends to the log. Returns the bytes, and whether they need a sync. [`sync`](Self::sync) must follow.
+    /// Appends to the log. Returns the byte count, and whether a sync is needed. [`sync`](Self::sync) must follow.
     pub(crate) fn write(&self) -> (u64, bool) {
         let _scope = self.endpoint.log_scope().enter();
         self.begin(Work::Write).map_or((0, false), |node| (node.write(), node.needs_sync()))

@@ -18,7 +18,7 @@ struct Periods {
 }
 
 impl Watchdog {
-    /// A turn lasts until the result is dropped.
+    /// Begins a turn, which lasts until the returned permit is dropped.
     pub(crate) fn enter(&self) -> Permit {
         self.0.lock().current.acquire()
     }
