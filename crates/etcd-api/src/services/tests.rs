@@ -217,7 +217,7 @@ async fn only_serializable_reads_spare_the_leader() {
     assert_eq!(
         served.fake.0.proposals.load(Ordering::Relaxed),
         0,
-        "a transaction that only reads is no entry"
+        "a transaction that only reads writes no entry"
     );
 }
 

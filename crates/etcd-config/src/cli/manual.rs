@@ -92,8 +92,20 @@ fn plain() -> String {
             true => String::new(),
             false => format!(", unless {}", row.unless.join(" or ")),
         };
-        list += &format!("{}{unless}: {}\n", row.treatment, row.reason);
+        list += &wrapped(&format!("{}{unless}: {}", row.treatment, row.reason));
         list.extend(row.flags.iter().map(|flag| format!("  {flag}\n")));
     }
     list
+}
+
+/// Breaks a paragraph into lines that fit a terminal of 80 columns.
+fn wrapped(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < 80 => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n") + "\n"
 }

@@ -66,19 +66,20 @@ pub struct Cli {
 /// The subcommands of `oarlock`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
-    /// Turn the only survivor into a one-member cluster, even if that was done before, and exit.
+    /// Turn a stopped member into a one-member cluster, after the majority is lost.
+    ///
+    /// Unlike --force-new-cluster, it also acts on a member that has just been rescued.
     Rescue(RescueFlags),
-    /// Save, check and restore backups, from and for oarlock and etcd.
+    /// Save, check and restore backups in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotTool),
     /// Inspect a log, and repair it on request.
     #[command(subcommand)]
     Wal(WalTool),
-    /// Print the effective settings, check the certificates and keys, and exit.
-    #[command(
-        override_usage = "oarlock check-config [OPTIONS]",
-        after_help = "It takes the server's flags, variables and configuration file, which `oarlock --help` lists."
-    )]
+    /// Check the server's flags, certificates and keys, and print the effective settings.
+    ///
+    /// It takes the server's flags, variables and configuration file, which `oarlock --help` lists.
+    #[command(override_usage = "oarlock check-config [OPTIONS]")]
     CheckConfig,
     /// Texts about the program.
     #[command(flatten)]
@@ -103,7 +104,7 @@ pub struct PlanFlags {
     ///
     /// The commit index on disk may be outdated, so acknowledged writes can be among them, and so can writes that were
     /// never acknowledged. If there are several survivors, use the one with the highest last term and index.
-    #[arg(long, value_enum, value_name = "ACTION")]
+    #[arg(long, value_enum, value_name = "ACTION", help_heading = UNSAFE)]
     pub uncommitted_tail: Option<TailChoice>,
     /// Keep the cluster's id in a rescue. Old members that come back can then still talk to the rescued one, so destroy
     /// them first.
@@ -230,7 +231,8 @@ pub struct ServeFlags {
     #[arg(long, value_name = "LIBRARY.MACHINE")]
     #[arg(help_heading = CLUSTERING)]
     pub max_levels: Option<Levels>,
-    /// Refuse puts when keys, values and their history take this many bytes; 0 means 2 GiB, less means no limit.
+    /// Refuse puts when keys, values and their history take this many bytes; 0 means 2 GiB, and a negative value
+    /// means no limit.
     #[arg(long, value_parser = go::number::<i64>, value_name = "BYTES", default_value_t = 0)]
     #[arg(allow_negative_numbers = true)]
     #[arg(help_heading = STORAGE)]
@@ -313,8 +315,7 @@ pub struct ServeFlags {
     #[arg(long, value_name = "ORIGINS", default_value = "*")]
     #[arg(help_heading = CLIENTS)]
     pub cors: String,
-    /// The host names to which HTTP answers, separated by commas; * means all. Web sites that give this server's
-    /// address a name of their own cannot use it then.
+    /// The host names to which HTTP answers, separated by commas; * means all. A list protects against DNS rebinding.
     #[arg(long, value_name = "HOSTS", default_value = "*")]
     #[arg(help_heading = CLIENTS)]
     pub host_whitelist: String,

@@ -75,7 +75,7 @@ impl CliError {
                 "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag"
             ))
             .help("either unset the environment variable or leave out the flag"),
-            Self::ValueApart { flag } => invalid(format_args!("the value of --{flag} stands apart from it"))
+            Self::ValueApart { flag } => invalid(format_args!("--{flag} needs = before its value"))
                 .help(format!("a boolean takes its value after =, as in --{flag}=false")),
             Self::NotServed { flag, reason } => invalid(format_args!(
                 "{flag} is a setting of etcd's that oarlock has not got, and must not ignore"

@@ -119,14 +119,14 @@ fn the_manual_has_the_flags_of_the_binary() {
     );
     assert!(printed("--help").contains("oarlock etcd-flags"));
     assert!(printed("etcd-flags").contains("\n  --max-wals\n"));
+    assert_eq!(printed("etcd-flags").lines().find(|line| line.len() > 80), None);
 }
 
 #[test]
 fn check_config_has_its_own_help() {
     for line in ["check-config -h", "check-config --help", "help check-config"] {
         let help = printed(line);
-        assert!(help.starts_with("Print the effective settings"), "{line}: {help}");
-        assert!(help.contains("the server's flags"), "{line}: {help}");
+        assert!(help.starts_with("Check the server's flags"), "{line}: {help}");
     }
 }
 

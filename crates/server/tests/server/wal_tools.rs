@@ -201,7 +201,7 @@ fn a_damaged_member_is_repaired_when_its_loss_is_accepted() {
         for part in [
             "COMMITTED ENTRIES WOULD BE LOST",
             "remove the member",
-            "nothing was changed: --apply --accept-loss does it",
+            "nothing was changed: to repair, run again with --apply --accept-loss",
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }

@@ -123,7 +123,7 @@ impl Lines {
         }
         let line = String::from_utf8(self.arrived[..size].to_vec()).expect("text");
         self.arrived.drain(..size + 2);
-        assert!(line.ends_with('\n'), "a chunk of {size} bytes is no whole line");
+        assert!(line.ends_with('\n'), "a chunk of {size} bytes is not a whole line");
         assert_eq!(line.matches('\n').count(), 1, "{line}");
         serde_json::from_str(&line).expect("JSON")
     }

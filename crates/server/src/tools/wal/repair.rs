@@ -50,7 +50,7 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
                 Weight::Nothing => "--apply",
                 _ => "--apply --accept-loss",
             };
-            print(&format!("nothing was changed: {flags} does it\n"))?;
+            print(&format!("nothing was changed: to repair, run again with {flags}\n"))?;
         }
         return Ok(ExitCode::from(EXIT_FOUND));
     }
@@ -68,8 +68,7 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
         print(&format!("done: the log ends with {}{copy}\n", done.last))?;
         if plan.weight() > Weight::Nothing {
             print(
-                "this member has forgotten what it may have acknowledged: never let it back among members that \
-                 remember\n",
+                "this member may have lost acknowledged writes: never let it rejoin its old cluster\n",
             )?;
         }
     }
