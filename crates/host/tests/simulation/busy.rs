@@ -173,7 +173,7 @@ fn followers_apply_the_last_write_of_a_busy_group_within_a_tick() {
 }
 
 #[test]
-fn a_busy_follower_forgets_a_leader_that_has_stopped_with_the_next_beat() {
+fn a_busy_follower_forgets_a_stopped_leader_within_one_heartbeat() {
     for steps in 1..=3 * TICK {
         let (mut fleet, leaders) = asleep(1);
         write(&mut fleet, &leaders, steps);
