@@ -9,6 +9,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use parking_lot::Mutex;
+
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -56,6 +58,9 @@ fn try_all(group: &[Point]) {
 
 /// Makes several runs at a time, and fails if any of them fails.
 fn run_in_parallel(runs: &[Run<'_>], try_one: impl Fn(&Run<'_>) -> Result<(), String> + Sync) {
+    // Tests in one process take turns. Ten at once would run a thousand threads, and miss the clients' deadlines.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let next = AtomicUsize::new(0);
     // The runs mostly wait: for elections, deadlines and paused threads.
     let failures: Vec<String> = thread::scope(|scope| {

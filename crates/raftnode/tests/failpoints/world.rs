@@ -59,7 +59,7 @@ impl Disk {
     fn simulated(&self) -> &SimDisk {
         match self {
             Self::Simulated(disk) => disk,
-            Self::Real(folder) => panic!("{} is no simulated disk", folder.display()),
+            Self::Real(folder) => panic!("{} is not a simulated disk", folder.display()),
         }
     }
 }
