@@ -22,3 +22,4 @@ pub use crate::log_view::HistoryState;
 pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};
+pub use crate::util::retry_timeout::RetryTimeout;

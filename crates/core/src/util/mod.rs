@@ -6,3 +6,4 @@ pub mod failpoint;
 pub mod hex;
 pub mod ids;
 pub mod random;
+pub(crate) mod retry_timeout;
