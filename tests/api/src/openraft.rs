@@ -91,6 +91,7 @@ mod v0_10 {
         ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
         fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
         fn f<M>(it: DiskSnapshots<M>) -> impl DerefMut<Target = M> { it }
+        fn f<M: Clone>(it: &DiskSnapshots<M>) -> M { DiskSnapshots::<M>::clone(it) }
         fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
             -> impl Debug + Send + Sync + Unpin
         { it }
@@ -137,6 +138,7 @@ mod v0_9 {
         ) -> Result<(), Error> { LogStore::<C>::import::<E>(any::<&StoreOptions<E>>(), dir, source, machine).await }
         fn f<C: RaftTypeConfig>(log: &LogStore<C>, it: &C::D) { is::<Result<(), Error>>(log.check_request(it)); }
         fn f<M>(it: DiskSnapshots<M>) -> impl DerefMut<Target = M> { it }
+        fn f<M: Clone>(it: &DiskSnapshots<M>) -> M { DiskSnapshots::<M>::clone(it) }
         fn f<M: Debug + Send + Sync + Unpin>(it: (DiskSnapshots<M>, DiskSnapshotBuilder<M>))
             -> impl Debug + Send + Sync + Unpin
         { it }

@@ -82,6 +82,7 @@ fn host_shards_reads_the_data_of_its_release() {
     check(binary, ports.clone(), "host-4d61b38");
     check(binary, ports.clone(), "host-6b65bdc");
     check(binary, ports.clone(), "host-a41a732");
+    check(binary, ports.clone(), "host-db32de9");
     if is_long() {
         run(binary, ports);
         run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
@@ -125,6 +126,7 @@ fn storage_adapters_read_the_data_of_their_release() {
 fn storage_imports_read_the_data_of_their_release() {
     check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-6b65bdc");
     check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-a41a732");
+    check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-db32de9");
 }
 
 /// Three members and two backups, with commands and snapshots of two versions of the service.
@@ -136,6 +138,7 @@ fn service_inventory_reads_the_data_of_its_release() {
     check(binary, ports.clone(), "service-4d61b38");
     check(binary, ports.clone(), "service-6b65bdc");
     check(binary, ports.clone(), "service-a41a732");
+    check(binary, ports.clone(), "service-db32de9");
     if is_long() {
         run(binary, ports);
     }
