@@ -1,8 +1,8 @@
 //! raft-rs's entries as entries of the log. It compiles with both codecs of raft-rs, whose bytes have different types.
 
 use oarlock_wal as wal;
-use protobuf::Message;
-use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
+use prost::Message;
+use raft::eraftpb::{Entry, EntryType};
 
 /// The bits of a kind that hold raft-rs's number for the type.
 const TYPE: u8 = 0b11;
@@ -36,17 +36,46 @@ pub(crate) const fn is_conf_change(kind: u8) -> bool {
     kind & TYPE != 0
 }
 
+/// The message of this name in `eraftpb.proto`. raft-rs's own types have no trait for decoding that all its codecs and
+/// revisions share.
+#[derive(Message)]
+struct ConfChange {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(int32, tag = "2")]
+    change_type: i32,
+    #[prost(uint64, tag = "3")]
+    node_id: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    context: Vec<u8>,
+}
+
+#[derive(Message)]
+struct ConfChangeSingle {
+    #[prost(int32, tag = "1")]
+    change_type: i32,
+    #[prost(uint64, tag = "2")]
+    node_id: u64,
+}
+
+#[derive(Message)]
+struct ConfChangeV2 {
+    #[prost(int32, tag = "1")]
+    transition: i32,
+    #[prost(message, repeated, tag = "2")]
+    changes: Vec<ConfChangeSingle>,
+    #[prost(bytes = "vec", tag = "3")]
+    context: Vec<u8>,
+}
+
 /// The ids that a conf change names, each with its `ConfChangeType` as a number. `None` if it does not decode.
-#[allow(clippy::unnecessary_cast, reason = "only with prost is the type a number already")]
 pub(crate) fn steps(entry: &Entry) -> Option<Vec<(u64, i32)>> {
     if entry.get_entry_type() == EntryType::EntryConfChange {
-        let mut change = ConfChange::default();
-        change.merge_from_bytes(&entry.data).ok()?;
-        return Some(vec![(change.node_id, change.change_type as i32)]);
+        let change = ConfChange::decode(&entry.data[..]).ok()?;
+        return Some(vec![(change.node_id, change.change_type)]);
     }
-    let mut change = ConfChangeV2::default();
-    change.merge_from_bytes(&entry.data).ok()?;
-    Some(change.changes.iter().map(|step| (step.node_id, step.change_type as i32)).collect())
+    let change = ConfChangeV2::decode(&entry.data[..]).ok()?;
+    Some(change.changes.iter().map(|step| (step.node_id, step.change_type)).collect())
 }
 
 /// An entry without a context shares its data with the result.

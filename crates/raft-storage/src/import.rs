@@ -1,7 +1,7 @@
 //! Copies another `Storage` into a new log. The log's last record replaces the metadata that keeps it from opening.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 
 use oarlock_wal::{self as wal, Batch, EntryId, Maintainer, SnapshotMark, Wal};
@@ -44,8 +44,8 @@ impl DiskStorage {
     /// [`Error::LogExists`] if `dir` has a log that is not empty, such as that of a finished import, and
     /// [`Error::LogMissing`] if it has the snapshots of a lost one. [`Error::SourceBehind`] and [`Error::Compacted`] if
     /// the source does not fit the applied index or the snapshot. [`Error::Source`] if it fails, is empty, has too
-    /// old a term, still changes, or contradicts the members. [`Error::Log`] for an entry that exceeds a segment.
-    /// Otherwise as [`create`](Self::create).
+    /// old a term, still changes, contradicts the members, or has an unapplied conf change of an unknown type.
+    /// [`Error::Log`] for an entry that exceeds a segment. Otherwise as [`create`](Self::create).
     pub fn import(
         dir: impl AsRef<Path>,
         config: &Config,
@@ -76,6 +76,7 @@ impl Options {
         let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         begin(&log, dir, plan.base)?;
         let changes = copy_entries(source, &log, plan.outline.last)?;
+        check_types(config.applied.max(plan.snapshot.map_or(0, |it| id_of(it).index)), &changes)?;
         let confs =
             plan.confs(&changes, &source.initial_state().map_err(unreadable)?.conf_state)?;
         let files = self.snapshots.clone().open(dir.join("snap"))?;
@@ -240,6 +241,21 @@ impl<'a> Plan<'a> {
         }
         Ok(confs)
     }
+}
+
+/// Refuses a conf change of an unknown type after `reached`, since its effect on the members cannot be checked.
+fn check_types(reached: u64, changes: &Changes) -> Result<(), Error> {
+    let known = [AddNode, RemoveNode, AddLearnerNode].map(|kind| kind as i32);
+    for (index, steps) in changes.range((Excluded(reached), Unbounded)) {
+        if let Some((_, kind)) = steps.iter().flatten().find(|(_, kind)| !known.contains(kind)) {
+            return Err(Error::Source(format!(
+                "its conf change at index {index} has the unknown type {kind}; let the member apply that change on the \
+                 old store. Then import with that applied index, or if your state is in memory, with a snapshot of it \
+                 and no members"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Whether the conf changes between two configurations, each with its index, assign every role that is new.

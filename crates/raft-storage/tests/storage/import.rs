@@ -314,6 +314,30 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
 }
 
 #[test]
+fn a_conf_change_of_an_unknown_type_is_refused_until_it_is_applied() {
+    // Both changes have the type 7, and name member 2.
+    for (kind, data) in
+        [(EntryConfChange, &[16, 7, 24, 2][..]), (EntryConfChangeV2, &[18, 4, 8, 7, 16, 2])]
+    {
+        let (old, new) = (voters(&[1]), voters(&[1, 2]));
+        let source = MemStorage::new_with_conf_state(new.clone());
+        let change = Entry { data: data.iter().copied().collect(), ..entry(2, 1, kind, 0) };
+        source.wl().append(&[entry(1, 1, EntryNormal, 0), change]).expect("in order");
+        source.wl().set_hardstate(hard_state(1, 1, 0));
+        let import = |applied, members: &ConfState, snapshot: Option<Snapshot>| {
+            let config = Config { applied, ..Config::new(1) };
+            options(&SimDisk::new()).import("/data", &config, &source, members, snapshot.as_ref())
+        };
+        for members in [&old, &new] {
+            let refusal = import(1, members, None).expect_err("R7").to_string();
+            assert!(refusal.contains("index 2 has the unknown type 7"), "{refusal}");
+        }
+        import(2, &new, None).expect("the advice works");
+        import(0, &voters(&[]), Some(snapshot(2, 1, new))).expect("the advice works");
+    }
+}
+
+#[test]
 fn a_source_whose_term_is_older_than_its_committed_entries_is_refused() {
     let source = source(0, 0, 1);
     source.wl().append(&[entry(LAST + 1, 3, EntryNormal, 1)]).expect("in order");
