@@ -14,7 +14,7 @@ use crate::machine::Shared;
 use crate::proposer::Proposer;
 use crate::{Call, Ending, Error, Read, Service, Setup, backup, migration};
 
-/// Twice the time after which a node gives up an attempt by default, so that a second one fits.
+/// Twice the node's default request timeout, so that a second attempt to open a session fits.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a failed call waits for the reason, while its member is ending.
 const END_TIMEOUT: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use crate::{Call, Error};
 
 /// The pause before an attempt is repeated, and the precision of deadlines.
 const TICK: Duration = Duration::from_millis(20);
-/// The timeout of an attempt doubles after each failure, up to this.
+/// The timeout of an attempt to open a session doubles after each failure, up to this.
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// A limit for the node's request timeout, which keeps a deadline within the range of an `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -98,15 +98,22 @@ impl<O: Send + 'static> Proposer<O> {
     /// Makes the attempts that are due. The node may deliver a refusal during that, so the lock is released first.
     fn attempt(&self, mut state: MutexGuard<'_, State<O>>) {
         let attempts: Vec<_> = std::iter::from_fn(|| state.queue.next_attempt()).collect();
-        let failures = attempts.iter().map(|(number, _)| state.queue.failures(*number)).max();
-        deliver(state);
-        if let Some(failures) = failures {
-            // With one timeout for all attempts, commits that take longer than it would never be answered.
-            let doubled = self.request_timeout.saturating_mul(2_u32.saturating_pow(failures));
-            let deadline = Instant::now() + doubled.min(MAX_BACKOFF.max(self.request_timeout));
-            let encoded = attempts.into_iter().map(|(number, command)| (number, command.encode()));
-            self.handle.propose_many_by(encoded, &self.results, deadline);
+        if attempts.is_empty() {
+            return deliver(state);
         }
+        // An attempt lasts as long as its command, because a second one would only queue behind it (O54). The node
+        // itself repeats a proposal that was lost on its way, or that another leader has replaced.
+        let latest = attempts.iter().filter_map(|(number, _)| state.queue.deadline(*number)).max();
+        let deadline = latest.unwrap_or_else(|| self.open_deadline(state.queue.failed_opens));
+        deliver(state);
+        let encoded = attempts.into_iter().map(|(number, command)| (number, command.encode()));
+        self.handle.propose_many_by(encoded, &self.results, deadline);
+    }
+
+    /// The deadline of an attempt to open a session. With a fixed timeout, slower commits would never open one.
+    fn open_deadline(&self, failures: u32) -> Instant {
+        let doubled = self.request_timeout.saturating_mul(2_u32.saturating_pow(failures));
+        Instant::now() + doubled.min(MAX_BACKOFF.max(self.request_timeout))
     }
 
     fn run(&self) {

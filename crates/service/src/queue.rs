@@ -46,8 +46,6 @@ struct Numbered<O> {
     undecided: u32,
     /// The last definite refusal.
     refusal: Option<ProposeError>,
-    /// The attempts that have failed, for any reason.
-    failures: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +60,7 @@ enum Session {
 pub(crate) struct Queue<O> {
     session: Session,
     /// The attempts to open a session that have failed in a row.
-    failed_opens: u32,
+    pub(crate) failed_opens: u32,
     /// Why no session could be opened last.
     refusal: ProposeError,
     /// Whether the member knows a leader. Without one, an attempt would only make the outcome unknown.
@@ -122,7 +120,7 @@ impl<O> Queue<O> {
             return self.held.push(command); // until every member can read it (V2)
         }
         self.last_number += 1;
-        let numbered = Numbered { command, client: None, undecided: 0, refusal: None, failures: 0 };
+        let numbered = Numbered { command, client: None, undecided: 0, refusal: None };
         self.numbered.insert(self.last_number, numbered);
         self.due.insert(self.last_number);
     }
@@ -162,9 +160,9 @@ impl<O> Queue<O> {
         Some((number, SessionCommand::Request(request)))
     }
 
-    /// How many attempts under this number have failed.
-    pub(crate) fn failures(&self, number: u64) -> u32 {
-        self.numbered.get(&number).map_or(self.failed_opens, |numbered| numbered.failures)
+    /// The deadline of the command with this number; `None` for the attempt to open a session.
+    pub(crate) fn deadline(&self, number: u64) -> Option<Instant> {
+        self.numbered.get(&number).map(|numbered| numbered.command.deadline)
     }
 
     pub(crate) fn handle(&mut self, number: u64, result: Attempted<O>) {
@@ -196,7 +194,6 @@ impl<O> Queue<O> {
             numbered.undecided -= 1;
             numbered.refusal = Some(error);
         }
-        numbered.failures = numbered.failures.saturating_add(1);
         self.failed.push(number);
     }
 

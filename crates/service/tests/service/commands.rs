@@ -1,5 +1,6 @@
 //! Commands and reads: what a caller is told, and what has then happened.
 
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -21,7 +22,7 @@ fn answered_commands_are_there_after_a_restart() {
     }
 }
 
-/// V1. An attempt here ends after 200 ms, so many are repeated after they have taken effect.
+/// V1. The commands outlast the node's request timeout, and the leader that has appended them.
 #[test]
 fn commands_take_effect_once_while_leaders_are_cut_off() {
     let sites = Sites::new(3);
@@ -223,7 +224,7 @@ fn dropping_the_last_clone_ends_waiting_commands_and_frees_directory_and_port() 
     }
 }
 
-/// No attempt is answered within the node's own timeout.
+/// No session is opened within the node's own timeout.
 #[test]
 fn a_command_is_answered_although_commits_outlast_the_request_timeout() {
     let sites = Sites::new(1);
@@ -231,4 +232,30 @@ fn a_command_is_answered_although_commits_outlast_the_request_timeout() {
         sites.at::<Tally>(0).config(|config| config.request_timeout(Duration::from_micros(1)));
     let node = started(setup.found(&sites.urls));
     assert_eq!(node.propose(1).wait().expect("later attempts wait longer"), 1);
+}
+
+/// A read holds up the state machine, so the entries are late, and none is lost.
+#[test]
+fn a_command_is_appended_once_however_late_its_answer_is() {
+    let (sites, request_timeout) = (Sites::new(3), Duration::from_millis(50));
+    let hasty = |at| sites.at(at).config(|it| it.request_timeout(request_timeout));
+    let nodes: Vec<Node<Tally>> = (0..3).map(|at| started(hasty(at).found(&sites.urls))).collect();
+    for node in &nodes {
+        node.propose(0).wait().expect("it opens a session");
+        let before = node.handle().stats().proposals;
+        let (is_held, is_proposed) = (Barrier::new(2), Barrier::new(2));
+        let calls = thread::scope(|scope| {
+            scope.spawn(|| node.read_stale(|_| (is_held.wait(), is_proposed.wait())));
+            is_held.wait();
+            let calls: Vec<_> = (1..=10).map(|number| node.propose(number)).collect();
+            thread::sleep(6 * request_timeout);
+            is_proposed.wait();
+            calls
+        });
+        for call in calls {
+            call.wait().expect("its first entry answers");
+        }
+        assert_eq!(node.handle().stats().proposals - before, 10, "commands were repeated (O54)");
+    }
+    assert_eq!(total(&nodes[0]), 33);
 }
