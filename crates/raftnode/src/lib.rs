@@ -180,6 +180,8 @@ pub mod hosted {
     pub use oarlock_wire::last_covered;
 
     pub use crate::driver::hosted::Hosted;
+    #[doc(hidden)]
+    pub use crate::driver::question_allowance::QuestionAllowance;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
     pub use crate::waiter::{Resolver, pending};
 }

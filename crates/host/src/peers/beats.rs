@@ -119,6 +119,11 @@ impl Beats {
         self.is_up.load(Relaxed)
     }
 
+    /// Whether the peer has acknowledged a beat in this tick or the one before.
+    pub(super) fn is_heard(&self) -> bool {
+        self.is_up() && self.outgoing.lock().silent_ticks <= 1
+    }
+
     pub(super) fn is_peer_slow(&self) -> bool {
         self.outgoing.lock().is_peer_slow
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::Seq
 use std::time::Instant;
 
 use bytes::Bytes;
+use oarlock_raftnode::hosted::QuestionAllowance;
 use oarlock_raftnode::transport::{
     Envelope, Lane, PeerError, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
@@ -49,6 +50,10 @@ pub(super) struct Link {
     pub(super) snapshot_slots: Permits,
     /// The highest start number with which the other host was admitted.
     pub(super) start: AtomicU64,
+    /// How often the other host was admitted.
+    pub(super) connections: AtomicU64,
+    /// All groups share this, as they share the message lane (O55).
+    pub(super) question_allowance: Arc<QuestionAllowance>,
     /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
     catalog: Mutex<Catalog>,
@@ -141,7 +146,17 @@ impl Links {
         let link = || {
             let (snapshot_slots, start, losses, catalog, lanes, snapshots) = Default::default();
             let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
-            Arc::new(Link { beats, snapshot_slots, start, losses, catalog, lanes, snapshots })
+            Arc::new(Link {
+                beats,
+                snapshot_slots,
+                start,
+                connections: AtomicU64::new(0),
+                question_allowance: Arc::default(),
+                losses,
+                catalog,
+                lanes,
+                snapshots,
+            })
         };
         let link = Arc::clone(self.hosts.write().entry(host).or_insert_with(link)); // before its first handshake
         *link.catalog.lock() = Catalog::at(&urls);
@@ -229,6 +244,9 @@ impl Links {
                      without that link"
                 );
                 self.change(host);
+            }
+            if link.beats.is_heard() {
+                link.question_allowance.refill(now);
             }
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use oarlock_host_core::members::{GroupMember, due_removal};
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::{
-    Hosted, Job, JobKind, Liveness, Memory, Runtime, Standing, Work, random_id,
+    Hosted, Job, JobKind, Liveness, Memory, QuestionAllowance, Runtime, Standing, Work, random_id,
 };
 use oarlock_raftnode::{LogReader, NodeHandle};
 use parking_lot::{Mutex, MutexGuard};
@@ -446,6 +446,14 @@ impl Runtime for NodeRuntime {
     fn budget(&self, held: Memory) -> Memory {
         let mut memory = self.memory.lock();
         self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
+    }
+
+    fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
+        self.endpoint.question_allowance(peer)
+    }
+
+    fn connections_with(&self, peer: u64) -> u64 {
+        self.endpoint.connections_with(peer)
     }
 
     fn has_liveness_changed(&self) -> bool {

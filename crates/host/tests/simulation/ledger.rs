@@ -5,7 +5,9 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use oarlock_host::raftnode::membership::Cluster;
-use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
+use oarlock_host::raftnode::{
+    ApplyError, Committed, NodeBuilder, Reply, RestoreError, SnapshotId, SnapshotView,
+};
 use oarlock_host::{Group, Machines, StateMachine};
 use parking_lot::Mutex;
 
@@ -22,6 +24,8 @@ pub(crate) type Labelled = (u64, u64);
 /// The commands and removals that the members of a run have applied.
 #[derive(Default)]
 pub(crate) struct Ledger {
+    /// The replies to the question `slow`, which is left to the test.
+    pub(crate) slow_replies: Vec<Reply>,
     pub(crate) commands: BTreeMap<Labelled, Vec<u64>>,
     removed: BTreeSet<(Labelled, u64)>,
     /// The groups of which any member may be destroyed.
@@ -83,6 +87,17 @@ impl Machines for Tallies {
             self.set(&group, Tally { label: self.label, len: 0 });
         }
         Ok(Machine(self.clone(), group))
+    }
+
+    fn customize(&self, _: Group, builder: NodeBuilder) -> NodeBuilder {
+        let ledger = Arc::clone(&self.ledger);
+        builder.answer_questions(move |question| {
+            if question.data == "slow" {
+                ledger.lock().slow_replies.push(question.reply);
+            } else {
+                question.reply.answer(question.data);
+            }
+        })
     }
 
     /// The second child overlaps every other group that has yet to split.

@@ -26,6 +26,7 @@ mod nemesis;
 mod network;
 mod operator;
 mod promises;
+mod questions;
 mod recovery;
 mod slow_disks;
 mod splits;

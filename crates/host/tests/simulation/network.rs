@@ -62,6 +62,8 @@ pub(crate) struct State {
     /// The groups whose large snapshots do not arrive for now, and the number of snapshots that this has held up.
     pub(crate) congested: BTreeSet<u64>,
     pub(crate) held_up: u64,
+    /// Whether the append lanes deliver nothing for now.
+    pub(crate) holds_appends: bool,
     /// By pair `(a, b)`: the last start of host `b` that host `a` has admitted while `a` ran on its own disk.
     pub(crate) met: BTreeMap<Pair, u64>,
 }
@@ -82,6 +84,7 @@ impl Network {
             max_delay_ms: CALM_DELAY_MS,
             congested: BTreeSet::new(),
             held_up: 0,
+            holds_appends: false,
             met,
         };
         Self(Arc::new(Mutex::new(state)))
@@ -152,14 +155,15 @@ impl Network {
             };
             let (sender, receiver) = (handler(from), handler(to));
             let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
-            let State { connections, congested, .. } = &mut *state;
+            let State { connections, congested, holds_appends, .. } = &mut *state;
             let connection = connections.get_mut(&pair).expect("none is removed");
             let dials = connection.since.is_none() && connection.redial_at <= now;
             let has_lost = sender.is_some()
                 && (dials || connection.since.is_some())
                 && std::mem::take(&mut connection.has_lost);
             let mut due = Vec::new();
-            for lane in connection.lanes.iter_mut().filter(|_| receiver.is_some()) {
+            let open_lanes = if *holds_appends { 1 } else { 2 };
+            for lane in connection.lanes[..open_lanes].iter_mut().filter(|_| receiver.is_some()) {
                 let count = lane.iter().take_while(|(at, _)| *at <= now).count();
                 due.extend(lane.drain(..count));
             }

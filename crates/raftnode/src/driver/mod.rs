@@ -61,6 +61,7 @@ pub(crate) mod hosted;
 mod inbox;
 mod node;
 mod peers;
+pub(crate) mod question_allowance;
 
 mod requests;
 pub use requests::backup::Backup;

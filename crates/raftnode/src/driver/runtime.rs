@@ -1,9 +1,12 @@
 //! [`Runtime`]: where a node gets its time, its randomness and its threads.
 
+use std::sync::Arc;
 use std::time::Instant;
 use std::{io, thread};
 
 use oarlock_membership::{Cluster, Configuration};
+
+use super::question_allowance::QuestionAllowance;
 
 /// Supplies a [node without threads](crate::hosted) with time, randomness and background jobs, and learns when it has
 /// work.
@@ -62,6 +65,21 @@ pub trait Runtime: Send + Sync + 'static {
     /// The lowest index of a snapshot for a member that [joins by one](crate::Config::join_by_snapshot), at most the
     /// applied index. If the newest is older, the leader takes another. Defaults to 0.
     fn min_join_index(&self) -> u64 {
+        0
+    }
+
+    /// For nodes that share their connections: the allowance for the host of `peer`, which the runtime refills. By
+    /// default, the node keeps its own.
+    #[doc(hidden)]
+    fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
+        let _ = peer;
+        None
+    }
+
+    /// For nodes that share their connections: how many have been made with the host of `peer`.
+    #[doc(hidden)]
+    fn connections_with(&self, peer: u64) -> u64 {
+        let _ = peer;
         0
     }
 }

@@ -202,6 +202,7 @@ impl NodeState {
         let mut vitals = Vitals::default();
         (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
         vitals.applied = recovered.applied();
+        let questions = OutgoingQuestions::new(config.election_timeout());
         let start_nonce = runtime.random().max(1);
         let sequence = sequence_base(recovered.incarnation, is_hosted.then_some(start_nonce));
         Self {
@@ -246,7 +247,7 @@ impl NodeState {
             incoming_snapshot: AtomicU64::new(0),
             attributes: DesiredAttributes::new(attributes, runtime.now()),
             profile: Mutex::default(),
-            questions: OutgoingQuestions::default(),
+            questions,
             answers: IncomingQuestions::default(),
             sequence: CachePadded::new(AtomicU64::new(sequence)),
             published: Mutex::new(Published {

@@ -32,6 +32,7 @@ mod metrics;
 mod never_blocks;
 mod order;
 mod outputs;
+mod question_retries;
 mod questions;
 mod removals;
 mod services;

@@ -1,9 +1,9 @@
 //! Nodes that run on the test's thread, with a clock that only the test advances. A bound on this time holds on a
 //! machine of any speed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
@@ -12,7 +12,9 @@ use oarlock_raftnode::transport::{
     Envelope, Handler, Identity, PeerError, PeerInfo, SnapshotDone, SnapshotEnvelope, Stats,
     Transport,
 };
-use oarlock_raftnode::{Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, Pending, Role};
+use oarlock_raftnode::{
+    Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, Pending, Question, Role,
+};
 use parking_lot::Mutex;
 
 use crate::support::{Journal, founders, lines};
@@ -92,6 +94,8 @@ pub(crate) struct VirtualMember {
     pub(crate) disk_hangs: Cell<bool>,
     pub(crate) apply_hangs: Cell<bool>,
     pub(crate) is_cut_off: Cell<bool>,
+    /// The questions that the test has to answer.
+    pub(crate) questions: mpsc::Receiver<Question>,
     hosted: Hosted,
     identity: Identity,
     handler: Arc<dyn Handler>,
@@ -114,8 +118,10 @@ impl VirtualMember {
         let recovered = boot(&mut log, &snapshots, &first).expect("it boots");
         let identity = recovered.identity();
         let mut handler = None;
+        let (asked, questions) = mpsc::channel();
         let (node, hosted) =
             NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots))
+                .answer_questions(move |question| drop(asked.send(question)))
                 .start_hosted(
                     Journal::default(),
                     Arc::<Environment>::clone(&environment),
@@ -130,6 +136,7 @@ impl VirtualMember {
             disk_hangs: Cell::new(false),
             apply_hangs: Cell::new(false),
             is_cut_off: Cell::new(false),
+            questions,
             hosted,
             identity,
             handler: handler.expect("it is connected"),
@@ -164,6 +171,8 @@ impl VirtualMember {
 /// Three members, with the ids 1 to 3. Their work and their messages take no time.
 pub(crate) struct VirtualCluster {
     pub(crate) members: [VirtualMember; 3],
+    /// If set, envelopes are collected here with their senders, and the test delivers them.
+    pub(crate) intercepted: RefCell<Option<Vec<(u64, Envelope)>>>,
     clock: Arc<Mutex<Instant>>,
 }
 
@@ -173,20 +182,32 @@ impl VirtualCluster {
         lines::install();
         let clock = Arc::new(Mutex::new(Instant::now()));
         let members = [1, 2, 3].map(|id| VirtualMember::start(id, config.clone(), &clock));
-        for from in &members {
-            for to in members.iter().filter(|to| to.identity.id != from.identity.id) {
+        let cluster = Self { members, intercepted: RefCell::default(), clock };
+        cluster.shake_hands();
+        cluster.run();
+        cluster.members[0].node.campaign();
+        cluster.advance(2 * config.election_timeout()); // the members publish their attributes meanwhile
+        assert!(cluster.members[0].leads(), "the only candidate has lost");
+        cluster
+    }
+
+    /// Lets each member admit the others, as for a new connection.
+    pub(crate) fn shake_hands(&self) {
+        for from in &self.members {
+            for to in self.members.iter().filter(|to| to.identity.id != from.identity.id) {
                 let hello = from.handler.hello(to.identity.id);
                 to.handler
                     .admit(&PeerInfo::from_identity(&from.identity, hello))
                     .expect("a member");
             }
         }
-        let cluster = Self { members, clock };
-        cluster.run();
-        cluster.members[0].node.campaign();
-        cluster.advance(2 * config.election_timeout()); // the members publish their attributes meanwhile
-        assert!(cluster.members[0].leads(), "the only candidate has lost");
-        cluster
+    }
+
+    pub(crate) fn deliver(&self, from: u64, Envelope { to, lane, head, payloads, .. }: Envelope) {
+        let [sender, receiver] = [from, to].map(|id| &self.members[id as usize - 1]);
+        if !sender.is_cut_off.get() && !receiver.is_cut_off.get() {
+            receiver.handler.receive(from, lane, head, payloads).expect("intact");
+        }
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -206,12 +227,10 @@ impl VirtualCluster {
                 is_idle &= !member.step();
                 let sent = std::mem::take(&mut *member.environment.outbox.lock());
                 is_idle &= sent.is_empty();
-                for Envelope { to, lane, head, payloads, .. } in sent {
-                    let to = &self.members[to as usize - 1];
-                    if !member.is_cut_off.get() && !to.is_cut_off.get() {
-                        to.handler
-                            .receive(member.identity.id, lane, head, payloads)
-                            .expect("intact");
+                for envelope in sent {
+                    match &mut *self.intercepted.borrow_mut() {
+                        Some(intercepted) => intercepted.push((member.identity.id, envelope)),
+                        None => self.deliver(member.identity.id, envelope),
                     }
                 }
             }

@@ -255,8 +255,8 @@ pub fn encode_forward_reply(to: u64, reply: &ForwardReply) -> Result<Envelope, W
     Ok(Envelope { to, lane, label, shed: Shed::Last, head, payloads: Vec::new() })
 }
 
-/// Encodes a question to the leader's owner. It takes the lane whose queue a broken connection empties, so that no
-/// process gets it that has replaced the one whose hello named the ability.
+/// Encodes a question to the leader's owner, for the append lane. The receiver accepts it on either lane, and a node
+/// moves small ones to the message lane.
 ///
 /// # Errors
 /// The limits.

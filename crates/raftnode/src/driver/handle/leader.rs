@@ -86,6 +86,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// with the next leader. So several members may see it, and one member may see it more than once, even after this
     /// call has resolved. A question must therefore be idempotent. For everything else, use [`propose`](Self::propose).
     ///
+    /// Retries back off while answers are late, also because of a slow handler. Small questions and answers can
+    /// overtake larger ones, and entries.
+    ///
     /// ```
     /// # use oarlock_raftnode::{AskError, NodeBuilder, NodeHandle};
     /// // On every member, because each may lead:

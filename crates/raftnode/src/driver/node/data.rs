@@ -7,6 +7,7 @@ use oarlock_core::driver::handshake;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
 use oarlock_transport::Refusal;
+use raft::eraftpb::MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
 
 use super::{Node, status};
 use crate::driver::inbox::input::{Data, ReadKind};
@@ -36,6 +37,9 @@ impl Node {
                     if message.request_snapshot > 0 {
                         let min = self.shared.runtime.min_join_index();
                         message.request_snapshot = message.request_snapshot.max(min);
+                    }
+                    if matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse) {
+                        self.shared.links.note_heartbeat(from, now);
                     }
                     self.out.peers.note_sender(from, message.commit);
                     self.delayed_ack.arrived(&message);

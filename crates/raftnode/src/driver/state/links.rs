@@ -1,6 +1,7 @@
 //! The connections to peers, according to the handshakes of both sides.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use oarlock_core::util::hex::Hex;
@@ -10,6 +11,7 @@ use oarlock_wire::Abilities;
 use parking_lot::Mutex;
 
 use super::NodeState;
+use crate::driver::question_allowance::QuestionAllowance;
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
 const MAX_LINKS: usize = 256;
@@ -30,6 +32,10 @@ struct Link {
     birth: u64,
     /// The peer's newest incarnation, and whether its hello says that it reads questions.
     questions: Option<(u64, bool)>,
+    /// How often the peer was admitted.
+    handshakes: u64,
+    /// `None` before the first question or answer to the peer, and if the runtime keeps the allowance.
+    allowance: Option<Arc<QuestionAllowance>>,
 }
 
 #[derive(Debug)]
@@ -71,6 +77,13 @@ impl Links {
         self.0.lock().get(&peer)?.questions.map(|(_, reads)| reads)
     }
 
+    /// A heartbeat of the peer has arrived, or its response to one.
+    pub(crate) fn note_heartbeat(&self, peer: u64, now: Instant) {
+        if let Some(allowance) = self.0.lock().get(&peer).and_then(|link| link.allowance.as_ref()) {
+            allowance.refill(now);
+        }
+    }
+
     /// Forgets all peers for which `known` returns false.
     pub(crate) fn keep(&self, known: impl Fn(u64) -> bool) {
         self.0.lock().retain(|peer, _| known(*peer));
@@ -105,6 +118,18 @@ impl Links {
 }
 
 impl NodeState {
+    /// The allowance for questions and answers to a peer; `None` if there are too many peers.
+    pub(super) fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
+        let own = |link: &mut Link| Arc::clone(link.allowance.get_or_insert_default());
+        self.runtime.question_allowance(peer).or_else(|| self.links.with(peer, own))
+    }
+
+    /// A number that changes with each new connection to or from a peer.
+    pub(super) fn connections_with(&self, peer: u64) -> u64 {
+        let own = self.links.0.lock().get(&peer).map_or(0, |link| link.handshakes);
+        own.wrapping_add(self.runtime.connections_with(peer))
+    }
+
     /// A peer refused this node, or this node the peer.
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));
@@ -134,6 +159,7 @@ impl NodeState {
         let max_frame = max_frame as u64;
         let has_changed = self.links.with(peer, |link| {
             link.start_nonce = start_nonce;
+            link.handshakes += 1;
             std::mem::replace(&mut link.max_frame, max_frame) != max_frame
         });
         let largest = self.config.largest_message();

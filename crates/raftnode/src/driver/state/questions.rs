@@ -3,17 +3,21 @@
 //! The caller's thread sends a question as soon as a leader is known. The node thread sends it again when another
 //! member leads, or when no answer has come for a while, because a lane may lose it without notice. Whether a lost
 //! question had arrived is never certain, so owners may see a question more than once.
+//!
+//! The leader answers each copy in full, so all questions share one timeout, which backs off (O54).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_core::driver::RetryTimeout;
 use oarlock_core::{AskError, Busy};
 use oarlock_wire::{self as wire, AnswerFrame, QuestionFrame, QuestionId, Unanswered};
 use parking_lot::Mutex;
 
 use super::NodeState;
+use crate::driver::question_allowance::MAX_SMALL_BYTES;
 use crate::driver::runtime::Work;
 use crate::waiter::{Pending, Resolver, pending};
 
@@ -27,19 +31,26 @@ pub(crate) const DEADLINE_GRAIN: Duration = Duration::from_millis(50);
 const MIN_RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The questions that wait for an answer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct OutgoingQuestions {
     table: Mutex<QuestionTable>,
     /// Whether there are any, so that the node thread need not take the lock.
     any: AtomicBool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct QuestionTable {
     last: u64,
     waiting: BTreeMap<u64, PendingQuestion>,
     bytes: usize,
     closed: bool,
+    timeout: RetryTimeout,
+    /// Where questions were sent last.
+    route: Route,
+    /// When a question last left the table.
+    last_ended: Option<Instant>,
+    /// When an answer last came that was large, or whose question was.
+    last_large: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -50,18 +61,28 @@ struct PendingQuestion {
     sent: Option<LastAttempt>,
 }
 
-/// The leader that was asked last, its term, and when.
-#[derive(Clone, Copy, Debug)]
-struct LastAttempt {
+/// A leader, its term, and the number of connections that have been made with it.
+#[derive(Clone, Copy, Debug, Default)]
+struct Route {
     leader: u64,
     term: u64,
+    connections: u64,
+}
+
+/// The last copy of a question, which went to the leader of the table's route.
+#[derive(Clone, Copy, Debug)]
+struct LastAttempt {
     at: Instant,
+    is_first: bool,
+    /// When to send the next copy even during a backoff, because this one was refused or is probably lost.
+    repeat_at: Option<Instant>,
 }
 
 impl QuestionTable {
-    fn take(&mut self, sequence: u64) -> Option<PendingQuestion> {
+    fn take(&mut self, sequence: u64, now: Instant) -> Option<PendingQuestion> {
         let waiting = self.waiting.remove(&sequence)?;
         self.bytes -= waiting.data.len();
+        self.last_ended = Some(now);
         Some(waiting)
     }
 
@@ -72,7 +93,7 @@ impl QuestionTable {
             (waiting.deadline <= now || !waiting.resolver.is_awaited()).then_some(*sequence)
         };
         let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
-        let over = over.into_iter().filter_map(|sequence| self.take(sequence));
+        let over = over.into_iter().filter_map(|sequence| self.take(sequence, now));
         over.map(|waiting| {
             let asked = waiting.sent.is_some() || leader != 0;
             (waiting, if asked { AskError::TimedOut } else { AskError::NoLeader })
@@ -80,29 +101,89 @@ impl QuestionTable {
         .collect()
     }
 
-    /// Marks the questions that have to be sent to this leader now, and returns them.
-    fn due(
-        &mut self,
-        leader: u64,
-        term: u64,
-        now: Instant,
-        resend_interval: Duration,
-    ) -> Vec<(u64, Bytes)> {
-        let mut due = Vec::new();
-        for (sequence, waiting) in &mut self.waiting {
-            let asked = waiting.sent.is_some_and(|sent| {
-                (sent.leader, sent.term) == (leader, term) && now < sent.at + resend_interval
-            });
-            if !asked {
-                waiting.sent = Some(LastAttempt { leader, term, at: now });
-                due.push((*sequence, waiting.data.clone()));
+    /// Starts afresh with a new leader or term. After a reconnection, schedules one more copy of each question.
+    fn follow(&mut self, route: Route, now: Instant) {
+        let before = std::mem::replace(&mut self.route, route);
+        if (before.leader, before.term) != (route.leader, route.term) {
+            self.timeout.reset();
+            for waiting in self.waiting.values_mut() {
+                waiting.sent = None;
+            }
+        } else if before.connections != route.connections {
+            for sent in self.waiting.values_mut().filter_map(|waiting| waiting.sent.as_mut()) {
+                sent.repeat_at.get_or_insert(now + self.timeout.base());
             }
         }
+    }
+
+    /// Marks the questions that have to be sent to this leader now, and returns them.
+    fn due(&mut self, route: Route, now: Instant) -> Vec<(u64, Bytes)> {
+        self.follow(route, now);
+        let (mut due, mut has_timed_out) = (Vec::new(), false);
+        for (sequence, waiting) in &mut self.waiting {
+            if let Some(sent) = waiting.sent {
+                if now < sent.repeat_at.unwrap_or(sent.at + self.timeout.get()) {
+                    continue;
+                }
+                has_timed_out |= sent.repeat_at.is_none();
+            }
+            let is_first = waiting.sent.is_none();
+            waiting.sent = Some(LastAttempt { at: now, is_first, repeat_at: None });
+            due.push((*sequence, waiting.data.clone()));
+        }
+        if has_timed_out {
+            self.timeout.back_off();
+        }
         due
+    }
+
+    /// Adapts the timeout to an answer of the leader, whose question may have ended already.
+    ///
+    /// Small answers overtake large ones, and say nothing about their lane. So an answer lowers the timeout only if no
+    /// earlier question waits, and a small one only if no large one has come for a while.
+    fn measure(&mut self, sequence: u64, answer_bytes: usize, now: Instant) {
+        let waiting = self.waiting.get(&sequence);
+        let question_bytes = waiting.map_or(0, |waiting| waiting.data.len());
+        let is_large = question_bytes.max(answer_bytes) > MAX_SMALL_BYTES;
+        if is_large {
+            self.last_large = Some(now);
+        }
+        let sent = waiting.and_then(|waiting| waiting.sent);
+        let Some(sent) = sent.filter(|sent| sent.is_first) else { return };
+        if self.waiting.range(..sequence).next().is_none() {
+            match self.last_large.filter(|_| !is_large) {
+                Some(large) => self.timeout.note_idle(now.saturating_duration_since(large)),
+                None => self.timeout.reset(),
+            }
+        }
+        let mut sampled = self.timeout;
+        sampled.sample(now.saturating_duration_since(sent.at));
+        self.timeout = std::cmp::max_by_key(self.timeout, sampled, RetryTimeout::get);
+    }
+
+    /// Schedules one more copy of a question that the leader has refused, because it did not lead.
+    fn repeat_soon(&mut self, sequence: u64) {
+        if let Some(PendingQuestion { sent: Some(sent), .. }) = self.waiting.get_mut(&sequence) {
+            sent.repeat_at = Some(sent.at + self.timeout.base());
+        }
     }
 }
 
 impl OutgoingQuestions {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        let table = QuestionTable {
+            last: 0,
+            waiting: BTreeMap::new(),
+            bytes: 0,
+            closed: false,
+            timeout: RetryTimeout::new((election_timeout / 2).max(MIN_RESEND_INTERVAL)),
+            route: Route::default(),
+            last_ended: None,
+            last_large: None,
+        };
+        Self { table: Mutex::new(table), any: AtomicBool::new(false) }
+    }
+
     /// Whether questions wait.
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
@@ -111,6 +192,7 @@ impl OutgoingQuestions {
     fn register(
         &self,
         data: Bytes,
+        now: Instant,
         deadline: Instant,
         max: usize,
         resolver: Resolver<Bytes, AskError>,
@@ -124,6 +206,9 @@ impl OutgoingQuestions {
             } else if full {
                 AskError::Busy(Busy::Requests)
             } else {
+                if let Some(ended) = table.last_ended.filter(|_| table.waiting.is_empty()) {
+                    table.timeout.note_idle(now.saturating_duration_since(ended));
+                }
                 table.last += 1;
                 let sequence = table.last;
                 table.bytes += data.len();
@@ -149,15 +234,17 @@ impl OutgoingQuestions {
     }
 
     /// An answer of member `from`. A refusal counts only if it comes from the leader that was asked last.
-    fn answered(&self, from: u64, sequence: u64, answer: Result<Bytes, Unanswered>) {
+    fn answered(&self, from: u64, sequence: u64, answer: Result<Bytes, Unanswered>, now: Instant) {
         let waiting = {
             let mut table = self.table.lock();
-            let Some(waiting) = table.waiting.get(&sequence) else { return };
-            let asked = waiting.sent.is_some_and(|sent| sent.leader == from);
-            if answer.is_err() && !asked || answer == Err(Unanswered::NotLeader) {
-                return; // it is sent again, to the next leader or after a while
+            let is_from_leader = from == table.route.leader;
+            match &answer {
+                Ok(data) if is_from_leader => table.measure(sequence, data.len(), now),
+                Err(_) if !is_from_leader => return,
+                Err(Unanswered::NotLeader) => return table.repeat_soon(sequence),
+                _ => {}
             }
-            table.take(sequence)
+            table.take(sequence, now)
         };
         let answer = answer.map_err(|reason| match reason {
             Unanswered::Busy => AskError::Busy(Busy::Leader),
@@ -182,8 +269,9 @@ impl NodeState {
             return Pending::ready(Err(AskError::TooLarge { bytes: data.len(), max }));
         }
         let (resolver, pending) = pending();
-        self.questions.register(data, deadline, self.config.max_waiting_proposals, resolver);
-        self.send_due_questions(self.now());
+        let now = self.now();
+        self.questions.register(data, now, deadline, self.config.max_waiting_proposals, resolver);
+        self.send_due_questions(now);
         self.runtime.wake(Work::Pass); // a node that sleeps would not repeat the question, or end it
         pending.by(deadline)
     }
@@ -194,12 +282,12 @@ impl NodeState {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
-        let resend_interval = (self.config.election_timeout() / 2).max(MIN_RESEND_INTERVAL);
+        let route = Route { leader, term, connections: self.connections_with(leader) };
         let (mut over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
             let due = match reads {
-                Some(true) => table.due(leader, term, now, resend_interval),
+                Some(true) => table.due(route, now),
                 Some(false) => {
                     table.bytes = 0;
                     let all = std::mem::take(&mut table.waiting).into_values();
@@ -227,13 +315,19 @@ impl NodeState {
     /// A member has answered a question of this node.
     pub(crate) fn question_answered(&self, from: u64, AnswerFrame { id, answer, .. }: AnswerFrame) {
         if id.life == self.start_nonce {
-            self.questions.answered(from, id.sequence, answer);
+            self.questions.answered(from, id.sequence, answer, self.now());
         }
     }
 
+    /// Sends a question or an answer, on the message lane if the allowance covers it (O55).
     pub(crate) fn send_frame(&self, frame: Result<oarlock_transport::Envelope, wire::WireError>) {
         match (frame, self.transport.get()) {
-            (Ok(envelope), Some(transport)) => transport.send(vec![envelope]),
+            (Ok(mut envelope), Some(transport)) => {
+                if let Some(allowance) = self.question_allowance(envelope.to) {
+                    envelope.lane = allowance.take_lane(envelope.content_len());
+                }
+                transport.send(vec![envelope]);
+            }
             (Ok(_), None) => {} // the node is still starting: as if the network had lost it
             (Err(error), _) => log::error!("a question or an answer cannot be sent: {error}"),
         }
@@ -246,17 +340,18 @@ mod tests {
 
     #[test]
     fn questions_that_wait_are_bounded() {
-        let questions = OutgoingQuestions::default();
-        let later = Instant::now() + Duration::from_secs(60);
+        let questions = OutgoingQuestions::new(Duration::from_secs(1));
+        let now = Instant::now();
+        let later = now + Duration::from_secs(60);
         let ask = |bytes: usize| {
             let (resolver, answer) = pending();
-            questions.register(vec![0; bytes].into(), later, 3, resolver);
+            questions.register(vec![0; bytes].into(), now, later, 3, resolver);
             answer
         };
         let busy = Err(AskError::Busy(Busy::Requests));
         let large = ask(MAX_BYTES + 1); // a single one may exceed the limit
         assert_eq!(ask(1).wait(), busy);
-        questions.table.lock().take(1);
+        questions.table.lock().take(1, now);
         assert!(large.is_ready(), "it was dropped");
         let waiting = [ask(MAX_BYTES - 1), ask(1), ask(0)];
         assert_eq!(ask(0).wait(), busy, "three wait");
@@ -269,20 +364,20 @@ mod tests {
     /// A question is sent to each leader once, and again when its answer takes long.
     #[test]
     fn a_question_is_sent_again_to_a_new_leader_or_after_a_while() {
-        let questions = OutgoingQuestions::default();
+        let questions = OutgoingQuestions::new(Duration::from_secs(2));
         let (now, resend_interval) = (Instant::now(), Duration::from_secs(1));
         let (resolver, answer) = pending();
-        questions.register("?".into(), now + 9 * resend_interval, 3, resolver);
+        questions.register("?".into(), now, now + 9 * resend_interval, 3, resolver);
         let due = |leader, term, seconds| {
             let now = now + Duration::from_secs(seconds);
-            questions.table.lock().due(leader, term, now, resend_interval).len()
+            questions.table.lock().due(Route { leader, term, connections: 0 }, now).len()
         };
         assert_eq!([due(2, 5, 0), due(2, 5, 0), due(2, 5, 1), due(2, 5, 1)], [1, 0, 1, 0]);
         assert_eq!([due(3, 6, 1), due(3, 6, 1)], [1, 0]);
-        questions.answered(2, 1, Err(Unanswered::ByOwner));
-        questions.answered(3, 1, Err(Unanswered::NotLeader));
+        questions.answered(2, 1, Err(Unanswered::ByOwner), now);
+        questions.answered(3, 1, Err(Unanswered::NotLeader), now);
         assert!(!answer.is_ready(), "a member that no longer leads, or does not lead yet");
-        questions.answered(2, 1, Ok("!".into()));
+        questions.answered(2, 1, Ok("!".into()), now);
         assert_eq!(answer.wait(), Ok("!".into()), "it led when it was asked");
     }
 }
