@@ -186,6 +186,7 @@ impl Core {
     /// A message to this peer was lost: raft-rs probes until it answers.
     pub fn handle_unreachable(&mut self, peer: u64) {
         if self.is_driven() {
+            self.priorities.note_unreachable(peer);
             self.raw.report_unreachable(peer);
             self.forget_probe(peer);
             self.forget_if_lost(peer);

@@ -33,10 +33,19 @@ pub(super) struct Priorities {
     offered: BTreeMap<u64, usize>,
     /// The followers that have reported [`CANNOT_LEAD`], and have not cleared it with a heartbeat response since.
     cannot_lead: BTreeSet<u64>,
+    /// The followers that have not answered since they were reported unreachable.
+    unreachable: BTreeSet<u64>,
 }
 
 impl Priorities {
+    pub(super) fn note_unreachable(&mut self, id: u64) {
+        self.unreachable.insert(id);
+    }
+
     pub(super) fn note_answer(&mut self, message: &Message) {
+        if is_answer(message) {
+            self.unreachable.remove(&message.from);
+        }
         if is_answer(message) && message.priority == CANNOT_LEAD {
             self.cannot_lead.insert(message.from);
         } else if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
@@ -85,6 +94,7 @@ impl Core {
         }
         let leads = raft.leader_id == raft.id;
         state.cannot_lead.retain(|id| leads && self.configuration.contains(*id));
+        state.unreachable.retain(|id| leads && self.configuration.contains(*id));
         state.offered.retain(|_, at| leads && state.ticks - *at < PREFERRED_TIMEOUTS * timeout);
     }
 
@@ -136,9 +146,15 @@ impl Core {
     /// The priority of a follower as this leader's successor: the lowest if it lags by more than an election timeout,
     /// says that it could not lead, or has just failed to take over.
     pub(super) fn priority_as_successor(&self, id: u64) -> u32 {
-        let keeps_up = self.raw.raft.prs().get(id).is_some_and(|progress| {
-            progress.state == ProgressState::Replicate
-                && self.priorities.is_recent(progress.matched)
+        let raft = &self.raw.raft;
+        let keeps_up = raft.prs().get(id).is_some_and(|progress| match progress.state {
+            ProgressState::Replicate => self.priorities.is_recent(progress.matched),
+            // raft-rs probes a follower that was unreachable until the next entry, even if it has the whole log.
+            ProgressState::Probe => {
+                progress.matched == raft.raft_log.last_index()
+                    && !self.priorities.unreachable.contains(&id)
+            }
+            ProgressState::Snapshot => false,
         });
         let could_lead =
             keeps_up && self.priorities.can_lead(id) && !self.priorities.was_offered(id);

@@ -91,3 +91,25 @@ fn a_preferred_follower_that_could_not_lead_is_no_successor() {
         assert_eq!(sim.core(1).successor(), Some(successor));
     }
 }
+
+#[test]
+fn a_preferred_member_that_returns_to_an_idle_cluster_is_the_successor_once_it_answers() {
+    for ticks_away in [0, 1, 5 * ELECTION_TICKS] {
+        let mut sim = cluster(1);
+        let choices = |sim: &mut Sim| (sim.core(1).successor(), sim.core(1).preferred_leader());
+        sim.cut.push(PREFERRED);
+        sim.core(1).handle_unreachable(PREFERRED);
+        pass_ticks(&mut sim, ticks_away);
+        assert_eq!(choices(&mut sim), (Some(2), 1), "away for {ticks_away} ticks");
+        sim.cut.clear();
+        pass_ticks(&mut sim, 2);
+        assert_eq!(
+            choices(&mut sim),
+            (Some(PREFERRED), PREFERRED),
+            "back after {ticks_away} ticks"
+        );
+        sim.core(1).handle_transfer(PREFERRED).expect("begun");
+        sim.settle();
+        assert!(leads(&sim, PREFERRED));
+    }
+}
