@@ -286,11 +286,16 @@ impl<T: Types> Log<T> {
         Ok(true)
     }
 
-    /// Removes the entries up to and including `last`, durably. `last` may lie beyond the end of the log.
+    /// Purges up to `last`, unless the log [skips that](Self::skips_purge).
     pub(crate) fn purge(&self, last: &T::LogId) -> Result<(), Error> {
         if self.skips_purge(last)? {
             return Ok(());
         }
+        self.purge_unguarded(last)
+    }
+
+    /// Removes the entries up to and including `last`, durably. `last` may lie beyond the end of the log.
+    pub(crate) fn purge_unguarded(&self, last: &T::LogId) -> Result<(), Error> {
         let ends = self.ends.write();
         if self.last_purged()?.is_some_and(|purged| T::index(last) <= T::index(&purged)) {
             return Ok(());

@@ -79,7 +79,7 @@ async fn read_vote<C: RaftTypeConfig>(
 #[derive(Clone, Debug)]
 pub struct LogStore<C> {
     log: Arc<Log<Of<C>>>,
-    /// The last index that the state machine has; `None` if purges do not wait for it.
+    /// The last index that the state machine has; `None` if purges neither wait for it nor need a saved snapshot.
     applied: Option<watch::Receiver<Option<u64>>>,
 }
 
@@ -124,8 +124,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Ok((store, machine))
     }
 
-    /// Lets purges go ahead of the state machine, so that a crash can lose entries. Only for tests such as openraft's
-    /// suite, which purges entries that were never applied.
+    /// Lets purges go ahead of the state machine and of its [`DiskSnapshots`], so that a crash can lose entries. Only
+    /// for tests such as openraft's suite, which purges entries that were never applied.
     #[must_use]
     pub fn unsafe_purge_without_waiting(self) -> Self {
         Self { applied: None, ..self }
@@ -225,7 +225,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
         {
             return Err(StorageIOError::write_logs(Error::SnapshotNotInstalled { index }).into());
         }
-        Ok(self.log.run(move |log| log.purge(&last)).await.map_err(StorageIOError::write_logs)?)
+        let purge = if self.applied.is_some() { Log::purge } else { Log::purge_unguarded };
+        Ok(self.log.run(move |log| purge(log, &last)).await.map_err(StorageIOError::write_logs)?)
     }
 }
 

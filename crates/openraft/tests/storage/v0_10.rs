@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
-use oarlock_openraft::v0_10::LogStore;
+use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -14,7 +14,7 @@ use openraft::type_config::alias::{
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 use parking_lot::Mutex;
 
-use crate::{DIR, Put, TestResult, disk_of_the_example, options, put};
+use crate::{DIR, Put, TestResult, disk_of_the_example, options, put, simulated};
 
 openraft::declare_raft_types!(Types: D = Put, R = ());
 
@@ -26,16 +26,16 @@ struct Machine {
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    type SnapshotData = ();
+    type SnapshotData = Vec<u8>;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Vec<u8>>> {
         *self.snapshot.lock() = Some(self.state.clone());
-        Ok(SnapshotOf::<Types, ()> { meta: self.state.clone(), snapshot: () })
+        Ok(SnapshotOf::<Types, Vec<u8>> { meta: self.state.clone(), snapshot: vec![1] })
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = ();
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 
     async fn applied_state(
@@ -65,25 +65,35 @@ impl RaftStateMachine<Types> for Machine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, (): ()) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<Types>,
+        _: Vec<u8>,
+    ) -> io::Result<()> {
         self.state = meta.clone();
         self.build_snapshot().await.map(drop)
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
-        Ok(self.snapshot.lock().clone().map(|meta| SnapshotOf::<Types, ()> { meta, snapshot: () }))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Vec<u8>>>> {
+        Ok(self
+            .snapshot
+            .lock()
+            .clone()
+            .map(|meta| SnapshotOf::<Types, Vec<u8>> { meta, snapshot: vec![1] }))
     }
 }
 
 struct Builder;
 
-impl StoreBuilder<Types, LogStore<Types>, Machine> for Builder {
-    async fn build(&self) -> Result<((), LogStore<Types>, Machine), StorageError<Types>> {
-        Ok((
-            (),
-            LogStore::open(options(&SimDisk::new()), DIR).await.expect("a log"),
-            Machine::default(),
-        ))
+impl StoreBuilder<Types, LogStore<Types>, DiskSnapshots<Machine>> for Builder {
+    /// As in the README, the log gets a bare state machine, because the suite purges entries that no snapshot covers.
+    async fn build(
+        &self,
+    ) -> Result<((), LogStore<Types>, DiskSnapshots<Machine>), StorageError<Types>> {
+        let options = simulated(&SimDisk::new());
+        let (log, _) = LogStore::create(&options, DIR, Machine::default()).await.expect("a log");
+        let machine = DiskSnapshots::open(&options, "/data/snap", Machine::default()).await;
+        Ok(((), log, machine.expect("empty")))
     }
 }
 
