@@ -2,6 +2,7 @@
 //! because a member that lost its snapshot would replay them and start empty.
 
 use std::collections::BTreeMap;
+use std::hash::Hasher;
 use std::io::{self, BufWriter, Write};
 
 use oarlock_logstore::{LogBatch, LogStore, SnapshotError, SnapshotMark, SnapshotStore};
@@ -10,6 +11,7 @@ use oarlock_wire::levels::{self, Rises};
 use oarlock_wire::{SnapshotHead, Window};
 use raft::eraftpb::{ConfState, HardState};
 use sha2::{Digest, Sha256};
+use twox_hash::XxHash3_64;
 
 use super::start::{check_founders, check_self, expect_empty, first_metadata, fresh, write};
 use super::{BootError, Recovered};
@@ -72,12 +74,13 @@ pub fn found_from_backup(
 ) -> Result<Recovered, BootError> {
     expect_empty(&store.state()?)?;
     check_founders(id, cluster)?;
-    let (cluster, hash) = cluster_of_backup(cluster, content)?;
+    let (cluster, fingerprint) = cluster_of_backup(cluster, content)?;
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         head.write_to(to).map_err(not_written)?;
-        let mut hashed = Hashed::new(to);
-        content.write_to(&mut hashed).map_err(not_written)?;
-        if hashed.finish() == hash { Ok(()) } else { Err(BootError::BackupChanges) }
+        let mut again = XxHash3_64::new();
+        let update = |bytes: &[u8]| again.write(bytes);
+        content.write_to(&mut Hashed { to, update }).map_err(not_written)?;
+        if again.finish() == fingerprint { Ok(()) } else { Err(BootError::BackupChanges) }
     };
     let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
     log::info!(
@@ -90,16 +93,23 @@ pub fn found_from_backup(
     Ok(recovered.sealed())
 }
 
-/// Returns the cluster that `founders` restore from a backup, and the hash of the backup's content. The cluster has no
-/// history id yet, and generates its own.
+/// Returns the cluster that `founders` restore from a backup, and a fingerprint of the backup's content. The cluster
+/// has no history id yet, and generates its own.
+///
+/// The fingerprint only has to notice content that changes between two writes, so a fast hash will do. A CRC will not:
+/// all contents that end with their own CRC have the same one.
 pub(super) fn cluster_of_backup(
     founders: &Cluster,
     content: &mut dyn SnapshotView,
-) -> Result<(Cluster, [u8; 32]), BootError> {
-    let mut hashed = Hashed::new(io::sink());
-    content.write_to(&mut hashed).map_err(BootError::Backup)?;
-    let hash = hashed.finish();
-    Ok((founders.clone().founded_with(&hash).with_history(None), hash))
+) -> Result<(Cluster, u64), BootError> {
+    let (mut hash, mut fingerprint) = (Sha256::new(), XxHash3_64::new());
+    let update = |bytes: &[u8]| {
+        hash.update(bytes);
+        fingerprint.write(bytes);
+    };
+    content.write_to(&mut Hashed { to: io::sink(), update }).map_err(BootError::Backup)?;
+    let hash: [u8; 32] = hash.finalize().into();
+    Ok((founders.clone().founded_with(&hash).with_history(None), fingerprint.finish()))
 }
 
 /// Founds a cluster from a state that each founder has already, such as a part of another cluster's state at one entry.
@@ -197,26 +207,16 @@ fn found_at_snapshot(
     })
 }
 
-/// A writer that hashes the bytes that pass through it.
-struct Hashed<W> {
+/// A writer that calls `update` with the bytes that pass through it.
+struct Hashed<W, F> {
     to: W,
-    hash: Sha256,
+    update: F,
 }
 
-impl<W: Write> Hashed<W> {
-    fn new(to: W) -> Self {
-        Self { to, hash: Sha256::new() }
-    }
-
-    fn finish(self) -> [u8; 32] {
-        self.hash.finalize().into()
-    }
-}
-
-impl<W: Write> Write for Hashed<W> {
+impl<W: Write, F: FnMut(&[u8])> Write for Hashed<W, F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.to.write(bytes)?;
-        self.hash.update(&bytes[..written]);
+        (self.update)(&bytes[..written]);
         Ok(written)
     }
 

@@ -10,6 +10,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use oarlock_raftnode::{
+    MemSnapshots, MemStore, SnapshotView,
+    bootstrap::{BootError, found_from_backup},
+};
 use oarlock_tests::{
     Cluster, Failure, Flags, Member, Outcome, Process, Scratch, etcdctl, eventually, require,
     scenario, server_binary,
@@ -447,4 +451,29 @@ fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {
         prints(&args)?;
         member.start()
     });
+}
+
+/// An image ends with its own CRC, so a CRC of the whole would not tell these two apart.
+#[test]
+fn an_image_that_changes_but_keeps_its_length_is_refused() {
+    struct InTurn(Vec<Vec<u8>>);
+    impl SnapshotView for InTurn {
+        fn write_to(&mut self, to: &mut dyn std::io::Write) -> std::io::Result<()> {
+            to.write_all(&self.0.remove(0))
+        }
+    }
+    let images = [10, 11].map(|revisions| {
+        let (mut store, mut image) = (oarlock_kv::Store::default(), Vec::new());
+        store.skip_revisions(revisions).expect("a small number");
+        oarlock_etcd_api::snapshot_content(store).write_to(&mut image).expect("memory");
+        image
+    });
+    assert!(images[0] != images[1] && images[0].len() == images[1].len());
+    let founders = oarlock_membership::Cluster::from_initial("t", &[("a", ["http://127.0.0.1:1"])]);
+    let founders = founders.expect("a valid list");
+    let id = founders.members().next().expect("one").id;
+    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let refused =
+        found_from_backup(&mut log, &snapshots, id, &founders, &mut InTurn(images.into()));
+    assert!(matches!(refused, Err(BootError::BackupChanges)), "{refused:?}");
 }

@@ -10,6 +10,7 @@ use oarlock_core::bootstrap::{
 use oarlock_logstore::{MemSnapshots, MemStore, SnapshotStore};
 use oarlock_membership::{Cluster, Levels, UncommittedTail};
 use oarlock_wire::{SnapshotHead, Window};
+use sha2::{Digest, Sha256};
 
 use crate::bootstrap::life::{MAX_TICKS, PlainNode};
 use crate::bootstrap::place::{LOSS_PATTERNS, Place, founders, on_every_store};
@@ -183,6 +184,25 @@ fn a_backup_that_cannot_be_written_twice_alike_is_refused() {
     let refused = found_from_backup(&mut log, &snapshots, id, &cluster, &mut Broken);
     assert!(matches!(refused, Err(BootError::Backup(_))), "{refused:?}");
     boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("nothing was written");
+}
+
+#[test]
+fn a_backup_may_be_written_in_other_pieces_the_second_time() {
+    struct Pieces(usize);
+    impl SnapshotView for Pieces {
+        fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+            self.0 *= 16;
+            backup().0.chunks(self.0 / 16).try_for_each(|piece| to.write_all(piece))
+        }
+    }
+    for first in [1, 15, 64, 257, 10_000] {
+        let (mut log, snapshots, cluster) = (MemStore::new(), MemSnapshots::new(), founders(1));
+        let id = cluster.members().next().expect("one").id;
+        let founded = found_from_backup(&mut log, &snapshots, id, &cluster, &mut Pieces(first));
+        // Founders of different releases must derive the same id.
+        let expected = cluster.founded_with(&Sha256::digest(backup().0).into());
+        assert_eq!(founded.expect("the same bytes").cluster.id(), expected.id());
+    }
 }
 
 #[test]
