@@ -1,6 +1,6 @@
 //! The backup of a member that does not run.
 
-use std::fs::File;
+use std::io::{Read, Seek, Write};
 
 use oarlock_kv::{
     Store,
@@ -18,7 +18,7 @@ use crate::{KvMachine, version::CLUSTER_VERSION};
 /// The file cannot be written or read.
 pub fn write_backup(
     member: &Replayed<KvMachine>,
-    file: &mut File,
+    file: &mut (impl Read + Write + Seek),
 ) -> Result<(u64, i64), SaveError> {
     let origin = origin(&member.cluster, member.applied_index, member.applied_term);
     let write = |store: &Store| {

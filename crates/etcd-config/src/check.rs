@@ -5,7 +5,7 @@ use clap::{Arg, CommandFactory};
 use crate::{
     cli::{
         Cli, Parsed,
-        settings::{Source, has_name},
+        settings::{Setting, Source, has_name},
     },
     config::Config,
     error::ConfigError,
@@ -15,9 +15,9 @@ impl Parsed {
     /// Checks the flags of the server.
     ///
     /// # Errors
-    /// Those of [`Config::new`], with the lines of the configuration file that they are about.
+    /// Those of [`Config::new`], with the [sources](Self::sources) of the flags that they name.
     pub fn config(&self) -> Result<Config, ConfigError> {
-        Config::new(&self.cli.serve).map_err(|error| self.with_lines(error))
+        Config::new(&self.cli.serve).map_err(|error| self.with_sources(error))
     }
 
     /// Checks the certificates of `config`, and for a member without data its place in the initial cluster. Returns a
@@ -31,7 +31,7 @@ impl Parsed {
         if config.discovery.is_none() && matches!(config.member_dir().try_exists(), Ok(false)) {
             checked = checked.and(config.check_initial()).and(config.check_can_dial());
         }
-        checked.map_err(|error| self.with_lines(error))?;
+        checked.map_err(|error| self.with_sources(error))?;
         Ok(Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect())
     }
 
@@ -65,16 +65,28 @@ impl Parsed {
         line(&default, &"default")
     }
 
-    /// Adds the line of each flag that the message names and the file sets.
-    fn with_lines(&self, mut error: ConfigError) -> ConfigError {
-        let words = error.message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-        let flags: Vec<_> = words.filter_map(|word| word.strip_prefix("--")).collect();
-        let named = self.settings.iter().filter(|setting| {
-            matches!(setting.source, Source::File { .. }) && flags.contains(&&*setting.name)
-        });
-        let lines: String = named.map(|it| format!("; {} is in {}", it.name, it.source)).collect();
-        error.message += &lines;
+    fn with_sources(&self, mut error: ConfigError) -> ConfigError {
+        error.message += &self.sources(&error.message);
         error
+    }
+
+    /// The text to append to an error's `message`: the variable, or the line of the configuration file, that sets each
+    /// flag which the message names.
+    pub fn sources(&self, message: &str) -> String {
+        let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        let flags: Vec<_> = words.filter_map(|word| word.strip_prefix("--")).collect();
+        let mut text = String::new();
+        for arg in Cli::command().get_arguments() {
+            let Some(flag) = flags.iter().find(|flag| has_name(arg, flag)) else { continue };
+            let last = self.settings.iter().rfind(|setting| has_name(arg, &setting.name));
+            let Some(Setting { name, source, .. }) = last else { continue };
+            match source {
+                Source::CommandLine => {}
+                Source::Variable(_) => text += &format!("; --{flag} is set by {source}"),
+                Source::File { .. } => text += &format!("; {name} is in {source}"),
+            }
+        }
+        text
     }
 }
 

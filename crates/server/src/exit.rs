@@ -93,6 +93,12 @@ impl Failure {
         self
     }
 
+    /// Puts `text` behind the error.
+    pub(crate) fn append(mut self, text: &str) -> Self {
+        self.error += text;
+        self
+    }
+
     /// Replaces the text for people. Machines still get error and help.
     pub(crate) fn words(mut self, words: impl Into<String>) -> Self {
         self.words = Some(words.into());

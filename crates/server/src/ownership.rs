@@ -18,19 +18,34 @@ use crate::exit::Failure;
 /// How deep a member's files lie in its directory: `member/oarlock/wal/FILE`.
 const DEPTH: usize = 4;
 
-/// Names the owner, if a start was denied access and the member's data belongs to another user.
+/// Names the owner, if a start was denied access and the member's data, or the place for it, is another user's.
 pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
     if !failure.text().contains(&Errno::ACCESS.to_string()) {
         return failure;
     }
-    for dir in [&config.data_dir].into_iter().chain(&config.wal_dir) {
-        if let Some((path, owner)) = foreign_file(dir, DEPTH) {
-            let (path, dir, user) = (path.display(), dir.display(), geteuid().as_raw());
+    let user = geteuid().as_raw();
+    for given in [&config.data_dir].into_iter().chain(&config.wal_dir) {
+        let Ok(dir) = std::path::absolute(given) else { continue };
+        if let Some((path, owner)) = foreign_file(&dir, DEPTH) {
+            let (path, dir) = (path.display(), dir.display());
             return failure
                 .context(format_args!("{path} is owned by user {owner}, but oarlock runs as user {user}"))
                 .help(format!(
                     "a restore or a copy must be made by the member's user: run `chown -R {user} {dir}` as root, or \
                      start the member as user {owner}"
+                ));
+        }
+        // The parent may be a directory such as `/var/lib`, whose owner must not change.
+        if failure.text().contains(given.to_string_lossy().trim_start_matches("./"))
+            && let Some(parent) = dir.ancestors().find(|place| place.exists())
+            && let Some((_, owner)) = foreign_file(parent, 0)
+        {
+            let (parent, dir) = (parent.display(), dir.display());
+            return failure
+                .context(format_args!("{parent} is owned by user {owner}, but oarlock runs as user {user}"))
+                .help(format!(
+                    "create {dir} so that user {user} can write to it, or choose another directory. In a container, \
+                     mount a directory of that user: run `chown {user} DIR` on the host"
                 ));
         }
     }

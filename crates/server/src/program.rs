@@ -11,7 +11,7 @@ use oarlock_etcd_config::{
 use crate::{
     exit::{Failure, Kind},
     serve,
-    tools::{self, print},
+    tools::{self, AboveProgress, print},
 };
 
 /// Runs the program: parses the command line and the environment, and then serves, or runs a subcommand.
@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
     };
     let is_log_plain = match Logger::new(&parsed.cli) {
         Ok(logger) => install(logger),
-        Err(error) => return Failure::from(error).report(),
+        Err(error) => return with_sources(error.into(), &parsed).report(),
     };
     if let Err(error) = survive_file_size_limit() {
         log::warn!(
@@ -61,6 +61,7 @@ pub fn main() -> ExitCode {
             .and_then(|config| {
                 serve::run(&config)
                     .map_err(|failure| failure.within(&config.member_dir().join("wal")))
+                    .map_err(|failure| with_sources(failure, &parsed))
             })
             .map(done),
         Some(Tool::CheckConfig) => check_config(&parsed).map(done),
@@ -85,11 +86,17 @@ pub fn main() -> ExitCode {
     })
 }
 
+/// Adds the variables, or the lines of the configuration file, that set the flags which `failure` names.
+fn with_sources(failure: Failure, parsed: &Parsed) -> Failure {
+    let sources = parsed.sources(failure.text());
+    failure.append(&sources)
+}
+
 /// Installs the logger, and returns whether it writes text to stderr. If not, panics go to the log too.
 fn install(logger: Logger) -> bool {
     let is_plain = logger.is_plain();
     log::set_max_level(logger.max_level());
-    if log::set_boxed_logger(Box::new(logger)).is_ok() && !is_plain {
+    if log::set_boxed_logger(Box::new(AboveProgress(logger))).is_ok() && !is_plain {
         let hook = |panic: &std::panic::PanicHookInfo<'_>| log::error!(stacktrace:% = Backtrace::capture(); "{panic}");
         std::panic::set_hook(Box::new(hook));
     }
@@ -99,7 +106,7 @@ fn install(logger: Logger) -> bool {
 /// Makes the checks of a start that need no port and write nothing, and prints the settings.
 fn check_config(parsed: &Parsed) -> Result<(), Failure> {
     let config = parsed.config()?;
-    serve::check(&config)?;
+    serve::check(&config).map_err(|failure| with_sources(failure, parsed))?;
     print(&parsed.check(&config)?)
 }
 

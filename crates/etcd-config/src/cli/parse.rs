@@ -1,7 +1,9 @@
 //! Merges the command line, the environment and the configuration file into one list of flags, and parses that.
 
 use clap::{
-    ArgMatches, Command, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource,
+    ArgMatches, Command, CommandFactory, FromArgMatches,
+    error::{ContextKind, ContextValue, ErrorKind},
+    parser::ValueSource,
 };
 
 use super::{
@@ -130,15 +132,19 @@ pub fn parse(
     let env: Vec<_> = env.into_iter().collect();
     check_line_ends(&args, &env)?;
     let is_check = args.get(1).is_some_and(|word| word == CHECK_CONFIG);
-    let asks_for_help = args.get(2).is_some_and(|word| word == "-h" || word == "--help");
-    if is_check && !asks_for_help {
+    if is_check {
         args.remove(1);
     }
     let command = Cli::command();
     let matches = |args: &[String]| command.clone().try_get_matches_from(args);
     let go::Words { own: mut args, mut settings } = go::words(&command, args)
         .map_err(|go::ValueApart { flag }| CliError::ValueApart { flag })?;
-    let alone = matches(&args).map_err(CliError::Clap)?;
+    let mut alone = matches(&args);
+    if is_check && alone.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp) {
+        let help = if args.iter().any(|word| word == "-h") { "-h" } else { "--help" };
+        alone = matches(&[&args[0], CHECK_CONFIG, help].map(str::to_owned));
+    }
+    let alone = alone.map_err(CliError::Clap)?;
     let mut warnings = Vec::new();
     match alone.subcommand_name() {
         None => {
@@ -164,7 +170,8 @@ pub fn parse(
         let judged = etcd_flags::judge(&setting.name, &setting.value, &flag);
         warnings.extend(judged.map_err(|reason| CliError::NotServed { flag, reason })?);
     }
-    let matches = matches(&args).map_err(CliError::Clap)?;
+    let matches = matches(&args)
+        .map_err(|error| CliError::Clap(invalid_variable(&command, &settings).unwrap_or(error)))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(CliError::Clap)?;
     cli.serve.given = command
         .get_arguments()
@@ -177,6 +184,17 @@ pub fn parse(
         cli.tool = Some(Tool::CheckConfig);
     }
     Ok(Parsed { cli, warnings, settings })
+}
+
+/// The error for the first variable with an invalid value. It names the variable in place of the flag.
+fn invalid_variable(command: &Command, settings: &[Setting]) -> Option<clap::Error> {
+    settings.iter().find_map(|setting| {
+        let Source::Variable(variable) = &setting.source else { return None };
+        own_flag(command, &setting.name)?;
+        let mut error = command.clone().try_get_matches_from(["oarlock", &setting.word()]).err()?;
+        error.insert(ContextKind::InvalidArg, ContextValue::String(variable.clone()));
+        Some(error)
+    })
 }
 
 fn usage(message: impl std::fmt::Display) -> CliError {

@@ -143,6 +143,7 @@ fn check_data_dir(dir: &Path) -> Result<(), Failure> {
 /// to others.
 fn make_data_dir(dir: &Path) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
             .at(dir, None)
             .help(oarlock_etcd_config::file_advice(

@@ -1,6 +1,9 @@
 //! A member as the process `oarlock`: signals, the service manager, and a hint for a first try.
 
-use std::time::Duration;
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use oarlock_etcd_config::{Config, InitialState};
 use oarlock_grpc::ConnectionSlots;
@@ -49,13 +52,16 @@ impl Owner for Process {
         service_manager::ready();
     }
 
-    /// For a cluster of one, as in a first test, prints commands to try.
+    /// For a cluster of one, as in a first test, says that it is ready. A terminal also gets commands to try.
     fn ready(&mut self, config: &Config) {
         let urls = config.advertise_client.join(",");
         let is_alone =
             config.initial_cluster.len() == 1 && config.initial_state == InitialState::New;
         if !is_alone || config.is_log_json || urls.contains("s://") {
             return;
+        }
+        if !io::stderr().is_terminal() {
+            return print_stderr("oarlock is ready.\n");
         }
         // Without this option, etcdctl uses 127.0.0.1:2379.
         let endpoints = match config.has_default_client_url() {

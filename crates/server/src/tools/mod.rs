@@ -4,10 +4,12 @@ use std::io::{self, Write};
 
 use crate::exit::{Failure, Kind};
 
+mod progress;
 mod rescue;
 mod snapshot;
 mod wal;
 
+pub(crate) use progress::AboveProgress;
 pub(crate) use rescue::{rescue, show_forced_plan};
 pub(crate) use snapshot::{Import, check_import, export, restore, save, status, unfinished};
 pub(crate) use wal::{dump, repair, verify};

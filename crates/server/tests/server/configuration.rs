@@ -103,6 +103,35 @@ fn check_config_refuses_what_a_start_would() {
     });
 }
 
+#[test]
+fn an_error_names_the_variable_that_a_value_came_from() {
+    scenario("wrong variables", |scratch| {
+        fs::write(scratch.path().join("file"), "")?;
+        for (line, variable, value) in [
+            ("check-config", "ETCD_HEARTBEAT_INTERVAL", "soon"),
+            ("check-config", "ETCD_HEARTBEAT_INTERVAL", "900"),
+            ("check-config", "ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES", "many"),
+            ("check-config", "ETCD_INITIAL_CLUSTER_STATE", "old"),
+            ("check-config", "ETCD_LISTEN_PEER_URLS", "nowhere"),
+            ("check-config", "ETCD_LOG_LEVEL", "loud"),
+            ("check-config", "ETCD_AUTH_TOKEN", "jwt,sign-method=RS256,priv-key=file"),
+            (
+                "--listen-peer-urls http://127.0.0.1:0 --listen-client-urls http://127.0.0.1:0 \
+                 --advertise-client-urls http://127.0.0.1:0",
+                "ETCD_DATA_DIR",
+                "file",
+            ),
+        ] {
+            let mut command = oarlock(scratch.path(), line);
+            let (code, _, log) = run(command.env("ETCD_PRE_VOTE", "1").env(variable, value))?;
+            assert_eq!(code, Some(EX_USAGE), "{variable}: {log}");
+            assert_eq!(log.matches(variable).count(), 2, "once as text, once as JSON: {log}");
+            assert!(!log.contains("ETCD_PRE_VOTE"), "{log}");
+        }
+        Ok(())
+    });
+}
+
 fn printed(line: &str) -> String {
     let (code, out, log) = run(&mut oarlock(Path::new("."), line)).expect("it runs");
     assert_eq!(code, Some(0), "{line}: {log}");
@@ -124,7 +153,13 @@ fn the_manual_has_the_flags_of_the_binary() {
 
 #[test]
 fn check_config_has_its_own_help() {
-    for line in ["check-config -h", "check-config --help", "help check-config"] {
+    for line in [
+        "check-config -h",
+        "check-config --help",
+        "help check-config",
+        "check-config --name a -h",
+        "check-config --pre-vote --max-wals 5 -help --name a",
+    ] {
         let help = printed(line);
         assert!(help.starts_with("Check the server's flags"), "{line}: {help}");
     }

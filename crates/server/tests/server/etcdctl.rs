@@ -352,23 +352,3 @@ fn etcdctl_sees_the_cluster_and_moves_its_leader() {
         Ok(())
     });
 }
-
-/// Runs the commands that the server prints for first-time users.
-#[test]
-fn the_printed_lines_work() {
-    let Some(program) = require("etcdctl") else { return };
-    scenario("banner", |scratch| {
-        let (mut member, ctl) = one(scratch, program)?;
-        member.process()?.wait_for_log("endpoint status", BOUND)?;
-        let log = member.log_text();
-        let lines: Vec<&str> =
-            log.lines().map(str::trim).filter(|line| line.starts_with("etcdctl ")).collect();
-        assert_eq!(lines.len(), 3, "{log}");
-        for line in lines {
-            let words: Vec<&str> = line.split_whitespace().skip(1).collect();
-            ctl.run(&words)?;
-        }
-        ctl.prints(&["get", "greeting"], "greeting\nhello\n");
-        Ok(())
-    });
-}

@@ -24,6 +24,8 @@ mod serving;
 mod sysexits;
 #[cfg(target_os = "linux")]
 mod systemd;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod tls;
 #[cfg(target_os = "linux")]
 mod unit_file;

@@ -1,7 +1,13 @@
 //! `oarlock snapshot export`: writes a backup from the data directory of a stopped member (D7).
 
-use std::{io, os::unix::fs::symlink, path::Path};
+use std::{
+    fs::File,
+    io::{self, Read, Seek, SeekFrom, Write},
+    os::unix::fs::symlink,
+    path::Path,
+};
 
+use indicatif::ProgressBar;
 use oarlock_etcd_api::{KvMachine, write_backup};
 use oarlock_etcd_config::{ExportFlags, member_dir, wal_dir};
 use oarlock_raftnode::{
@@ -19,7 +25,10 @@ use crate::{
     cluster::force::uncommitted_tail,
     exit::{Failure, Kind},
     fault,
-    tools::print,
+    tools::{
+        print,
+        progress::{self, Measure},
+    },
 };
 
 /// Saves a backup of what a stopped member holds. Its directories are only read.
@@ -36,11 +45,12 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     let given = flags.wal_dir.as_deref().map(|given| wal_dir::log_dir(data_dir, given));
     let log = given.clone().unwrap_or_else(|| dir.join("wal"));
     check_places(file, data_dir, &log)?;
-    let mut part = Part::create(file)?;
+    let part = Part::create(file)?;
 
     let links = given.map(|log| link_member(&dir, &log)).transpose().map_err(|error| {
         Failure::new(Kind::Io, error).context("cannot create a temporary directory")
     })?;
+    let _reading = progress::show("reading the member", Measure::Nothing);
     let view = WalView::open(links.as_ref().map_or(&*dir, TempDir::path));
     let view = view.map_err(|error| fault::store(&error, &dir))?;
     let tail = uncommitted_tail(flags.uncommitted_tail);
@@ -51,11 +61,15 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
         let error = format!("the member in {} has received no data yet", data_dir.display());
         return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of another member"));
     }
-    let (keys, revision) = write_backup(&member, &mut part.file).map_err(|error| {
+    let bar = progress::show("writing the backup", Measure::Bytes);
+    let mut shown = ShownFile { file: &part.file, bar };
+    let (keys, revision) = write_backup(&member, &mut shown).map_err(|error| {
         let help = "give a file in a directory that has room";
         Failure::from_error(Kind::Io, &error).at(file, None).help(help)
     })?;
+    let syncing = progress::show("syncing the backup", Measure::Nothing);
     part.finish(file)?;
+    drop(syncing);
     let Replayed { id, last_index, last_term, .. } = member;
     print(&format!(
         "saved {keys} keys at revision {revision} to {}, from member {id:x}, whose log ends at index {last_index} of \
@@ -63,6 +77,37 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
         file.display(),
         describe_limits(&member, view.recovery().torn.as_ref())
     ))
+}
+
+/// Shows how a backup is written, and then read again for its checksum.
+struct ShownFile<'a> {
+    file: &'a File,
+    bar: ProgressBar,
+}
+
+impl Write for ShownFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bar.wrap_write(self.file).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Read for ShownFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.bar.length().is_none() {
+            self.bar = progress::show("hashing the backup", Measure::ShareOf(self.bar.position()));
+        }
+        self.bar.wrap_read(self.file).read(buffer)
+    }
+}
+
+impl Seek for ShownFile<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.file.seek(to)
+    }
 }
 
 /// Refuses a file in the place of the directory, and the reverse.

@@ -2,8 +2,10 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
-use oarlock_kv::backup::{BackupError, Source};
+use indicatif::ProgressBar;
+use oarlock_kv::backup::{BackupError, Checksum, Source};
 
+use super::progress::{self, Measure};
 use crate::exit::{Failure, Kind};
 
 mod export;
@@ -67,6 +69,15 @@ impl BackupFile {
         }
         Ok(Self(file))
     }
+
+    /// Shows the progress of one pass for the entries, and of one for the checksum if that is verified.
+    fn with_progress(self, checksum: Checksum) -> ShownSource {
+        let len = self.size().unwrap_or(0);
+        let has_checksum = !len.is_multiple_of(512); // a database alone has whole sectors
+        let passes = if has_checksum && checksum == Checksum::Required { 2 } else { 1 };
+        let bar = progress::show("reading the backup", Measure::ShareOf(passes * len));
+        ShownSource { file: self, bar }
+    }
 }
 
 impl Source for BackupFile {
@@ -76,6 +87,23 @@ impl Source for BackupFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
+    }
+}
+
+/// A backup that shows how much of it has been read.
+struct ShownSource {
+    file: BackupFile,
+    bar: ProgressBar,
+}
+
+impl Source for ShownSource {
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.bar.inc(buffer.len() as u64);
+        self.file.read_at(offset, buffer)
     }
 }
 

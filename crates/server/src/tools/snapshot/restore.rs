@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use indicatif::ProgressBar;
 use oarlock_etcd_api::{snapshot_content, used_bytes};
 use oarlock_etcd_config::{Config, RestoreFlags, member_dir, wal_dir};
 use oarlock_kv::{
@@ -14,14 +15,17 @@ use oarlock_kv::{
     backup::{self, Checksum, Restored, UsersPolicy},
 };
 use oarlock_membership::{Cluster, Levels};
-use oarlock_raftnode::{LogStore, WalOptions, bootstrap::found_from_backup};
+use oarlock_raftnode::{LogStore, SnapshotView, WalOptions, bootstrap::found_from_backup};
 
 use super::{BackupFile, refused};
 use crate::{
     cluster::founding::LEVELS,
     exit::{Failure, Kind},
     fault,
-    tools::print,
+    tools::{
+        print,
+        progress::{self, Measure},
+    },
 };
 
 /// A file in the data directory for as long as it is incomplete. A member does not start beside it.
@@ -169,8 +173,8 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     let file = BackupFile::open(&flags.file)?;
     let checksum = if flags.skip_hash_check { Checksum::Ignored } else { Checksum::Required };
     let users = if flags.without_users { UsersPolicy::LeaveOut } else { UsersPolicy::Keep };
-    let restored =
-        backup::read_with(&file, checksum, users).map_err(|error| refused(&error, &flags.file))?;
+    let restored = backup::read_with(&file.with_progress(checksum), checksum, users);
+    let restored = restored.map_err(|error| refused(&error, &flags.file))?;
     warn_of_omissions(&restored);
     let mut store = restored.store;
     if flags.bump_revision > 0 {
@@ -225,11 +229,27 @@ fn found(
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;
     let snapshots = log.snapshots();
-    let mut content = snapshot_content(store);
+    let mut content = ShownView { view: snapshot_content(store), bar: None };
     let founded = found_from_backup(&mut log, &*snapshots, id, cluster, &mut content);
     let founded = founded.map_err(|error| fault::boot(&error))?;
     Box::new(log).close().map_err(|error| fault::boot(&error.into()))?;
     Ok(founded.cluster.id())
+}
+
+/// Shows the two passes of [`found_from_backup`]. The first measures the length for the second.
+struct ShownView<V> {
+    view: V,
+    bar: Option<ProgressBar>,
+}
+
+impl<V: SnapshotView> SnapshotView for ShownView<V> {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        let bar = match &self.bar {
+            None => progress::show("hashing the state", Measure::Bytes),
+            Some(first) => progress::show("writing the state", Measure::ShareOf(first.position())),
+        };
+        self.view.write_to(&mut self.bar.insert(bar).wrap_write(to))
+    }
 }
 
 /// Refuses a data directory whose restore was interrupted: it has nothing, or a part of the data.

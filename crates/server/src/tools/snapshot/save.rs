@@ -2,10 +2,10 @@
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use oarlock_etcd_config::SaveFlags;
@@ -21,10 +21,13 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{secure, status::size};
+use super::secure;
 use crate::{
     exit::{Failure, Kind},
-    tools::print,
+    tools::{
+        print,
+        progress::{self, Measure},
+    },
 };
 
 /// How long the connection may take.
@@ -145,9 +148,10 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
         request.metadata_mut().insert("token", token);
     }
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+    let bar = progress::show("saving the backup", Measure::ShareOf(u64::MAX));
     let parts = client.snapshot(request).await;
     let mut parts = parts.map_err(|status| refused(url, &status, AT_FIRST))?.into_inner();
-    let (mut version, mut progress) = (String::new(), Progress::new());
+    let mut version = String::new();
     let (mut hash, mut tail, mut len) = (digest::Context::new(&digest::SHA256), Vec::new(), 0);
     while let Some(next) =
         parts.message().await.map_err(|status| refused(url, &status, "save it again"))?
@@ -162,9 +166,9 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
         if !next.version.is_empty() {
             version = next.version;
         }
-        progress.show(len, next.remaining_bytes);
+        bar.set_length(next.remaining_bytes.saturating_add(len));
+        bar.set_position(len);
     }
-    progress.end();
     if hash.finish().as_ref() != tail {
         let error = format!("{url} has sent {len} bytes whose checksum does not match");
         return Err(Failure::new(Kind::Io, error).help("save the backup again"));
@@ -236,45 +240,6 @@ fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
         .context(format_args!("cannot {what} {}", path.display()))
         .at(path, None)
         .help(help)
-}
-
-/// A progress bar, shown only on a terminal.
-struct Progress {
-    shown: Option<Instant>,
-    on: bool,
-}
-
-impl Progress {
-    /// The time between two updates.
-    const PAUSE: Duration = Duration::from_millis(200);
-
-    fn new() -> Self {
-        Self { shown: None, on: io::stderr().is_terminal() }
-    }
-
-    fn show(&mut self, len: u64, remaining: u64) {
-        if !self.on || self.shown.is_some_and(|shown| shown.elapsed() < Self::PAUSE) {
-            return;
-        }
-        self.shown = Some(Instant::now());
-        let total = len.saturating_add(remaining);
-        let done = (len.saturating_mul(30) / total.max(1)) as usize;
-        let bar = format!("{}{}", "#".repeat(done), ".".repeat(30 - done));
-        crate::exit::print_stderr(&format!("\r[{bar}] {} of {}  ", size(len), size(total)));
-    }
-
-    /// Clears the line.
-    fn end(&mut self) {
-        if self.shown.take().is_some() {
-            crate::exit::print_stderr("\r\x1b[K");
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.end();
-    }
 }
 
 #[cfg(test)]

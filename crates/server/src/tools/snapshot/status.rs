@@ -1,7 +1,7 @@
 //! `oarlock snapshot status`, with the output of `etcdutl snapshot status`.
 
 use oarlock_etcd_config::{Form, StatusFlags};
-use oarlock_kv::backup::{self, Status};
+use oarlock_kv::backup::{self, Checksum, Status};
 use serde::Serialize;
 
 use super::{BackupFile, refused};
@@ -28,7 +28,8 @@ struct Fields<'a> {
 /// The file cannot be read, or is damaged or no backup.
 pub(crate) fn status(flags: &StatusFlags) -> Result<(), Failure> {
     let file = BackupFile::open(&flags.file)?;
-    let status = backup::status(&file).map_err(|error| refused(&error, &flags.file))?;
+    let status = backup::status(&file.with_progress(Checksum::Required));
+    let status = status.map_err(|error| refused(&error, &flags.file))?;
     if !status.has_checksum {
         log::warn!(
             "{} has no checksum, so it may be damaged: only a database copied from the data directory of a stopped \
@@ -80,7 +81,7 @@ fn table(row: &[String]) -> String {
 }
 
 /// A size as etcd's tools print it: powers of 1000, with a decimal place below ten.
-pub(super) fn size(bytes: u64) -> String {
+fn size(bytes: u64) -> String {
     let (mut unit, mut rest) = (0, bytes as f64);
     while rest >= 1000.0 && unit < UNITS.len() - 1 {
         (unit, rest) = (unit + 1, rest / 1000.0);

@@ -1,11 +1,6 @@
 //! `oarlock wal verify`.
 
-use std::{
-    fmt::Write as _,
-    io::{self, IsTerminal},
-    process::ExitCode,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::{fmt::Write as _, process::ExitCode};
 
 use oarlock_etcd_config::VerifyFlags;
 use oarlock_wal::{
@@ -18,6 +13,7 @@ use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
     exit::{Failure, Kind},
     fault,
+    tools::progress::{self, Measure},
 };
 
 /// Reads and checks every byte of a log and of the snapshots beside it, and prints the result.
@@ -26,19 +22,13 @@ use crate::{
 /// There is no log, or something is damaged or missing (exit 65, with file and offset).
 pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
     let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
-    let terminal = io::stderr().is_terminal();
-    let shown = AtomicU64::new(u64::MAX);
-    let progress = move |progress: Progress| {
-        let percent = progress.done * 100 / progress.total.max(1);
-        if terminal && shown.swap(percent, Ordering::Relaxed) != percent {
-            let end = if progress.done < progress.total { "" } else { "\r\x1b[K" };
-            crate::exit::print_stderr(&format!(
-                "\r{percent:>3}% of {} MiB{end}",
-                progress.total >> 20
-            ));
-        }
-    };
-    let found = Options::new().examine(&dir, Some(&snapshots), progress);
+    let bar = progress::show("verifying", Measure::ShareOf(u64::MAX));
+    let shown = bar.clone();
+    let found = Options::new().examine(&dir, Some(&snapshots), move |progress: Progress| {
+        shown.set_length(progress.total);
+        shown.set_position(progress.done);
+    });
+    bar.finish_and_clear();
     let found = found.map_err(|error| fault::log(&error, &dir))?;
     if flags.json {
         print_json(&Json::of(&found))?;

@@ -1,4 +1,4 @@
-//! A restore by another user than the member's.
+//! A restore, or a volume, of another user than the member's.
 
 use std::os::unix::{fs::chown, process::CommandExt};
 
@@ -47,5 +47,30 @@ fn a_restore_by_root_is_named_and_the_advice_works() {
             eventually("the restored key", BOUND, || client.get("boat").ok().flatten())?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn a_volume_of_root_is_named_with_its_whole_path_and_the_advice_works() {
+    if !rustix::process::geteuid().is_root() {
+        return oarlock_tests::skip("root");
+    }
+    scenario("volume of root", |scratch| {
+        let volume = tempfile::tempdir()?;
+        let volume = &volume.path().canonicalize()?;
+        fs::set_permissions(volume, fs::Permissions::from_mode(0o755))?;
+        let binary = volume.join("oarlock");
+        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let mut command = Flags::new(Path::new(""), "m1")?.command(&binary);
+        command.current_dir(volume).uid(USER).gid(USER);
+        let mut start = || Process::spawn("m1", &mut command, &scratch.path().join("m1.log"));
+
+        let mut refused = start()?;
+        assert_eq!(refused.wait(BOUND)?.code(), Some(EX_IOERR));
+        let (said, path) = (refused.log_text(), text(volume));
+        let expected = format!("runs as user {USER}: cannot use {path}/m1.oarlock as --data-dir");
+        assert!(said.contains(&expected) && said.contains(&format!("chown {USER}")), "{said}");
+        chown(volume, Some(USER), None)?;
+        start()?.wait_for_log("ready to serve", BOUND)
     });
 }
