@@ -246,7 +246,7 @@ pub enum Damage {
         found: SegmentId,
     },
     /// The segment belongs to another log.
-    #[error("segment of log {found:016x} in log {expected:016x}")]
+    #[error("the segment belongs to log {found:016x}, not to log {expected:016x}")]
     Foreign {
         /// The id of this log.
         expected: u64,

@@ -134,7 +134,7 @@ impl JoinHandler {
             QUERY_APPLICATION => self.application.as_ref().map(json),
             QUERY_LOG_END => {
                 let status = node.status().ok();
-                // An applied entry is on the disk, where a committed one may have yet to replace another.
+                // Use the applied index: a committed entry may not be on disk yet.
                 let applied = status.as_ref().map_or(0, |status| status.applied);
                 let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
                 end.birth = Some(self.birth);

@@ -302,8 +302,8 @@ impl Endpoint {
         self.owner.upgrade().map(|owner| Box::new(owner.proof()))
     }
 
-    /// Whether the member has applied the entries that `proof` covers, and so may discard its log. An earlier
-    /// release sends no proof, and the result is then `true` (H13).
+    /// Whether the member may discard its log: it has applied the entries that `proof` covers, or is in quarantine. An
+    /// earlier release sends no proof, and the result is then `true` (H13).
     pub(super) fn catch_up(&self, proof: Option<&Proof>) -> bool {
         self.owner.upgrade().zip(proof).is_none_or(|(owner, proof)| owner.catch_up(proof))
     }

@@ -18,7 +18,7 @@ pub(super) struct Machine {
     pub(super) changes_left: Option<u64>,
     pub(super) bytes_left: Option<usize>,
     pub(super) capacity: Option<usize>,
-    /// How often each file is open.
+    /// The number of open handles of each file.
     pub(super) open: BTreeMap<FileId, usize>,
     pub(super) faults: Vec<Planned>,
     pub(super) hook: Option<Hook>,

@@ -41,7 +41,7 @@ fn what_memory_holds_is_given_at_once() {
 
 /// raft-rs cannot wait while it creates a Ready, and uses only the last index of the committed entries.
 #[test]
-fn what_is_committed_raft_is_only_told_the_end_of() {
+fn a_ready_gets_only_the_last_committed_entry() {
     let (_, mut view, first) = mostly_on_disk();
     view.set_building_ready(true);
     assert_eq!(get(&view, 1, 41), Ok(vec![entry(40, 1)].into_iter().map(bare).collect()));

@@ -10,7 +10,7 @@ use super::pause;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotRequests {
     followers: BTreeSet<u64>,
-    /// How often writing one has failed in a row, and until when no other is written for a follower.
+    /// Consecutive failed snapshot writes, and the end of the backoff.
     failed: Option<(u32, Instant)>,
 }
 
