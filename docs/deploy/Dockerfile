@@ -1,6 +1,7 @@
-# The image of the server. Build it at the top of the repository, or of an unpacked release archive:
+# The image of the server. It needs BuildKit or Buildah. Build it at the top of the repository, or of an unpacked
+# release archive:
 #
-#   docker build -f docs/deploy/Dockerfile -t localhost/oarlock:local .
+#   DOCKER_BUILDKIT=1 docker build -f docs/deploy/Dockerfile -t localhost/oarlock:local .
 #
 # In an archive, add `--build-arg BINARY=prebuilt`, which takes ./oarlock and compiles nothing.
 

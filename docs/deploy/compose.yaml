@@ -1,4 +1,4 @@
-# Three members on one machine. Build the image as the Dockerfile says, and then run:
+# Three members on one machine. Build the image as the Dockerfile says, and then run, with Compose 2 or later:
 #
 #   docker compose -f docs/deploy/compose.yaml up --wait
 #

@@ -61,6 +61,14 @@ impl Ledger {
         self.over.entry(key).or_default().merge(seen);
     }
 
+    /// Forgets the writes that a backup of `revision` lacks. Of an overwritten key, only the last write is known.
+    pub(crate) fn forget_after(&mut self, revision: i64) {
+        self.once.retain(|_, acked| acked.revision <= revision);
+        self.over
+            .retain(|_, seen| seen.acked.as_ref().is_none_or(|last| last.revision <= revision));
+        self.revision = revision;
+    }
+
     /// Reads all keys below `prefix` and all overwritten keys, linearizably. Returns a line for each difference from
     /// the acknowledged writes.
     ///
@@ -169,6 +177,14 @@ mod tests {
         ] {
             assert_eq!(ledger().missing("r1/", &page, over).len(), 1, "{what}");
         }
+    }
+
+    #[test]
+    fn a_restore_may_lack_only_later_writes() {
+        let mut ledger = ledger();
+        ledger.forget_after(2);
+        assert!(ledger.missing("r1/", &page(2, &[("r1/a", "1", 2)]), &page(2, &[])).is_empty());
+        assert_eq!(ledger.missing("r1/", &page(2, &[]), &page(2, &[])).len(), 1);
     }
 
     #[test]

@@ -41,6 +41,9 @@ pub use crash::{CrashOptions, CrashReport, crash_loop, short_crash_loop};
 mod disks;
 pub use disks::power_cuts;
 
+mod docker;
+pub use docker::docker;
+
 mod failure;
 pub use failure::{Failure, Outcome};
 

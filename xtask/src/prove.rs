@@ -32,6 +32,7 @@ const PARTS: &[Part] = &[
     ("backups", backups_of_etcd),
     ("procedures", operators_procedures),
     ("patroni", databases_under_patroni),
+    ("docker", containers),
     ("kubernetes", control_plane),
     ("prometheus", alert_rules),
 ];
@@ -192,6 +193,18 @@ fn operators_procedures(root: &Path, steps: &mut Steps) {
 
 fn databases_under_patroni(root: &Path, steps: &mut Steps) {
     with_programs(root, steps, "databases under Patroni", "patroni", &["patroni"]);
+}
+
+fn containers(root: &Path, steps: &mut Steps) {
+    const NAME: &str = "the image and the compose file under Docker";
+    let works = |args: &[&str]| sh::capture(Command::new("docker").args(args)).is_ok();
+    if !works(&["version"]) {
+        steps.skip("a Docker engine", NAME);
+    } else if !works(&["compose", "version"]) {
+        steps.skip("docker compose", NAME);
+    } else {
+        with_programs(root, steps, NAME, "docker", &["etcdctl"]);
+    }
 }
 
 fn control_plane(root: &Path, steps: &mut Steps) {

@@ -7,13 +7,14 @@
 )]
 
 use oarlock_tests::{
-    Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, Version, kubernetes,
-    patroni, power_cuts, procedures, prometheus, server_binary,
+    Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, Version, docker,
+    kubernetes, patroni, power_cuts, procedures, prometheus, server_binary,
 };
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "prove kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
+const USAGE: &str =
+    "prove docker | kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
     | disks ext4|xfs|btrfs ROUNDS [SEED]
     | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";
 
@@ -25,6 +26,7 @@ fn main() -> ExitCode {
     let args: Vec<_> = std::env::args().skip(1).collect();
     let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["disks", ref args @ ..] => disks(args),
+        ["docker"] => in_scratch("docker", docker),
         ["kubernetes"] => in_scratch("kubernetes", kubernetes),
         ["prometheus"] => in_scratch("prometheus", prometheus),
         ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
