@@ -181,7 +181,7 @@ pub mod hosted {
 
     pub use crate::driver::hosted::Hosted;
     #[doc(hidden)]
-    pub use crate::driver::question_allowance::QuestionAllowance;
+    pub use crate::driver::question_link::QuestionLink;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
     pub use crate::waiter::{Resolver, pending};
 }

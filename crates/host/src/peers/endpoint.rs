@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use oarlock_host_core::members::{generation_of, has_own_urls, host_of};
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::hosted::{LogScope, QuestionAllowance, random_id};
+use oarlock_raftnode::hosted::{LogScope, QuestionLink, random_id};
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
@@ -146,12 +146,8 @@ impl Endpoint {
         self.links.timing
     }
 
-    pub(crate) fn question_allowance(&self, member: u64) -> Option<Arc<QuestionAllowance>> {
-        self.links.read(host_of(member), |link| Arc::clone(&link.question_allowance))
-    }
-
-    pub(crate) fn connections_with(&self, member: u64) -> u64 {
-        self.links.read(host_of(member), |link| link.connections.load(Relaxed)).unwrap_or(0)
+    pub(crate) fn question_link(&self, member: u64) -> Option<Arc<QuestionLink>> {
+        self.links.read(host_of(member), |link| Arc::clone(&link.questions))
     }
 
     pub(super) fn is_running(&self) -> bool {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::Seq
 use std::time::Instant;
 
 use bytes::Bytes;
-use oarlock_raftnode::hosted::QuestionAllowance;
+use oarlock_raftnode::hosted::QuestionLink;
 use oarlock_raftnode::transport::{
     Envelope, Lane, PeerError, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
@@ -50,10 +50,7 @@ pub(super) struct Link {
     pub(super) snapshot_slots: Permits,
     /// The highest start number with which the other host was admitted.
     pub(super) start: AtomicU64,
-    /// How often the other host was admitted.
-    pub(super) connections: AtomicU64,
-    /// All groups share this, as they share the message lane (O55).
-    pub(super) question_allowance: Arc<QuestionAllowance>,
+    pub(super) questions: Arc<QuestionLink>,
     /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
     catalog: Mutex<Catalog>,
@@ -150,8 +147,7 @@ impl Links {
                 beats,
                 snapshot_slots,
                 start,
-                connections: AtomicU64::new(0),
-                question_allowance: Arc::default(),
+                questions: Arc::default(),
                 losses,
                 catalog,
                 lanes,
@@ -246,7 +242,7 @@ impl Links {
                 self.change(host);
             }
             if link.beats.is_heard() {
-                link.question_allowance.refill(now);
+                link.questions.note_heard(now);
             }
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));

@@ -261,7 +261,7 @@ impl Handler for Router {
         let link = link.ok_or_else(|| guard.refuse_unlisted(peer))?;
         let start = guard.admit(host(peer.id), peer.hello.clone())?;
         link.start.fetch_max(start, Relaxed);
-        link.connections.fetch_add(1, Relaxed);
+        link.questions.note_connection();
         links.touch();
         link.beats.hasten();
         Ok(())

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use oarlock_host_core::members::{GroupMember, due_removal};
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::{
-    Hosted, Job, JobKind, Liveness, Memory, QuestionAllowance, Runtime, Standing, Work, random_id,
+    Hosted, Job, JobKind, Liveness, Memory, QuestionLink, Runtime, Standing, Work, random_id,
 };
 use oarlock_raftnode::{LogReader, NodeHandle};
 use parking_lot::{Mutex, MutexGuard};
@@ -448,12 +448,8 @@ impl Runtime for NodeRuntime {
         self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
     }
 
-    fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
-        self.endpoint.question_allowance(peer)
-    }
-
-    fn connections_with(&self, peer: u64) -> u64 {
-        self.endpoint.connections_with(peer)
+    fn question_link(&self, peer: u64) -> Option<Arc<QuestionLink>> {
+        self.endpoint.question_link(peer)
     }
 
     fn has_liveness_changed(&self) -> bool {

@@ -53,3 +53,27 @@ fn a_reconnection_of_hosts_repeats_a_question_despite_a_backoff() {
     assert!(!call.is_ready(), "the first answer was lost");
     assert_eq!(fleet.ledger.lock().slow_replies.len(), 1, "the question was not repeated (O54)");
 }
+
+/// Each group asks only once, so it cannot learn from its own questions that answers are late.
+#[test]
+fn the_groups_of_a_host_back_off_their_questions_together() {
+    let (mut fleet, followers) = followers(20);
+    let rows_sent = |fleet: &Fleet| fleet.host(2).status().rows_sent;
+    let start = rows_sent(&fleet);
+    fleet.steps(80);
+    let (before, mut calls) = (rows_sent(&fleet), Vec::new());
+    for node in &followers {
+        calls.push(node.ask_leader("slow"));
+        fleet.steps(4);
+    }
+    let beats = before - start;
+    let copies = rows_sent(&fleet) - before - beats;
+    assert!((21..=25).contains(&copies), "20 questions were sent {copies} times (O54)");
+
+    // The backoff ends, although the groups sleep meanwhile.
+    fleet.steps(240);
+    let before = rows_sent(&fleet);
+    let _call = followers[0].ask_leader("slow");
+    fleet.steps(80);
+    assert_eq!(rows_sent(&fleet) - before - beats, 3, "at once, and after 0.5 and 1.5 s");
+}

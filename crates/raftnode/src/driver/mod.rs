@@ -61,7 +61,8 @@ pub(crate) mod hosted;
 mod inbox;
 mod node;
 mod peers;
-pub(crate) mod question_allowance;
+mod question_allowance;
+pub(crate) mod question_link;
 
 mod requests;
 pub use requests::backup::Backup;

@@ -24,7 +24,7 @@ pub(crate) const MAX_SMALL_BYTES: usize = CAPACITY - RESERVE;
 
 /// The bytes of questions and answers that may take the message lane to one peer. It begins full.
 #[derive(Debug, Default)]
-pub struct QuestionAllowance(Mutex<Bucket>);
+pub(crate) struct QuestionAllowance(Mutex<Bucket>);
 
 #[derive(Debug, Default)]
 struct Bucket {
@@ -35,7 +35,7 @@ struct Bucket {
 impl QuestionAllowance {
     /// Credits the time since the last call. Call it only while the peer is heard, so that no backlog grows in front of
     /// the heartbeats on a stalled connection.
-    pub fn refill(&self, now: Instant) {
+    pub(crate) fn refill(&self, now: Instant) {
         let mut bucket = self.0.lock();
         let elapsed = now.saturating_duration_since(*bucket.refilled.get_or_insert(now));
         let earned = elapsed.min(MAX_SILENCE).as_micros() * BYTES_PER_SECOND / 1_000_000;

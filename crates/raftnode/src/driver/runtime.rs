@@ -6,7 +6,7 @@ use std::{io, thread};
 
 use oarlock_membership::{Cluster, Configuration};
 
-use super::question_allowance::QuestionAllowance;
+use super::question_link::QuestionLink;
 
 /// Supplies a [node without threads](crate::hosted) with time, randomness and background jobs, and learns when it has
 /// work.
@@ -68,19 +68,11 @@ pub trait Runtime: Send + Sync + 'static {
         0
     }
 
-    /// For nodes that share their connections: the allowance for the host of `peer`, which the runtime refills. By
-    /// default, the node keeps its own.
+    /// For nodes that share their connections: the link to the host of `peer`. By default, a node shares nothing.
     #[doc(hidden)]
-    fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
+    fn question_link(&self, peer: u64) -> Option<Arc<QuestionLink>> {
         let _ = peer;
         None
-    }
-
-    /// For nodes that share their connections: how many have been made with the host of `peer`.
-    #[doc(hidden)]
-    fn connections_with(&self, peer: u64) -> u64 {
-        let _ = peer;
-        0
     }
 }
 

@@ -1,12 +1,11 @@
 //! The connections to peers, according to the handshakes of both sides.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Instant;
 
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{LinkStatus, RefusalStatus};
-use oarlock_transport::{PeerInfo, Refusal, Transport};
+use oarlock_transport::{Lane, PeerInfo, Refusal, Transport};
 use oarlock_wire::Abilities;
 use parking_lot::Mutex;
 
@@ -35,7 +34,7 @@ struct Link {
     /// How often the peer was admitted.
     handshakes: u64,
     /// `None` before the first question or answer to the peer, and if the runtime keeps the allowance.
-    allowance: Option<Arc<QuestionAllowance>>,
+    allowance: Option<Box<QuestionAllowance>>,
 }
 
 #[derive(Debug)]
@@ -75,6 +74,17 @@ impl Links {
     /// Whether a peer reads questions; `None` if it was never connected.
     pub(crate) fn reads_questions(&self, peer: u64) -> Option<bool> {
         self.0.lock().get(&peer)?.questions.map(|(_, reads)| reads)
+    }
+
+    /// How often a peer was admitted.
+    pub(crate) fn handshakes(&self, peer: u64) -> u64 {
+        self.0.lock().get(&peer).map_or(0, |link| link.handshakes)
+    }
+
+    /// Chooses the lane for a question or an answer of this length, by the peer's allowance.
+    pub(crate) fn take_lane(&self, peer: u64, len: usize) -> Lane {
+        let lane = self.with(peer, |link| link.allowance.get_or_insert_default().take_lane(len));
+        lane.unwrap_or(Lane::Append)
     }
 
     /// A heartbeat of the peer has arrived, or its response to one.
@@ -118,18 +128,6 @@ impl Links {
 }
 
 impl NodeState {
-    /// The allowance for questions and answers to a peer; `None` if there are too many peers.
-    pub(super) fn question_allowance(&self, peer: u64) -> Option<Arc<QuestionAllowance>> {
-        let own = |link: &mut Link| Arc::clone(link.allowance.get_or_insert_default());
-        self.runtime.question_allowance(peer).or_else(|| self.links.with(peer, own))
-    }
-
-    /// A number that changes with each new connection to or from a peer.
-    pub(super) fn connections_with(&self, peer: u64) -> u64 {
-        let own = self.links.0.lock().get(&peer).map_or(0, |link| link.handshakes);
-        own.wrapping_add(self.runtime.connections_with(peer))
-    }
-
     /// A peer refused this node, or this node the peer.
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));

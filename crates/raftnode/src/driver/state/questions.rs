@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use crate::driver::question_allowance::MAX_SMALL_BYTES;
+use crate::driver::question_link::QuestionLink;
 use crate::driver::runtime::Work;
 use crate::waiter::{Pending, Resolver, pending};
 
@@ -117,8 +118,16 @@ impl QuestionTable {
     }
 
     /// Marks the questions that have to be sent to this leader now, and returns them.
-    fn due(&mut self, route: Route, now: Instant) -> Vec<(u64, Bytes)> {
+    fn due(
+        &mut self,
+        route: Route,
+        link: Option<&QuestionLink>,
+        now: Instant,
+    ) -> Vec<(u64, Bytes)> {
         self.follow(route, now);
+        if let Some(shared) = link.and_then(|link| link.min_timeout(now)) {
+            self.raise_timeout(shared);
+        }
         let (mut due, mut has_timed_out) = (Vec::new(), false);
         for (sequence, waiting) in &mut self.waiting {
             if let Some(sent) = waiting.sent {
@@ -133,6 +142,9 @@ impl QuestionTable {
         }
         if has_timed_out {
             self.timeout.back_off();
+            if let Some(link) = link {
+                link.note_backoff(self.timeout, now);
+            }
         }
         due
     }
@@ -158,7 +170,13 @@ impl QuestionTable {
         }
         let mut sampled = self.timeout;
         sampled.sample(now.saturating_duration_since(sent.at));
-        self.timeout = std::cmp::max_by_key(self.timeout, sampled, RetryTimeout::get);
+        self.raise_timeout(sampled);
+    }
+
+    fn raise_timeout(&mut self, timeout: RetryTimeout) {
+        if timeout.get() > self.timeout.get() {
+            self.timeout = timeout;
+        }
     }
 
     /// Schedules one more copy of a question that the leader has refused, because it did not lead.
@@ -282,12 +300,15 @@ impl NodeState {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
-        let route = Route { leader, term, connections: self.connections_with(leader) };
+        let link = self.runtime.question_link(leader);
+        let connections =
+            self.links.handshakes(leader) + link.as_deref().map_or(0, QuestionLink::connections);
+        let route = Route { leader, term, connections };
         let (mut over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
             let due = match reads {
-                Some(true) => table.due(route, now),
+                Some(true) => table.due(route, link.as_deref(), now),
                 Some(false) => {
                     table.bytes = 0;
                     let all = std::mem::take(&mut table.waiting).into_values();
@@ -323,9 +344,11 @@ impl NodeState {
     pub(crate) fn send_frame(&self, frame: Result<oarlock_transport::Envelope, wire::WireError>) {
         match (frame, self.transport.get()) {
             (Ok(mut envelope), Some(transport)) => {
-                if let Some(allowance) = self.question_allowance(envelope.to) {
-                    envelope.lane = allowance.take_lane(envelope.content_len());
-                }
+                let (to, len) = (envelope.to, envelope.content_len());
+                envelope.lane = match self.runtime.question_link(to) {
+                    Some(link) => link.allowance.take_lane(len),
+                    None => self.links.take_lane(to, len),
+                };
                 transport.send(vec![envelope]);
             }
             (Ok(_), None) => {} // the node is still starting: as if the network had lost it
@@ -370,7 +393,7 @@ mod tests {
         questions.register("?".into(), now, now + 9 * resend_interval, 3, resolver);
         let due = |leader, term, seconds| {
             let now = now + Duration::from_secs(seconds);
-            questions.table.lock().due(Route { leader, term, connections: 0 }, now).len()
+            questions.table.lock().due(Route { leader, term, connections: 0 }, None, now).len()
         };
         assert_eq!([due(2, 5, 0), due(2, 5, 0), due(2, 5, 1), due(2, 5, 1)], [1, 0, 1, 0]);
         assert_eq!([due(3, 6, 1), due(3, 6, 1)], [1, 0]);
