@@ -190,7 +190,7 @@ impl RoleChange {
     }
 }
 
-/// The reads of one round.
+/// The reads that one round has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadsConfirmed {
     /// The tokens that were given to [`Core::handle_read`](crate::Core::handle_read).

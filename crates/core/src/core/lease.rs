@@ -53,7 +53,7 @@ pub(super) struct Lease {
     promise: Duration,
     election_ticks: u32,
     /// The time, as last set by [`Core::set_time`].
-    now: Duration,
+    pub(super) now: Duration,
     /// The latest attempt of a read round, while its answers arrive.
     asked: Option<LeaseRound>,
     /// The lease in force, if it has not run out.
@@ -113,7 +113,7 @@ impl Lease {
         }
     }
 
-    const fn is_on(&self) -> bool {
+    pub(super) const fn is_on(&self) -> bool {
         !self.promise.is_zero()
     }
 
@@ -177,7 +177,8 @@ fn ticks(promise: Duration, config: &Config) -> u32 {
 }
 
 impl Core {
-    /// Sets the time, by a monotonic clock with any origin. Only leases use it.
+    /// Sets the time, by a monotonic clock with any origin. Leases use it, and rounds of reads overlap only while it
+    /// advances.
     ///
     /// Call it before handling a batch of inputs, with a time at which all of them had arrived. A lease read is
     /// answered if the lease is in force at this time, so with an earlier time the read might miss writes that were

@@ -7,8 +7,8 @@ use raft::eraftpb::{Message, MessageType};
 use super::Core;
 use super::divergence::DISPUTED;
 
-/// The number of read rounds that a leader may have open for other members. Each member has one at a time, and another
-/// if that takes long. raft-rs keeps all of them until a majority has answered.
+/// The number of read rounds that a leader may have open for other members. Each member has up to 32, and repeats the
+/// newest if that takes long. raft-rs keeps all of them until a majority has answered.
 const MAX_READ_ROUNDS: usize = 1024;
 
 /// Why a message was not given to raft-rs.
@@ -70,7 +70,10 @@ impl Core {
         self.priorities.note_answer(&message);
         self.full_disk.note_answer(&message);
         self.update_priority(Some(&message));
-        self.note_answer(&message);
+        let is_only_for_reads = self.note_heartbeat_response(&message);
+        if !is_only_for_reads {
+            self.note_answer(&message);
+        }
         self.note_applied(&message);
         self.note_follower(&message);
         self.transfer.note_answer(&message);
@@ -83,7 +86,11 @@ impl Core {
             self.awaited_commit = self.awaited_commit.max(self.raw.raft.raft_log.last_index());
             return Ok(self.step_read_request(message)?);
         }
-        self.raw.step(message)?;
+        if is_only_for_reads {
+            self.step_without_probe(message)?;
+        } else {
+            self.raw.step(message)?;
+        }
         self.adopt_commit(from);
         if may_change_history {
             // The next message may come before the next Ready.

@@ -48,6 +48,7 @@ mod proposals;
 
 // Reads.
 mod lease;
+mod read_heartbeats;
 mod reads;
 
 // Followers, snapshots and compaction.
@@ -462,6 +463,7 @@ impl Core {
         self.inflight.trim();
         self.proposals.trim();
         self.changes.trim();
+        self.reads.trim();
         self.ids.births.shrink_to_fit();
         self.events.shrink_to_fit();
     }

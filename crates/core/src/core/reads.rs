@@ -1,25 +1,45 @@
-//! Linearizable reads: one ReadIndex round at a time, for all reads that arrived before it began (O24).
+//! Linearizable reads: a ReadIndex round confirms the reads that arrived before it began (O24). Rounds overlap, so that
+//! a read need not wait for the end of another's round (O56).
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use oarlock_logstore::convert;
 use raft::eraftpb::Message;
 use raft::{ReadOnlyOption, ReadState, StateRole};
 
 use super::Core;
+use super::read_heartbeats::FollowerRounds;
 use crate::effects::ReadsConfirmed;
 
-/// The waiting reads, and the round in progress.
+/// The shortest interval between two open rounds. Nearby members answer sooner, so they have one round at a time.
+const MIN_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval grows with the time that the open rounds span, so that about this many begin in a round trip. A link
+/// whose queue grows then gets fewer rounds.
+const ROUNDS_PER_TRIP: u32 = 8;
+const MAX_ROUNDS: usize = 32;
+
+/// The waiting reads, and the open rounds.
 ///
 /// A round requests a read index from raft-rs, more than once if necessary. Each try has an id that no other try of any
 /// round, node or incarnation has, so that a late answer cannot be mistaken for another one (etcd #20418). An answer to
-/// any try of the round is valid, because all its reads arrived before the first try.
+/// a try is valid for its round and all earlier ones, because their reads arrived before that try. So only the newest
+/// round is ever repeated.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     id: u64,
     incarnation: u64,
-    tries: u64,
+    /// The number of the last try. A leader's rounds for other members count too.
+    pub(super) tries: u64,
     waiting: Vec<u64>,
-    round: Option<Round>,
+    /// The oldest comes first.
+    rounds: Vec<Round>,
+    is_overlap_disabled: bool,
+    pub(super) followers: BTreeMap<u64, FollowerRounds>,
     /// Ticks after which a try is repeated: half an election timeout, as etcd's 500 ms are.
     retry_ticks: u32,
+    /// Ticks until the newest round is repeated.
+    retry_in: u32,
     retries: u64,
     /// Whether to start a round without a waiting read, to renew the lease.
     renewal: bool,
@@ -28,12 +48,8 @@ pub(super) struct Reads {
 #[derive(Debug)]
 struct Round {
     tokens: Vec<u64>,
-    /// The numbers of its tries: the first, and the last.
     first_try: u64,
-    last_try: u64,
-    ticks: u32,
-    /// Whether to try again, because the last try took too long, or the leader changed.
-    again: bool,
+    begun: Duration,
 }
 
 impl Reads {
@@ -47,13 +63,24 @@ impl Reads {
         [self.id, self.incarnation, attempt].iter().flat_map(|part| part.to_be_bytes()).collect()
     }
 
+    /// The number of the try with this id, if this incarnation has made it.
+    pub(super) fn number_of(&self, context: &[u8]) -> Option<u64> {
+        let rest = context.strip_prefix(&self.id.to_be_bytes())?;
+        let number = rest.strip_prefix(&self.incarnation.to_be_bytes())?;
+        Some(u64::from_be_bytes(number.try_into().ok()?)).filter(|number| *number <= self.tries)
+    }
+
     /// Whether this incarnation has made the try with this id.
     pub(super) fn is_own(&self, context: &[u8]) -> bool {
         context.starts_with(&self.context(0)[..2 * size_of::<u64>()])
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.round.is_none()
+        self.waiting.is_empty() && self.rounds.is_empty()
+    }
+
+    pub(super) fn trim(&mut self) {
+        self.rounds.shrink_to_fit();
     }
 
     /// Requests a round without a waiting read.
@@ -61,17 +88,14 @@ impl Reads {
         self.renewal = true;
     }
 
-    /// Ends the round if one of its tries was answered. Of several answers only the last is used: raft-rs gives them in
-    /// order, so it has the highest index (O2).
+    /// Ends the rounds that began no later than an answered try. The answer to the latest try serves them all (O2).
     pub(super) fn confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
-        let round = self.round.as_ref()?;
-        let own = |state: &&ReadState| {
-            (round.first_try..=round.last_try)
-                .any(|attempt| state.request_ctx == self.context(attempt))
-        };
-        let mut own = states.iter().filter(own);
-        let index = own.next_back()?.index;
-        let tokens = self.round.take()?.tokens;
+        let own = |state: &ReadState| Some((self.number_of(&state.request_ctx)?, state.index));
+        let (attempt, index) = states.iter().filter_map(own).max()?;
+        let count = self.rounds.partition_point(|round| round.first_try <= attempt);
+        let mut ended = self.rounds.drain(..count).map(|round| round.tokens);
+        let mut tokens = ended.next()?;
+        tokens.extend(ended.flatten());
         Some(ReadsConfirmed { tokens, index })
     }
 }
@@ -86,7 +110,7 @@ impl Core {
     /// Drops the reads for which `abandoned` returns true.
     pub fn cancel_reads(&mut self, abandoned: &dyn Fn(u64) -> bool) {
         self.reads.waiting.retain(|token| !abandoned(*token));
-        if let Some(round) = &mut self.reads.round {
+        for round in &mut self.reads.rounds {
             round.tokens.retain(|token| !abandoned(*token));
         }
     }
@@ -97,38 +121,64 @@ impl Core {
         self.reads.retries
     }
 
+    /// The number of this member's rounds that wait for an answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn open_read_rounds(&self) -> usize {
+        self.reads.rounds.len()
+    }
+
+    /// Allows only one round at a time, for a member that shares its links with many groups.
+    #[doc(hidden)]
+    pub const fn disable_read_overlap(&mut self) {
+        self.reads.is_overlap_disabled = true;
+    }
+
+    /// A lease rests on the answers to the newest try, so overlapping rounds would keep it from starting.
+    pub(super) const fn overlaps_reads(&self) -> bool {
+        !self.reads.is_overlap_disabled && !self.lease.is_on()
+    }
+
+    /// The [time](Self::set_time) from which the waiting reads may begin a round beside the open ones, if any.
+    ///
+    /// If that is in the future, set the time then, and call [`poll_effects`](Self::poll_effects). Otherwise these
+    /// reads wait for the next input.
+    #[must_use]
+    pub fn next_read_round(&self) -> Option<Duration> {
+        let Reads { waiting, rounds, .. } = &self.reads;
+        if waiting.is_empty() || rounds.len() >= MAX_ROUNDS || !self.overlaps_reads() {
+            return None;
+        }
+        let (oldest, newest) = (rounds.first()?.begun, rounds.last()?.begun);
+        newest.checked_add(MIN_INTERVAL.max(newest.saturating_sub(oldest) / ROUNDS_PER_TRIP))
+    }
+
     /// Starts or repeats a round if one is due. The round waits while there is no leader, or while this leader has not
     /// committed an entry of its term, because raft-rs would drop the request silently.
-    ///
-    /// A leader's own read asks all followers. Asking the quickest one first was measured to be no faster.
     pub(super) fn flush_reads(&mut self) {
+        let now = self.lease.now;
+        let overlaps = self.next_read_round().is_some_and(|due| due <= now);
         let reads = &mut self.reads;
-        let begin = match &reads.round {
-            None => !reads.waiting.is_empty() || reads.renewal,
-            Some(round) => round.again,
-        };
+        let is_first = reads.rounds.is_empty() && (!reads.waiting.is_empty() || reads.renewal);
+        let is_new = is_first || overlaps;
+        let is_retry = !reads.rounds.is_empty() && reads.retry_in == 0;
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
-        if !begin || raft.leader_id == 0 || (leads && !raft.commit_to_current_term()) {
+        if !(is_new || is_retry) || raft.leader_id == 0 || (leads && !raft.commit_to_current_term())
+        {
             return;
         }
-        reads.renewal = false;
+        (reads.renewal, reads.retry_in) = (false, reads.retry_ticks);
         reads.tries += 1;
-        let attempt = reads.tries;
-        match &mut reads.round {
-            Some(round) => {
-                (round.last_try, round.ticks, round.again) = (attempt, 0, false);
-                reads.retries += 1;
-            }
-            None => {
-                let tokens = std::mem::take(&mut reads.waiting);
-                let (first_try, last_try) = (attempt, attempt);
-                reads.round = Some(Round { tokens, first_try, last_try, ticks: 0, again: false });
-            }
+        reads.retries += u64::from(is_retry);
+        if is_new {
+            let tokens = std::mem::take(&mut reads.waiting);
+            reads.rounds.push(Round { tokens, first_try: reads.tries, begun: now });
         }
-        let context = reads.context(attempt);
+        let (context, first_message) = (reads.context(reads.tries), raft.msgs.len());
         self.lease_asked(&context);
         self.raw.read_index(context);
+        self.limit_heartbeats(first_message, is_retry);
     }
 
     /// Gives another member's request for a read index to raft-rs.
@@ -139,27 +189,46 @@ impl Core {
     pub(super) fn step_read_request(&mut self, request: Message) -> raft::Result<()> {
         let raft = &mut self.raw.raft;
         let is_majority = raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
+        if !is_majority {
+            return self.begin_remote_round(request);
+        }
         // With this option raft-rs only skips the heartbeats. No lease or clock is involved.
-        let option = if is_majority { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe };
-        let usual = std::mem::replace(&mut raft.read_only.option, option);
+        let usual = std::mem::replace(&mut raft.read_only.option, ReadOnlyOption::LeaseBased);
         let stepped = self.raw.step(request);
         self.raw.raft.read_only.option = usual;
         stepped
     }
 
-    pub(super) fn tick_reads(&mut self) {
-        if let Some(round) = &mut self.reads.round {
-            round.ticks += 1;
-            round.again |= round.ticks >= self.reads.retry_ticks;
+    /// Begins a round for another member, under a new context of this leader (O24).
+    ///
+    /// raft-rs would use the request's own. If a request arrived twice, a late response to its first round would then
+    /// confirm the second, and with it all reads that began in between.
+    fn begin_remote_round(&mut self, mut request: Message) -> raft::Result<()> {
+        let original = request.clone();
+        self.reads.tries += 1;
+        let context = self.reads.context(self.reads.tries);
+        if let Some(entry) = request.entries.first_mut() {
+            entry.data = convert::to_raft(context.clone().into());
         }
+        let first_message = self.raw.raft.msgs.len();
+        self.raw.step(request)?;
+        if let Some(round) = self.raw.raft.read_only.pending_read_index.get_mut(&context) {
+            round.req = original; // raft-rs builds the answer from it
+            self.limit_heartbeats(first_message, false);
+        }
+        Ok(())
+    }
+
+    pub(super) fn tick_reads(&mut self) {
+        self.reads.retry_in = self.reads.retry_in.saturating_sub(1);
+        self.reads.followers.retain(|id, _| self.configuration.contains(*id));
     }
 
     /// The leader or the term changed. Earlier requests may never be answered, so ask again.
     pub(super) fn leader_seen(&mut self, leader: u64) {
-        if leader != 0
-            && let Some(round) = &mut self.reads.round
-        {
-            round.again = true;
+        self.reads.followers.clear();
+        if leader != 0 {
+            self.reads.retry_in = 0;
         }
     }
 }
@@ -172,12 +241,23 @@ mod tests {
     #[test]
     fn of_several_read_states_the_last_is_used() {
         let mut reads = Reads::new(1, 1, 10);
-        let round = Round { tokens: vec![7, 8], first_try: 1, last_try: 3, ticks: 0, again: false };
-        reads.round = Some(round);
+        reads.rounds.push(Round { tokens: vec![7, 8], first_try: 1, begun: Duration::ZERO });
+        reads.tries = 3;
         let state = |attempt, index| ReadState { index, request_ctx: reads.context(attempt) };
         let states = [state(9, 1), state(1, 5), state(2, 6), state(4, 9)];
         let confirmed = reads.confirmed(&states);
         assert_eq!(confirmed, Some(ReadsConfirmed { tokens: vec![7, 8], index: 6 }));
         assert_eq!(reads.confirmed(&states), None, "the round is over");
+    }
+
+    #[test]
+    fn an_overtaken_answer_gives_no_index_to_later_rounds() {
+        let mut reads = Reads { tries: 3, ..Reads::new(1, 1, 10) };
+        for first_try in 1..=3 {
+            reads.rounds.push(Round { tokens: vec![first_try], first_try, begun: Duration::ZERO });
+        }
+        let state = |attempt, index| ReadState { index, request_ctx: reads.context(attempt) };
+        let confirmed = reads.confirmed(&[state(2, 6), state(1, 5)]);
+        assert_eq!(confirmed, Some(ReadsConfirmed { tokens: vec![1, 2], index: 6 }));
     }
 }

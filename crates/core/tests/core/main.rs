@@ -18,6 +18,7 @@ mod lease;
 mod members;
 mod priorities;
 mod proposals;
+mod read_rounds;
 mod reads;
 mod removals;
 mod restores;

@@ -1,5 +1,7 @@
 //! Linearizable reads, on several cores that are wired by hand.
 
+use std::time::Duration;
+
 use raft::eraftpb::{Message, MessageType};
 
 use crate::support::sim::{Packet, elected};
@@ -96,4 +98,44 @@ fn a_read_that_was_lost_is_asked_again_and_an_isolated_leader_confirms_none() {
         sim.settle();
     }
     assert!(sim.reports(1).reads.is_empty(), "stale read");
+}
+
+/// O24: a late response to the first round would otherwise confirm the second, and all reads before that.
+#[test]
+fn a_duplicated_read_request_begins_a_round_with_a_new_context() {
+    let mut sim = elected(5);
+    sim.core(2).handle_read(1);
+    sim.work(2);
+    let (_, _, request) = sim.net.pop_front().expect("the request");
+    let [first, second] = [(); 2].map(|()| {
+        sim.deliver(2, 1, request.clone());
+        let Some((_, _, Packet::Raft(heartbeat))) = sim.net.front().cloned() else {
+            panic!("no round begins");
+        };
+        sim.settle();
+        heartbeat.context
+    });
+    assert_ne!(first, second, "two rounds under one context");
+    assert_eq!((first.len(), second.len()), (24, 24), "the length that earlier releases send");
+    assert_eq!(sim.reports(2).reads.len(), 1);
+}
+
+#[test]
+fn reordered_requests_and_those_of_a_restarted_member_are_answered() {
+    let mut sim = elected(5);
+    for _ in 0..2 {
+        for token in [1, 2] {
+            sim.core(2).set_time(Duration::from_secs(token));
+            sim.core(2).handle_read(token);
+            sim.work(2);
+        }
+        sim.net.make_contiguous().reverse();
+        sim.node_mut(1).process.early.clear();
+        sim.settle();
+        let is_answer = |it: &&Message| it.get_msg_type() == MessageType::MsgReadIndexResp;
+        assert_eq!(sim.reports(1).early.iter().filter(is_answer).count(), 2);
+        assert_eq!(sim.reports(2).reads.len(), 2);
+        sim.crash(2, 0);
+        sim.run_heartbeats();
+    }
 }

@@ -537,6 +537,9 @@ impl NodeParts {
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Assembled<R>, StartError> {
         let Self { shared, recovered, queries, applied } = self;
+        if shared.is_hosted {
+            core.disable_read_overlap();
+        }
         // A host recognizes older copies by its own record of starts, once for all its groups.
         if !shared.is_hosted {
             core.compare_logs(&recovered);

@@ -31,6 +31,7 @@ mod connections;
 mod disks;
 mod event;
 mod heal;
+mod late_copies;
 mod leaders;
 mod levels;
 mod losses;
@@ -38,6 +39,8 @@ mod nemesis;
 mod network;
 mod operator;
 mod queue;
+#[cfg(test)]
+mod readers;
 #[cfg(test)]
 mod regressions;
 mod requests;

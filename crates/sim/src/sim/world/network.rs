@@ -67,6 +67,7 @@ impl<M: StateMachine> World<'_, M> {
             let again = delay + random.below(200);
             self.after(again, SimEvent::PacketArrives(Box::new(packet.clone()), receiver));
         }
+        self.copy_late(&packet, receiver);
         self.after(delay, SimEvent::PacketArrives(Box::new(packet), receiver));
     }
 
