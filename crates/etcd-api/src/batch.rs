@@ -5,22 +5,17 @@
 //! messages. The replies to what was applied together arrive together, too, and each connection sends its answers in
 //! one write.
 //!
-//! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits while the
-//! round of earlier reads is under way, as in etcd (`linearizableReadLoop` in its `server/etcdserver/v3_server.go`).
+//! No call is delayed to fill a batch: a call that arrives alone is carried out at once. Only a read waits, for a few
+//! milliseconds, if a round of earlier reads has just begun.
 //!
 //! Work that could block the thread goes to other threads: a request or an answer beyond 64 KiB, a read beyond 100
-//! keys, a write's answer beyond 1,000 keys, reads beyond 16 MiB for one round, and incomplete requests beyond 128 on
+//! keys, a write's answer beyond 1,000 keys, waiting reads beyond 16 MiB, and incomplete requests beyond 128 on
 //! one connection.
 
 mod responder;
+mod rounds;
 
-use std::{
-    collections::HashMap,
-    future::pending,
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -34,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::Status;
 
-use self::responder::CountingResponder;
+use self::{responder::CountingResponder, rounds::Rounds};
 use crate::{
     error::Error,
     node::{Backend, ReplyQueue},
@@ -50,9 +45,6 @@ use crate::{
 const OVERDUE_CHECK: Duration = Duration::from_millis(500);
 /// How late it may notice a call's own deadline. Each look visits all calls that wait.
 const DEADLINE_SLACK: Duration = Duration::from_millis(10);
-/// The limit for the reads that wait for one round, in bytes. A read that is cancelled stays until its round ends,
-/// while its client can send the next. The service, which drops cancelled reads, gets those beyond the limit.
-const MAX_ROUND_BYTES: usize = 16 << 20;
 /// The memory of a waiting read beside its message, in bytes.
 const READ_OVERHEAD: usize = 1 << 10;
 /// No round counts serializable reads. One whose decoded operations take more bytes than this waits for the service in
@@ -124,23 +116,27 @@ async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, work
         workers,
         writes: HashMap::new(),
         next: 0,
-        reads: Vec::new(),
-        read_bytes: 0,
-        round: None,
+        rounds: Rounds::new(),
         next_check: Instant::now(),
     };
     let mut check = pin!(tokio::time::sleep_until(batches.next_check));
+    let mut next_round = pin!(tokio::time::sleep_until(batches.next_check));
+    let mut round_due = None;
     loop {
         tokio::select! {
             biased;
-            confirmed = round_end(&mut batches.round) => batches.end_round(&confirmed),
+            (reads, confirmed) = batches.rounds.next_ended() => batches.end_round(reads, &confirmed),
             () = check.as_mut() => batches.fail_overdue(Instant::now()),
             () = queue.replies.wake.notified() => batches.drain_queue(),
+            () = next_round.as_mut(), if round_due.is_some() => {}
         }
         if check.deadline() != batches.next_check {
             check.as_mut().reset(batches.next_check);
         }
-        batches.begin_round();
+        round_due = batches.begin_round();
+        if let Some(due) = round_due.filter(|due| *due != next_round.deadline()) {
+            next_round.as_mut().reset(due);
+        }
         batches.responder.flush();
     }
 }
@@ -154,10 +150,7 @@ struct BatchLoop<B> {
     /// The calls that wait for the reply to a command, by the command's number.
     writes: HashMap<u64, PendingWrite>,
     next: u64,
-    /// Reads that wait for the next round.
-    reads: Vec<WaitingRead>,
-    read_bytes: usize,
-    round: Option<Round>,
+    rounds: Rounds<WaitingRead>,
     responder: CountingResponder,
     /// How long a call waits for its reply. The node ends each by its deadline, unless its thread is blocked (O29).
     reply_timeout: Duration,
@@ -174,24 +167,10 @@ struct PendingWrite {
     since: Instant,
 }
 
-/// Reads that wait until the state shows everything that was acknowledged before (O24).
-struct Round {
-    confirmed: Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>,
-    reads: Vec<WaitingRead>,
-}
-
 struct WaitingRead {
     read: ValidatedRead,
     call: Call,
     since: Instant,
-}
-
-/// Resolves when the round is over; never if there is none.
-async fn round_end(round: &mut Option<Round>) -> Result<(), Error> {
-    match round {
-        Some(round) => round.confirmed.as_mut().await,
-        None => pending().await,
-    }
 }
 
 impl<B: Backend> BatchLoop<B> {
@@ -239,11 +218,12 @@ impl<B: Backend> BatchLoop<B> {
                         serializable.push((ValidatedRead { request, caller, generation }, call));
                     }
                 }
-                Ok(Dispatch::Read(request)) if self.read_bytes < MAX_ROUND_BYTES => {
-                    self.read_bytes += READ_OVERHEAD + call.body.len() + request.decoded_bytes();
+                Ok(Dispatch::Read(request)) if self.rounds.has_room() => {
+                    let bytes = READ_OVERHEAD + call.body.len() + request.decoded_bytes();
                     let read = ValidatedRead { request, caller, generation };
-                    self.reads.push(WaitingRead { read, call, since });
+                    self.rounds.push(WaitingRead { read, call, since }, bytes);
                 }
+                // The service drops cancelled reads, so it gets those beyond the limit.
                 Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
                 Err(error @ Error::NotSupportedForLearner) => {
                     let code = call.head.version.learner_code(call.head.method.path());
@@ -292,20 +272,15 @@ impl<B: Backend> BatchLoop<B> {
         self.workers.spawn(call.respond(response));
     }
 
-    /// Begins a round for the reads that wait, unless one is under way.
-    fn begin_round(&mut self) {
-        if self.round.is_none() && self.read_bytes > 0 {
-            self.read_bytes = 0;
-            let (api, reads) = (self.api.clone(), std::mem::take(&mut self.reads));
-            let confirmed = Box::pin(async move {
-                if api.is_state_current() { Ok(()) } else { api.read_index().await }
-            });
-            self.round = Some(Round { confirmed, reads });
-        }
+    /// Begins a round for the reads that wait. If that is too early, returns when to call again.
+    fn begin_round(&mut self) -> Option<Instant> {
+        self.rounds.begin(|| {
+            let api = self.api.clone();
+            async move { if api.is_state_current() { Ok(()) } else { api.read_index().await } }
+        })
     }
 
-    fn end_round(&mut self, confirmed: &Result<(), Error>) {
-        let Some(Round { reads, .. }) = self.round.take() else { return };
+    fn end_round(&mut self, reads: Vec<WaitingRead>, confirmed: &Result<(), Error>) {
         let reads = reads.into_iter().map(|waiting| (waiting.read, waiting.call));
         match confirmed {
             Ok(()) => self.read(reads.collect(), &self.api.member_state()),
@@ -378,8 +353,6 @@ impl<B: Backend> BatchLoop<B> {
         };
         self.writes.retain(|_, write| !fail_if_late(&mut write.call, write.since));
         // A read may wait for two rounds, and each round may take a whole request timeout.
-        for reads in self.round.iter_mut().map(|round| &mut round.reads).chain([&mut self.reads]) {
-            reads.retain_mut(|read| !fail_if_late(&mut read.call, read.since));
-        }
+        self.rounds.retain(|read| !fail_if_late(&mut read.call, read.since));
     }
 }

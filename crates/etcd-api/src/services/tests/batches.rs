@@ -190,18 +190,42 @@ async fn reads_of_a_current_state_need_no_round_and_lose_no_other_call() {
 async fn reads_that_wait_are_bounded_in_bytes() {
     let served = Served::start(ROOMY).await;
     let connection = Connection::open(&served).await;
-    let _round = served.fake.0.reading.lock().await;
+    let round = served.fake.0.reading.lock().await;
     let long = get(&"k".repeat(60 << 10));
     let mut answers = Vec::new();
-    let send_until_one_has_its_own_round = async {
-        while rounds(&served) < 2 {
-            if answers.len() < 400 {
-                answers.push(connection.call(Method::Range, &long));
-            }
-            sleep(Duration::from_millis(1)).await;
+    for _ in 0..400 {
+        answers.push(connection.call(Method::Range, &long));
+        sleep(Duration::from_millis(1)).await;
+        connection.settle().await;
+    }
+    drop(round);
+    let mut waiting_kib = 0;
+    for answer in answers {
+        // Only the answers of workers have a date.
+        if !answer.await.expect("the connection lives").headers().contains_key("date") {
+            waiting_kib += 60;
         }
-    };
-    timeout(BOUND, send_until_one_has_its_own_round).await.expect("24 MiB wait for one round");
+    }
+    assert!((1..=16 << 10).contains(&waiting_kib), "{waiting_kib} KiB wait in all rounds");
+}
+
+#[tokio::test]
+async fn a_read_begins_its_round_while_earlier_ones_are_open() {
+    let served = Served::start(ROOMY).await;
+    let connection = Connection::open(&served).await;
+    let round = served.fake.0.reading.lock().await;
+    let mut answers = Vec::new();
+    for count in 1..=5 {
+        answers.push(connection.call(Method::Range, &get("k")));
+        let begun = async {
+            while rounds(&served) < count {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(BOUND, begun).await.expect("O56: it waits for an earlier round");
+    }
+    drop(round);
+    all_succeed(answers).await;
 }
 
 #[tokio::test]
