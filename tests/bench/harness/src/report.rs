@@ -39,6 +39,8 @@ pub enum Unit {
     PerSecond,
     /// Events of any kind.
     Count,
+    /// A time as a multiple of the round trip between members.
+    RoundTrips,
 }
 
 /// A number with a column of its own, such as a ratio.
@@ -70,19 +72,31 @@ impl Unit {
             Self::Mebibytes => "MiB",
             Self::PerSecond => "calls/s",
             Self::Count => "count",
+            Self::RoundTrips => "round trips",
         }
     }
 
     pub(crate) fn named(name: &str) -> Option<Self> {
-        use Unit::{Bytes, Count, Mebibytes, Microseconds, Milliseconds, Nanoseconds, PerSecond};
-        let all = [Nanoseconds, Microseconds, Milliseconds, Bytes, Mebibytes, PerSecond, Count];
+        use Unit::{
+            Bytes, Count, Mebibytes, Microseconds, Milliseconds, Nanoseconds, PerSecond, RoundTrips,
+        };
+        let all = [
+            Nanoseconds,
+            Microseconds,
+            Milliseconds,
+            Bytes,
+            Mebibytes,
+            PerSecond,
+            Count,
+            RoundTrips,
+        ];
         all.into_iter().find(|unit| unit.name() == name)
     }
 
     /// A sample (nanoseconds or bytes) as it is shown, to three digits.
     pub fn show(self, sample: f64) -> String {
         let value = match self {
-            Self::Nanoseconds | Self::Bytes | Self::Count => sample,
+            Self::Nanoseconds | Self::Bytes | Self::Count | Self::RoundTrips => sample,
             Self::Microseconds => sample / 1e3,
             Self::Milliseconds => sample / 1e6,
             Self::Mebibytes => sample / (1 << 20) as f64,

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tonic::Streaming;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
-use crate::client::{Client, Data, all, put_if};
+use crate::client::{Call, Client, Data, all, put_if};
 use crate::measure;
 use crate::watcher::Watcher;
 
@@ -35,6 +35,8 @@ pub(crate) fn object(number: u64) -> PutRequest {
 /// What a client repeats.
 pub(crate) enum Request {
     Put(Data),
+    /// A linearizable read of a key that exists.
+    Get(Data),
     /// A put, and the wait for its event.
     PutAndEvent(Data, Watcher),
     /// A compare-and-swap of the next of this client's objects, each given with its number and its revision.
@@ -71,10 +73,11 @@ impl Request {
         Ok(Self::Renewal { id, requests, answers })
     }
 
-    async fn send(&mut self, client: &mut Client) -> Result<()> {
+    pub(crate) async fn send(&mut self, client: &mut Client) -> Result<()> {
         let random_put = |data: &Data| data.put(fastrand::u64(..data.keys), measure::now());
         let is_right = match self {
             Self::Put(data) => return client.put(random_put(data)).await,
+            Self::Get(data) => return client.call(Call::Get, random_put(data)).await,
             Self::PutAndEvent(data, watcher) => {
                 client.put(random_put(data)).await?;
                 watcher.responses.message().await?.is_some_and(|answer| answer.events.len() == 1)

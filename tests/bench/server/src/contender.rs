@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use oarlock_bench_harness::args::Args;
 use oarlock_bench_harness::{Error, Result};
-use oarlock_tests::{Failure, Flags, Process};
+use oarlock_tests::{Failure, Flags, Process, free_port};
 
 use crate::client::{self, Client};
 use crate::footprint::Peaks;
+use crate::proxy::Proxy;
 
 /// The first cell of each table, where it takes part.
 pub(crate) const ETCD: &str = "etcd";
@@ -74,7 +75,7 @@ pub(crate) struct Member {
 impl Member {
     /// A new cluster of one member, with its data below `dir`. It answers reads when this returns.
     pub(crate) fn alone(contender: &Contender, dir: &Path) -> Result<Self> {
-        Ok(Self::cluster_with(contender, dir, 1, |_| {})?.remove(0))
+        Ok(Self::cluster_with(contender, dir, 1, |_| Ok(()))?.remove(0))
     }
 
     /// A cluster of one member with further flags, and a name that sets it apart from others of its program.
@@ -85,13 +86,32 @@ impl Member {
         extra: &[String],
     ) -> Result<Self> {
         let contender = Contender { name, ..contender.clone() };
-        Ok(Self::cluster_with(&contender, dir, 1, |flags| flags.extra.extend_from_slice(extra))?
-            .remove(0))
+        let add_flags = |flags: &mut Flags| {
+            flags.extra.extend_from_slice(extra);
+            Ok(())
+        };
+        Ok(Self::cluster_with(&contender, dir, 1, add_flags)?.remove(0))
     }
 
     /// A new cluster of `count` members. The leader is the first.
     pub(crate) fn cluster(contender: &Contender, dir: &Path, count: usize) -> Result<Vec<Self>> {
-        Self::cluster_with(contender, dir, count, |_| {})
+        Self::cluster_with(contender, dir, count, |_| Ok(()))
+    }
+
+    /// A new cluster of three, whose members reach each other through new `proxies`. The leader is the first.
+    pub(crate) fn distant(
+        contender: &Contender,
+        dir: &Path,
+        round_trip: Duration,
+        proxies: &mut Vec<Proxy>,
+    ) -> Result<Vec<Self>> {
+        Self::cluster_with(contender, dir, 3, |flags| {
+            // The proxy takes the advertised port. Of two equal flags, the last one counts.
+            let port = free_port()?;
+            flags.extra.push(format!("--listen-peer-urls=http://127.0.0.1:{port}"));
+            proxies.push(client::block_on(Proxy::start(flags.peer_port, port, round_trip / 2))?);
+            Ok(())
+        })
     }
 
     pub(crate) fn leader_first(mut members: Vec<Self>) -> Result<Vec<Self>> {
@@ -109,7 +129,7 @@ impl Member {
         contender: &Contender,
         dir: &Path,
         count: usize,
-        mut adjust: impl FnMut(&mut Flags),
+        mut adjust: impl FnMut(&mut Flags) -> Result<()>,
     ) -> Result<Vec<Self>> {
         let name = contender.name.replace([' ', ','], "");
         let mut all = Vec::new();
@@ -117,7 +137,7 @@ impl Member {
             let mut flags = Flags::new(dir, &format!("{name}-{number}")).map_err(failed)?;
             let _ = fs::remove_dir_all(&flags.data_dir); // of an earlier round
             flags.extra = FLAGS.map(str::to_owned).into();
-            adjust(&mut flags);
+            adjust(&mut flags)?;
             all.push(flags);
         }
         let initial: Vec<String> = all.iter().map(Flags::as_initial).collect();

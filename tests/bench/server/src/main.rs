@@ -7,6 +7,7 @@ mod footprint;
 mod light;
 mod load;
 mod measure;
+mod proxy;
 mod watcher;
 mod work;
 mod writers;

@@ -1,6 +1,7 @@
 //! The workloads, by name.
 
 mod calls;
+mod distant;
 mod large;
 mod requests;
 mod size;
@@ -21,7 +22,7 @@ pub(crate) const BENCH: Bench = Bench {
     title: "oarlock beside etcd",
     about: "All servers run with `--snapshot-count=10000 --quota-backend-bytes=8589934592`, and share the cores and \
             the disk with their clients.",
-    published: &[calls::TONIC, requests::REQUESTS, size::SIZE],
+    published: &[calls::TONIC, requests::REQUESTS, distant::DISTANT, size::SIZE],
     others: &[
         calls::ONE,
         calls::THREE,
