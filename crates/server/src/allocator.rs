@@ -6,8 +6,12 @@
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
-    fs,
-    sync::atomic::{AtomicI64, Ordering},
+    ffi::c_void,
+    fs, ptr,
+    sync::{
+        OnceLock,
+        atomic::{AtomicI64, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -25,7 +29,8 @@ struct Counting;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: each method passes its arguments to `System`, and returns the result. `count` neither allocates nor unwinds.
+// SAFETY: each method passes its arguments to `System`, and returns the result. `count` neither uses this allocator
+// nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as i64);
@@ -52,16 +57,44 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
+thread_local! {
+    static UNREPORTED: Cell<i64> = const { Cell::new(0) };
+    /// The thread reports once it has this many bytes. 0 before its first report.
+    static STEP: Cell<u64> = const { Cell::new(0) };
+}
+
 /// Adds `bytes` to [`IN_USE`], in steps of 64 KiB, so that threads seldom write to shared memory.
 fn count(bytes: i64) {
-    thread_local!(static UNREPORTED: Cell<i64> = const { Cell::new(0) });
-    UNREPORTED.with(|unreported| {
-        let sum = unreported.get().wrapping_add(bytes);
-        unreported.set(sum);
-        if sum.unsigned_abs() >= 64 << 10 {
-            IN_USE.fetch_add(unreported.take(), Ordering::Relaxed);
+    let sum = UNREPORTED.get().wrapping_add(bytes);
+    UNREPORTED.set(sum);
+    if sum.unsigned_abs() >= STEP.get() {
+        IN_USE.fetch_add(UNREPORTED.take(), Ordering::Relaxed);
+        if STEP.get() == 0 {
+            STEP.set(64 << 10);
+            report_at_thread_exit();
         }
+    }
+}
+
+/// Without a last report, [`IN_USE`] would drift with each thread that ends, such as that of a peer's connection.
+///
+/// This uses a pthread key, because older versions of Rust may allocate to register the `Drop` of a thread-local.
+#[cold]
+fn report_at_thread_exit() {
+    extern "C" fn report(_: *mut c_void) {
+        STEP.set(1); // later destructors may still free memory
+        IN_USE.fetch_add(UNREPORTED.take(), Ordering::Relaxed);
+    }
+    static KEY: OnceLock<Option<libc::pthread_key_t>> = OnceLock::new();
+    let key = KEY.get_or_init(|| {
+        let mut key = 0;
+        // SAFETY: `key` is writable, and `report` uses only thread-locals that have no destructor.
+        (unsafe { libc::pthread_key_create(&raw mut key, Some(report)) } == 0).then_some(key)
     });
+    if let Some(key) = *key {
+        // SAFETY: the key is never deleted. Its value is never read, but a null would not run the destructor.
+        unsafe { libc::pthread_setspecific(key, ptr::dangling()) };
+    }
 }
 
 /// Lets `malloc` reuse the buffers of requests, and unmap larger blocks.

@@ -114,6 +114,42 @@ fn a_member_that_is_never_idle_gives_memory_back() {
     });
 }
 
+/// Each connection to the peer port has a thread. In each round, they allocate more than the deletion frees, and that
+/// is too little for a trim. So the member notices the free memory only if ended threads leave its count exact.
+#[test]
+#[cfg(target_env = "gnu")]
+fn a_member_gives_memory_back_while_threads_come_and_go() {
+    use std::net::{Shutdown, TcpStream};
+
+    const ROUNDS: usize = 10;
+    let Some(_) = require("/proc/self/status") else { return };
+    scenario("aged-memory", |scratch| {
+        let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
+        member.start()?;
+        let (client, value) = (member.client()?, "v".repeat(200 << 10));
+        for number in 0..6 * ROUNDS {
+            client.put(&format!("k{number}"), &value)?;
+        }
+        let (full, bound) = (held(&mut member)?, Duration::from_secs(60));
+        for round in 0..ROUNDS {
+            for _ in 0..600 {
+                let mut probe = TcpStream::connect(("127.0.0.1", member.flags.peer_port))?;
+                probe.set_read_timeout(Some(bound))?;
+                probe.shutdown(Shutdown::Write)?;
+                std::io::copy(&mut probe, &mut std::io::sink())?;
+            }
+            for number in 6 * round..6 * round + 5 {
+                client.delete(&format!("k{number}"))?;
+            }
+            client.compact(client.put("last", "")?)?;
+        }
+        let freed = (5 * ROUNDS * value.len()) as f64;
+        oarlock_tests::eventually("the return of the memory", bound, || {
+            held(&mut member).is_ok_and(|now| now < full - freed / 2.0).then_some(())
+        })
+    });
+}
+
 /// Each trim holds up writes, also one that returns nothing.
 #[test]
 #[cfg(target_env = "gnu")]
