@@ -5,8 +5,8 @@
 //! is none, the answer waits. While an answer waits for the common part, all connections that hold some of it and have
 //! not read for a while are closed.
 //!
-//! A connection may hold only a share of the common part. Answers that block this share stop counting for it, because a
-//! proxy may carry other clients' calls on the same connection (S7).
+//! A connection may hold only a share of the common part. While it reads nothing, the answers that block this share
+//! stop counting for it, because a proxy may carry other clients' calls on the same connection (S7).
 //!
 //! This module does not depend on the kind of answer, or on how it is sent.
 
@@ -206,16 +206,16 @@ impl ConnectionPool {
         self.last_read.lock().elapsed() >= self.common.limits.stall_timeout
     }
 
-    /// Frees the share if no answer has got any of it for the stall timeout. Its holders keep their common memory.
+    /// Frees the share of a stalled connection, if no answer has got any of it for the stall timeout. Its holders keep
+    /// their common memory.
     fn renew_blocked_share(&self) {
-        let BudgetLimits { connection_kib, common_kib, stall_timeout, .. } = self.common.limits;
+        let BudgetLimits { connection_kib, stall_timeout, .. } = self.common.limits;
         let mut taken = self.taken.lock();
         if taken.kib == 0 || taken.at.elapsed() < stall_timeout {
             return;
         }
         // A connection that reads is never closed, so it must leave common memory to the others.
-        if self.is_stalled() || self.reserved_kib.load(Ordering::Relaxed) < common_kib as usize / 2
-        {
+        if self.is_stalled() {
             taken.generation += 1;
             self.free.add_permits(std::mem::take(&mut taken.kib));
         }
@@ -506,18 +506,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_lets_other_answers_pass_and_leaves_memory_to_other_connections() {
-        let slow = ResponseBudget::new(BudgetLimits { common_kib: 40, ..LIMITS }).connection();
-        let first = slow.reserve(10 * KIB).await;
-        tokio::spawn(async move {
-            loop {
-                first.note_read();
-                tokio::time::sleep(LIMITS.stall_timeout / 2).await;
-            }
-        });
-        let _second = reserve_soon(&slow, 10).await.expect("it passes the first");
-        assert!(reserve_soon(&slow, 10).await.is_none(), "the connection holds half already");
-        assert!(!is_evicted(&slow));
+    async fn slow_readers_get_no_second_share_and_leave_memory_to_other_connections() {
+        let budget = ResponseBudget::new(BudgetLimits { common_kib: 40, ..LIMITS });
+        for slow in [(); 3].map(|()| budget.connection()) {
+            let first = slow.reserve(10 * KIB).await;
+            tokio::spawn(async move {
+                loop {
+                    first.note_read();
+                    tokio::time::sleep(LIMITS.stall_timeout / 2).await;
+                }
+            });
+            assert!(reserve_soon(&slow, 10).await.is_none(), "S7: a reader has a second share");
+            assert!(!is_evicted(&slow));
+        }
+        assert!(budget.connection().try_reserve(10 * KIB).is_some());
     }
 
     #[tokio::test(start_paused = true)]
