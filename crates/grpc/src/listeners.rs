@@ -3,7 +3,10 @@
 use std::{io, sync::Arc};
 
 use oarlock_tls::{Accepts, Tls};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{Mutex, watch},
+    task::JoinSet,
+};
 
 use crate::{
     accept::{
@@ -55,8 +58,9 @@ impl Listeners {
             let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);
             let acceptor = tls.map(|tls| {
                 let (slots, refusals) = (self.slots.clone(), refusals.clone());
-                Arc::new(Acceptor::new(port.accepts, tls, slots, refusals, services.len()))
+                Arc::new(Acceptor::new(port.accepts, tls, slots, refusals))
             });
+            let slots = Arc::new(Mutex::new(self.slots.clone()));
             for service in services {
                 let thread = &service.thread;
                 let _sockets_of_this_thread = thread.enter();
@@ -67,7 +71,7 @@ impl Listeners {
                     let listener = TlsListener::new(listener, acceptor, service.workers.clone());
                     tasks.spawn_on(connection::serve(listener, service, budget, stopping), thread);
                 } else {
-                    let listener = PlainListener::new(listener, self.slots.clone());
+                    let listener = PlainListener::new(listener, Arc::clone(&slots));
                     tasks.spawn_on(connection::serve(listener, service, budget, stopping), thread);
                 }
             }
@@ -78,6 +82,8 @@ impl Listeners {
 
 #[cfg(test)]
 mod tests {
+    use std::{net::SocketAddr, time::Duration};
+
     use axum::{Extension, Router, routing::get};
     use oarlock_tls::{Authority, Request, TlsOptions};
     use tokio::{
@@ -88,7 +94,45 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::{connection::tests::NoCalls, peer::Peer};
+    use crate::{ConnectionThreads, connection::tests::NoCalls, peer::Peer};
+
+    fn service(app: Router, thread: &Handle) -> Service<NoCalls> {
+        Service {
+            app,
+            calls: None,
+            max_streams: None,
+            requests: crate::RequestBudget::new(usize::MAX),
+            shedding: watch::channel(false).1,
+            workers: Handle::current(),
+            thread: thread.clone(),
+        }
+    }
+
+    fn port(accepts: Accepts) -> (Port, SocketAddr) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        (Port { listener: ListenSocket::Tcp(listener), accepts }, address)
+    }
+
+    /// Serves `listeners` as on a machine with `cores` cores, and checks that `count` simultaneous clients are served.
+    async fn assert_serves(cores: usize, listeners: Listeners, address: SocketAddr, count: usize) {
+        let threads = ConnectionThreads::for_cores(cores).expect("threads");
+        let services: Vec<_> = threads.handles().map(|it| service(Router::new(), it)).collect();
+        let ((_stop, stopping), mut tasks) = (watch::channel(false), JoinSet::new());
+        listeners
+            .serve(&services, &RefusalCounters::default(), &stopping, &mut tasks)
+            .expect("listens");
+        let mut clients = Vec::new();
+        for _ in 0..count {
+            clients.push(TcpStream::connect(address).await.expect("listens"));
+        }
+        // The last one asks first, so that all are accepted before a handshake ends.
+        for client in clients.iter_mut().rev() {
+            client.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("sent");
+            let answer = tokio::time::timeout(Duration::from_secs(30), client.read_u8()).await;
+            assert!(matches!(answer, Ok(Ok(b'H'))), "{cores} cores: {answer:?}");
+        }
+    }
 
     async fn ask(mut socket: impl AsyncReadExt + AsyncWriteExt + Unpin) -> String {
         socket
@@ -112,24 +156,13 @@ mod tests {
             Tls::load(TlsOptions::new(cert, key).trusted_ca(dir.path().join("ca"))).expect("valid")
         });
 
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("bound");
-        let ports = vec![Port { listener: ListenSocket::Tcp(listener), accepts: Accepts::Either }];
+        let (port, address) = port(Accepts::Either);
         let who = async |Extension(peer): Extension<Peer>| {
             format!("{} {:?}", peer.address(), peer.certificate_name())
         };
-        let (app, thread) = (Router::new().route("/", get(who)), Handle::current());
-        let service = Service::<NoCalls> {
-            app,
-            calls: None,
-            max_streams: None,
-            requests: crate::RequestBudget::new(usize::MAX),
-            shedding: watch::channel(false).1,
-            workers: thread.clone(),
-            thread,
-        };
+        let service = service(Router::new().route("/", get(who)), &Handle::current());
         let ((_stop, stopping), mut tasks) = (watch::channel(false), JoinSet::new());
-        Listeners { ports, tls: Some(server), slots: ConnectionSlots::new(100) }
+        Listeners { ports: vec![port], tls: Some(server), slots: ConnectionSlots::new(100) }
             .serve(&[service], &RefusalCounters::default(), &stopping, &mut tasks)
             .expect("listens");
 
@@ -142,5 +175,30 @@ mod tests {
         let connector = TlsConnector::from(client.dialler().expect("it trusts a CA"));
         let secure = connector.connect("localhost".try_into().expect("a name"), socket).await;
         assert!(ask(secure.expect("a handshake")).await.ends_with(&expected));
+    }
+
+    #[tokio::test]
+    async fn the_limit_of_handshakes_is_the_same_for_any_number_of_cores() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (cert, key) = (dir.path().join("cert"), dir.path().join("key"));
+        let issued = Authority::new("ca").expect("made").issue(&Request::new(["localhost"]));
+        issued.expect("made").write(&cert, &key).expect("written");
+        let tls = Tls::load(TlsOptions::new(cert, key)).expect("valid");
+        for cores in [1, 64] {
+            let ((port, address), slots) = (port(Accepts::Either), ConnectionSlots::new(96));
+            let listeners = Listeners { ports: vec![port], tls: Some(tls.clone()), slots };
+            // Handshakes get a quarter of the slots, and one address gets half of those.
+            assert_serves(cores, listeners, address, 12).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn an_idle_port_keeps_one_slot_for_any_number_of_cores() {
+        for cores in [1, 64] {
+            let [(idle, _), (busy, address)] = [Accepts::PlainText; 2].map(port);
+            let slots = ConnectionSlots::new(20);
+            let listeners = Listeners { ports: vec![idle, busy], tls: None, slots };
+            assert_serves(cores, listeners, address, 19).await;
+        }
     }
 }

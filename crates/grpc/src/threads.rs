@@ -34,11 +34,15 @@ impl ConnectionThreads {
     /// # Errors
     /// The system's error for a thread.
     pub fn start() -> io::Result<Self> {
-        Self::start_some(count(thread::available_parallelism().map_or(1, usize::from)))
+        Self::for_cores(thread::available_parallelism().map_or(1, usize::from))
     }
 
-    fn start_some(count: usize) -> io::Result<Self> {
-        (0..count).map(|_| Thread::start()).collect::<io::Result<_>>().map(Self)
+    /// Starts the threads for a server that may use `cores` cores. Each takes a few files, and one for each port.
+    ///
+    /// # Errors
+    /// The system's error for a thread.
+    pub fn for_cores(cores: usize) -> io::Result<Self> {
+        (0..count(cores)).map(|_| Thread::start()).collect::<io::Result<_>>().map(Self)
     }
 
     /// The runtime of each thread.
@@ -73,7 +77,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_threads_run_tasks_until_they_are_dropped() {
-        let loops = ConnectionThreads::start_some(2).expect("threads");
+        let loops = ConnectionThreads::for_cores(4).expect("threads");
         for handle in loops.handles() {
             let name = handle.spawn(async { thread::current().name().map(str::to_owned) });
             assert_eq!(name.await.expect("no panic").as_deref(), Some("oarlock-clients"));

@@ -209,7 +209,7 @@ struct Program {
 impl Owner for Program {
     /// Short, since the thread that stops the member often is the one that would close its clients.
     const GRACE: Duration = Duration::from_millis(20);
-    const WORKERS: Option<usize> = Some(2);
+    const CORES: Option<usize> = Some(2);
 
     fn slots(&self) -> Result<ConnectionSlots, Failure> {
         Ok(ConnectionSlots::new(MAX_CONNECTIONS))

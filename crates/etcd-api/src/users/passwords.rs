@@ -40,7 +40,10 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub(crate) fn new(cost: u32) -> Self {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
+        Self::for_cores(cost, thread::available_parallelism().map_or(1, usize::from))
+    }
+
+    fn for_cores(cost: u32, cores: usize) -> Self {
         Self { cost, pool: Pool::new((cores / 2).clamp(1, MAX_THREADS)) }
     }
 
@@ -163,5 +166,19 @@ mod tests {
         });
         assert_eq!(is_right, Ok(false));
         after.expect("queued") - before.await.expect("queued")
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_logins_fits_the_queue_for_any_number_of_cores() {
+        for cores in [1, 64] {
+            let passwords = Passwords::for_cores(4, cores);
+            let occupied = passwords.occupy();
+            let burst = MAX_THREADS..crate::users::pool::JOBS_PER_THREAD;
+            let logins: Vec<_> = burst.map(|_| passwords.pool.run(Queue::Logins, || ())).collect();
+            drop(occupied);
+            for login in logins {
+                assert_eq!(login.await, Ok(()), "{cores} cores");
+            }
+        }
     }
 }

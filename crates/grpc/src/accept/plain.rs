@@ -1,10 +1,10 @@
 //! Accepts clients without TLS, and sets the TCP options of every connection.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
 use rustix::net::sockopt;
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, sync::Mutex};
 
 use super::{
     Source,
@@ -22,11 +22,12 @@ const KEEPALIVE_PROBES: u32 = 4;
 /// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
 pub(crate) struct PlainListener {
     listener: Source,
-    slots: ConnectionSlots,
+    /// The threads of an address accept in turn. Otherwise each would keep a slot from the other addresses.
+    slots: Arc<Mutex<ConnectionSlots>>,
 }
 
 impl PlainListener {
-    pub(crate) const fn new(listener: Source, slots: ConnectionSlots) -> Self {
+    pub(crate) const fn new(listener: Source, slots: Arc<Mutex<ConnectionSlots>>) -> Self {
         Self { listener, slots }
     }
 }
@@ -36,7 +37,8 @@ impl Listener for PlainListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
-        let slot = self.slots.take().await;
+        let slots = self.slots.lock().await;
+        let slot = slots.take().await;
         let (stream, address) = self.listener.accept().await;
         (Socket::new(Stream::Plain(stream), slot), address)
     }
@@ -79,13 +81,14 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
         let listener = Source::new(&crate::ListenSocket::Tcp(listener)).expect("listens");
-        let mut clients = PlainListener::new(listener, ConnectionSlots::new(2));
+        let slots = ConnectionSlots::new(2);
+        let mut clients = PlainListener::new(listener, Arc::new(slots.clone().into()));
         let _client = TcpStream::connect(address).await.expect("connects");
-        let slot = clients.slots.0.available_permits();
+        let slot = slots.0.available_permits();
         let (io, _) = clients.accept().await;
-        assert_eq!(clients.slots.0.available_permits(), slot - 1);
+        assert_eq!(slots.0.available_permits(), slot - 1);
         drop(io);
-        assert_eq!(clients.slots.0.available_permits(), slot);
+        assert_eq!(slots.0.available_permits(), slot);
 
         let _client = TcpStream::connect(address).await.expect("connects");
         let (stream, _) = clients.listener.accept().await;

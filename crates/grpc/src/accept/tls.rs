@@ -3,7 +3,8 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
-use oarlock_tls::{Accepts, HandshakeFault, Tls, half_open::Full};
+use oarlock_tls::{Accepts, HandshakeFault, Tls};
+use parking_lot::Mutex;
 use tokio::{io::AsyncWriteExt, net::TcpStream, runtime::Handle, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -29,7 +30,6 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(crate) struct TlsListener {
     listener: Source,
     acceptor: Arc<Acceptor>,
-    half_open: HalfOpen,
     handshakes: JoinSet<Option<(Socket, SocketAddr)>>,
     workers: Handle,
 }
@@ -40,8 +40,8 @@ pub(crate) struct Acceptor {
     tls: Tls,
     slots: ConnectionSlots,
     refusals: RefusalCounters,
-    /// The limit of handshakes in progress, for each thread that accepts.
-    handshakes: usize,
+    /// The threads share one limit, because they do not accept evenly.
+    half_open: Mutex<HalfOpen>,
 }
 
 /// Why a client is not let in.
@@ -58,26 +58,24 @@ enum HandshakeError {
 impl TlsListener {
     /// Accepts clients beside other threads on the same address. Handshakes run on `workers`.
     pub(crate) fn new(listener: Source, acceptor: Arc<Acceptor>, workers: Handle) -> Self {
-        let half_open = HalfOpen::new(acceptor.handshakes);
-        Self { listener, acceptor, half_open, handshakes: JoinSet::new(), workers }
+        Self { listener, acceptor, handshakes: JoinSet::new(), workers }
     }
 
     fn begin(&mut self, stream: TcpStream, address: SocketAddr) {
+        let mut half_open = self.acceptor.half_open.lock();
         let refusals = &self.acceptor.refusals;
-        match self.half_open.evict_for(address) {
-            Ok(None) => {}
-            Ok(Some(idle)) => {
-                refusals.add("replaced", idle, &"others wait, and its handshake made no progress");
-            }
-            Err(Full) => {
-                refusals.add("busy", address, &"too many handshakes are in progress");
-                return;
-            }
-        }
+        let Ok(evicted) = half_open.evict_for(address) else {
+            drop(half_open);
+            refusals.add("busy", address, &"too many handshakes are in progress");
+            return;
+        };
         let acceptor = Arc::clone(&self.acceptor);
         let handshake = async move { acceptor.accept(stream, address).await };
-        let handshake = self.handshakes.spawn_on(handshake, &self.workers);
-        self.half_open.insert(address, handshake);
+        half_open.insert(address, self.handshakes.spawn_on(handshake, &self.workers));
+        drop(half_open);
+        if let Some(idle) = evicted {
+            refusals.add("replaced", idle, &"others wait, and its handshake made no progress");
+        }
     }
 }
 
@@ -89,7 +87,7 @@ impl Listener for TlsListener {
         loop {
             tokio::select! {
                 Some(ended) = self.handshakes.join_next_with_id() => {
-                    self.half_open.remove(match &ended {
+                    self.acceptor.half_open.lock().remove(match &ended {
                         Ok((id, _)) => *id,
                         Err(error) => error.id(),
                     });
@@ -108,17 +106,15 @@ impl Listener for TlsListener {
 }
 
 impl Acceptor {
-    /// The acceptor for an address at which `threads` threads accept clients. Takes the files for handshakes out of
-    /// `slots`.
+    /// The acceptor for one address. Takes the files for handshakes out of `slots`.
     pub(crate) fn new(
         accepts: Accepts,
         tls: Tls,
         slots: ConnectionSlots,
         refusals: RefusalCounters,
-        threads: usize,
     ) -> Self {
-        let handshakes = slots.set_aside(MAX_HALF_OPEN) / threads.max(1);
-        Self { accepts, tls, slots, refusals, handshakes }
+        let half_open = Mutex::new(HalfOpen::new(slots.set_aside(MAX_HALF_OPEN)));
+        Self { accepts, tls, slots, refusals, half_open }
     }
 
     async fn accept(&self, stream: TcpStream, address: SocketAddr) -> Option<(Socket, SocketAddr)> {

@@ -87,7 +87,8 @@ fn served_with(
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
     let listener = Source::new(&ListenSocket::Tcp(listener)).expect("listens");
-    let listener = PlainListener::new(listener, ConnectionSlots::new(100));
+    let listener =
+        PlainListener::new(listener, std::sync::Arc::new(ConnectionSlots::new(100).into()));
     let (stop, stopping) = watch::channel(false);
     tokio::spawn(async move {
         let service = Service::<NoCalls> {

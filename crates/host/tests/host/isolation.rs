@@ -46,6 +46,23 @@ fn more_hung_state_machines_than_threads_block_neither_other_groups_nor_shutdown
 }
 
 #[test]
+fn a_hung_state_machine_blocks_no_other_group_for_any_number_of_cores() {
+    for cores in [1, 64] {
+        let sites = Sites::new(1);
+        let lists = sites.lists(1);
+        let host = sites.builder(1).workers(cores).start(lists.clone()).expect("it starts");
+        lists.set(1, Quirk::HangsInApply, true);
+        drop(host.create(1, [1]).expect("it is founded").propose(vec![0; 8]));
+        wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
+        for group in 2..=10 {
+            host.create(group, [1]).expect("it is founded");
+            assert_eq!(append(&host, group, 5), 1, "{cores} cores");
+        }
+        lists.set(1, Quirk::HangsInApply, false);
+    }
+}
+
+#[test]
 fn a_panic_ends_only_its_group() {
     let sites = Sites::new(3);
     let hosts = sites.found(1..=2, |it| it);

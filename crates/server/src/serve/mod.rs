@@ -33,8 +33,8 @@ pub(crate) type StopRequest = Pin<Box<dyn Future<Output = &'static str>>>;
 pub(crate) trait Owner {
     /// How long calls in progress may take after a stop was requested. Connections get twice as long after that.
     const GRACE: Duration;
-    /// The threads for requests; `None` for one on each core.
-    const WORKERS: Option<usize>;
+    /// The number of cores for which threads are started; `None` for all of the machine.
+    const CORES: Option<usize>;
 
     /// The limit of client connections.
     fn slots(&self) -> Result<ConnectionSlots, Failure>;
@@ -91,8 +91,8 @@ fn run_once<O: Owner>(
     Run { config, users, metrics, stop, damage }: &mut Run,
 ) -> Result<(), Failure> {
     let mut runtime = runtime::Builder::new_multi_thread();
-    if let Some(workers) = O::WORKERS {
-        runtime.worker_threads(workers);
+    if let Some(cores) = O::CORES {
+        runtime.worker_threads(cores);
     }
     let runtime = runtime.thread_name("oarlock-api").enable_all().build().map_err(no_threads)?;
     let slots = owner.slots()?;
@@ -163,7 +163,9 @@ async fn serve<O: Owner>(
     let handle = node.handle.clone();
     obstacles::watch(config, &node);
     let api = EtcdApi::start(node, api_config::of(config, users));
-    let threads = ConnectionThreads::start().map_err(no_threads)?;
+    let threads = O::CORES
+        .map_or_else(ConnectionThreads::start, ConnectionThreads::for_cores)
+        .map_err(no_threads)?;
     let mut tasks = api
         .serve(client_ports, &threads)
         .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for clients"))?;

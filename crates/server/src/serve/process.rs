@@ -24,7 +24,7 @@ struct Process;
 
 impl Owner for Process {
     const GRACE: Duration = Duration::from_secs(1);
-    const WORKERS: Option<usize> = None;
+    const CORES: Option<usize> = None;
 
     fn slots(&self) -> Result<ConnectionSlots, Failure> {
         Ok(ConnectionSlots::of_this_process()?)
