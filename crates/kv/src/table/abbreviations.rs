@@ -65,6 +65,16 @@ impl Abbreviations {
     pub(crate) fn remove(&mut self, at: usize) {
         self.parts.remove(at);
     }
+
+    /// Frees the memory beyond that for `capacity` names.
+    pub(crate) fn shrink_to(&mut self, capacity: usize) {
+        self.parts.shrink_to(capacity);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.parts.capacity()
+    }
 }
 
 /// A search that counts the abbreviations below `part`. A round reads several, so its cache misses overlap.

@@ -188,6 +188,11 @@ impl KeyIndex {
         if block.ids.is_empty() {
             self.blocks.remove(position.block);
             self.abbreviations.remove(position.block);
+        } else if block.ids.len() < block.ids.capacity() / 4 {
+            // Blocks are never merged, so a few surviving keys would keep the memory of a full block.
+            let capacity = 2 * block.ids.len();
+            block.ids.shrink_to(capacity);
+            block.abbreviations.shrink_to(capacity);
         }
     }
 
@@ -378,6 +383,29 @@ mod tests {
             }
             assert!(!names.is_empty(), "seed {seed}");
             assert_eq!(names, map.into_keys().collect::<Vec<_>>(), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_surviving_key_does_not_keep_the_memory_of_its_block() {
+        const JOBS: i64 = 5120;
+        for one_in in [16, 256, 512] {
+            let mut table = Table::default();
+            let name = |job: i64| format!("job/{job:08}").into_bytes();
+            for job in 0..JOBS {
+                let put = Change::Put(Default::default(), 0);
+                table.change(table.find(&name(job)), &name(job), 2 + job, 0, put);
+            }
+            for job in (0..JOBS).filter(|job| job % one_in != 0) {
+                table.change(table.find(&name(job)), &name(job), 2 + JOBS + job, 0, Change::Delete);
+            }
+            table.purge(3 * JOBS, usize::MAX);
+            for block in &table.order.blocks {
+                let survivors = super::BLOCK / one_in as usize;
+                let capacity = block.ids.capacity().max(block.abbreviations.capacity());
+                assert_eq!(block.ids.len(), survivors);
+                assert!(capacity < 8 * survivors, "{survivors} keys keep room for {capacity}");
+            }
         }
     }
 
