@@ -1,6 +1,8 @@
 //! Settings that are allowed, and may not be what the operator wants.
 
-use super::{Config, ListenUrl};
+use std::net::{Ipv4Addr, SocketAddrV6};
+
+use super::{Config, ListenUrl, urls::split};
 
 /// The warnings about combinations of flags, which are logged at the start.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
@@ -20,8 +22,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             "clients are told {url}, and are served only with TLS: let --advertise-client-urls begin with https"
         ));
     }
-    let ours =
-        [&config.listen_peer[..], &config.listen_client, &config.listen_client_http].concat();
+    let for_clients = [&config.listen_client[..], &config.listen_client_http].concat();
+    warnings.extend(lacks_ipv6("--listen-peer-urls", &config.listen_peer, &config.advertise_peer));
+    warnings.extend(lacks_ipv6("--listen-client-urls", &for_clients, &config.advertise_client));
+    let ours = [&config.listen_peer[..], &for_clients].concat();
     let is_public = |url: &ListenUrl| url.tcp().is_some_and(|address| !address.ip().is_loopback());
     let open = ours.iter().filter(|url| !url.is_secure && is_public(url));
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
@@ -42,4 +46,48 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
 fn unused(urls: &str, cert: &str) -> String {
     format!("{cert} has no effect, because no URL in {urls} begins with https")
+}
+
+/// In etcd, `0.0.0.0` serves IPv6 too, so its users may rely on that.
+fn lacks_ipv6(flag: &str, listen: &[ListenUrl], advertised: &[String]) -> Option<String> {
+    let addresses = || listen.iter().filter_map(ListenUrl::tcp);
+    if !addresses().any(|it| it.ip() == Ipv4Addr::UNSPECIFIED) || addresses().any(|it| it.is_ipv6())
+    {
+        return None;
+    }
+    let is_ipv6 = |address: SocketAddrV6| address.ip().to_ipv4_mapped().is_none();
+    let url = advertised.iter().find(|url| split(url).1.parse().is_ok_and(is_ipv6))?;
+    Some(format!(
+        "this member advertises {url}, but 0.0.0.0 accepts only IPv4, unlike in etcd: write [::] in {flag}, which \
+         accepts IPv6 too"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli;
+
+    #[test]
+    fn an_advertised_ipv6_address_is_warned_of_if_only_ipv4_is_served() {
+        for (listen_flag, advertise_flag) in [
+            ("--listen-peer-urls", "--initial-advertise-peer-urls"),
+            ("--listen-client-urls", "--advertise-client-urls"),
+        ] {
+            for (listen, advertised, warns) in [
+                ("http://0.0.0.0:1", "http://[::1]:1", true),
+                ("http://0.0.0.0:1", "http://127.0.0.1:1,http://[fd00::1]:2", true),
+                ("http://0.0.0.0:1", "http://localhost:1", false),
+                ("http://0.0.0.0:1", "http://[::ffff:127.0.0.1]:1", false),
+                ("http://0.0.0.0:1,http://[::1]:1", "http://[::1]:1", false),
+                ("http://[::]:1", "http://[::1]:1", false),
+            ] {
+                let args = ["oarlock", listen_flag, listen, advertise_flag, advertised];
+                let flags = cli::parse(args.map(String::from), []).expect("valid").cli.serve;
+                let found = warnings(&Config::new(&flags).expect("allowed"));
+                let advice = format!("write [::] in {listen_flag}");
+                assert_eq!(found.iter().any(|it| it.contains(&advice)), warns, "{args:?}");
+            }
+        }
+    }
 }
