@@ -271,7 +271,9 @@ pub trait SnapshotStore: Send + Sync + 'static {
     fn open(&self, id: SnapshotId) -> Result<SnapshotSource, SnapshotError>;
 
     /// The newest complete snapshot for which `vouched` returns true. A damaged one is set aside, and the next older
-    /// one is tried.
+    /// one is tried. One that the disk cannot read may be skipped, but must stay, because the disk may recover.
+    ///
+    /// Call `vouched` before you verify a snapshot. A bootstrap learns from these calls that the store is not empty.
     ///
     /// # Errors
     /// An I/O failure. If there is no snapshot, the result is `Ok(None)`.

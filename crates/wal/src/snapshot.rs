@@ -31,7 +31,7 @@
 //!   term. Without Raft, use a growing version as the index, and 0 as the term.
 //! * **Keep other processes out.** The store takes no lock, and opening it removes unfinished files. Hold a
 //!   [`Vfs::lock`](crate::Vfs::lock) on a file outside the store's directory.
-//! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) sets damaged files aside, and
+//! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) passes over damaged files, and
 //!   returns an older snapshot or `None`. If damage must be an error, open the first of [`list`](SnapshotStore::list).
 //!
 //! ```

@@ -143,9 +143,11 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// blocks this way, to tell a bad block from a failed disk. [`RealVfs`] can do that only on Linux with `/proc`, and
     /// on file systems with `O_DIRECT`.
     ///
-    /// The default calls `read_exact_at`, which suits a file without a cache. A wrapper should pass the call on.
+    /// The default fails with `Unsupported`. Every failed read is then an I/O error, and a bad block is neither named
+    /// nor repaired. So a wrapper should pass the call on. Only a file without a cache may call `read_exact_at` here.
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_exact_at(buf, offset)
+        let _ = (buf, offset);
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::fmt;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{Boot, BootError, Recovered, boot, found_from_backup, inspect};
+use oarlock_core::bootstrap::{
+    Boot, BootError, Recovered, boot, found_from_backup, inspect, newest_stored,
+};
 use oarlock_logstore::{LogState, LogStore, WalStore};
 
 use super::directory::{Directory, Log};
@@ -209,7 +211,7 @@ impl<'a, P: Program> Start<'a, P> {
             self.member.founders()?;
         }
         let Some(log) = &self.log else { return Ok(self.disk.check_writable()?) };
-        match log.snapshots().newest(&|_| true) {
+        match newest_stored(&*log.snapshots()) {
             Ok(None) => Ok(self.disk.markers().check_writable(&self.disk.dir)?),
             Ok(Some(left)) => Err(self.disk.not_booted(BootError::Unfinished(left))),
             Err(error) => Err(self.disk.not_booted(error.into())),

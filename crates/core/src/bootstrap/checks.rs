@@ -3,7 +3,11 @@
 //! etcd makes few of these checks, and raft-rs panics on a log that would fail them. Their sources are etcd #10219,
 //! #13509 and #14370, qdrant #4683 and curvine #1551.
 
-use oarlock_logstore::{LogReader, LogState, SnapshotId, SnapshotMark, SnapshotStore, convert};
+use std::cell::Cell;
+
+use oarlock_logstore::{
+    LogReader, LogState, SnapshotError, SnapshotId, SnapshotMark, SnapshotStore, convert,
+};
 use oarlock_wire::{Payload, SnapshotHead, levels};
 use raft::eraftpb::{Entry, EntryType};
 
@@ -92,6 +96,19 @@ pub(super) fn find_snapshot(
         return Err(BootError::SnapshotDisagrees(id));
     }
     Ok(Some(FoundSnapshot { head, len: source.len, has_content }))
+}
+
+/// The newest snapshot that is stored, whether or not it can be read. No snapshot is set aside.
+///
+/// # Errors
+/// As for [`SnapshotStore::newest`].
+pub fn newest_stored(snapshots: &dyn SnapshotStore) -> Result<Option<SnapshotId>, SnapshotError> {
+    let newest = Cell::new(None);
+    let returned = snapshots.newest(&|id| {
+        newest.set(newest.get().max(Some(id)));
+        false
+    })?;
+    Ok(newest.get().or(returned))
 }
 
 /// Reads and checks every entry after the snapshot, since raft-rs will apply them without a check. It is the only pass

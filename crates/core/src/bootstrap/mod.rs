@@ -43,6 +43,7 @@ pub use objections::{RunningMember, has_run};
 pub use crate::error::{Remedy, Unwelcome, Verdict};
 
 mod checks;
+pub use checks::newest_stored;
 
 mod learners;
 

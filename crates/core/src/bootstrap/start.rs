@@ -8,7 +8,7 @@ use oarlock_wire::levels::{self, Rises};
 use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window, is_command};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
-use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot};
+use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot, newest_stored};
 use super::metadata::{max_learners, rescue_proof, verdict, with_max_learners};
 use super::{BootError, Metadata, Recovered};
 use crate::log_view::{ConfChangeIndex, LoggedIds};
@@ -273,10 +273,10 @@ pub(super) fn expect_empty(state: &LogState) -> Result<(), BootError> {
 }
 
 /// Refuses a log that is not empty, and the snapshot that an interrupted [founding from a
-/// backup](super::found_from_backup) has left.
+/// backup](super::found_from_backup) has left, even if it is damaged or unreadable (M3).
 fn expect_unused(store: &dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<(), BootError> {
     expect_empty(&store.state()?)?;
-    snapshots.newest(&|_| true)?.map_or(Ok(()), |left| Err(BootError::Unfinished(left)))
+    newest_stored(snapshots)?.map_or(Ok(()), |left| Err(BootError::Unfinished(left)))
 }
 
 pub(super) fn check_founders(id: u64, cluster: &Cluster) -> Result<(), BootError> {

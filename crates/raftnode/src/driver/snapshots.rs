@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::Recovered;
+use oarlock_core::bootstrap::{Recovered, newest_stored};
 use oarlock_core::driver::snapshot::OpenError;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
@@ -57,7 +57,11 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
             Err(error) => Err(error.into()),
         };
     }
-    let Some(found) = store.newest(&|_| true)? else { return Ok(()) };
+    let found = match store.newest(&|_| true)? {
+        None => newest_stored(store)?, // the head of a skipped snapshot may still be readable
+        intact => intact,
+    };
+    let Some(found) = found else { return Ok(()) };
     let Ok(SnapshotHead { cluster, .. }) = read_head(store, found) else { return Ok(()) };
     // A rescue leaves snapshots with the former cluster id.
     if cluster.id() != recovered.cluster.id() && cluster.epoch() >= recovered.rescue_epoch {

@@ -127,6 +127,27 @@ fn other_snapshots_than_were_booted_with_are_refused() {
     start(&young, &MemSnapshots::new(), &MemSnapshots::new()).expect("none yet");
 }
 
+#[test]
+fn a_snapshot_of_another_cluster_is_refused_although_its_content_is_unreadable() {
+    use std::io::{self, Read};
+
+    let (disk, id) = (oarlock_wal::testing::SimDisk::new(), SnapshotId::new(1, 1));
+    let options = oarlock_wal::snapshot::Options::new().vfs(Arc::new(disk.clone()));
+    let other = oarlock_logstore::SnapshotFiles::open_with("/snap", options).expect("it opens");
+    let head = with_snapshot("another").1.open(id).expect("it is there").content;
+    let mut sink = other.create(id).expect("there is room");
+    io::copy(&mut head.chain(io::repeat(1).take(3 << 20)), &mut sink).expect("there is room");
+    sink.commit().expect("there is room");
+    assert!(disk.make_unreadable("/snap/0000000000000001-0000000000000001.snap", 3 << 20));
+
+    let mut log = MemStore::new();
+    let recovered = found(&mut log);
+    let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
+    let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(other));
+    let refused = node.start_handoff::<(), _>(0, |_| Ok(transport)).map(drop);
+    assert!(matches!(refused, Err(StartError::ForeignSnapshots { .. })), "{refused:?}");
+}
+
 /// A log whose readers see fewer entries than its state reports, which makes raft-rs panic.
 struct Contradiction(MemStore);
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::format::CHUNK;
 use super::name::{self, Kind};
-use super::{Error, SnapshotFile, SnapshotId, SnapshotReader, SnapshotWriter};
+use super::{Damage, Error, SnapshotFile, SnapshotId, SnapshotReader, SnapshotWriter};
 use crate::vfs::{RealVfs, Vfs, is_eio};
 
 /// How to open a [`SnapshotStore`].
@@ -141,6 +141,8 @@ struct SnapshotDir {
 #[derive(Debug, Default)]
 struct Catalog {
     files: BTreeSet<SnapshotId>,
+    /// The files that `newest` has skipped for an unreadable block, and that were not read or replaced since.
+    unreadable: BTreeSet<SnapshotId>,
     /// The number of readers of each file that has any.
     pins: BTreeMap<SnapshotId, usize>,
     /// Snapshots being written or removed.
@@ -216,6 +218,9 @@ impl SnapshotStore {
     /// and term; without a log, let it return `true`. Newer snapshots that are damaged are renamed to end in `.broken`,
     /// and logged. Snapshots without a mark are skipped and stay.
     ///
+    /// A snapshot with an [unreadable block](Damage::Unreadable) is logged and skipped, but keeps its name, because the
+    /// disk may recover. So only [`list`](Self::list) tells whether the store is empty.
+    ///
     /// If the result is an older snapshot, the caller has to check that the log still has the entries after it.
     ///
     /// # Errors
@@ -228,8 +233,18 @@ impl SnapshotStore {
                 continue;
             }
             match self.verify(id) {
-                Ok(SnapshotFile { id, .. }) => return Ok(Some(id)),
+                Ok(SnapshotFile { id, .. }) => {
+                    self.directory.state.lock().unreadable.remove(&id);
+                    return Ok(Some(id));
+                }
                 Err(Error::NotFound { .. }) => {} // purged meanwhile
+                // Where direct reads use the page cache, an outage of the whole disk looks like this too (W16).
+                Err(damage @ Error::Corrupt { damage: Damage::Unreadable, .. }) => {
+                    log::error!(
+                        "skipped a snapshot, which the next start tries again: {damage}; check the disk"
+                    );
+                    self.directory.state.lock().unreadable.insert(id);
+                }
                 Err(damage @ Error::Corrupt { .. }) if self.directory.read_only => {
                     log::error!("skipped a damaged snapshot: {damage}; check the disk");
                 }
@@ -246,18 +261,23 @@ impl SnapshotStore {
     /// Removes the snapshots of indexes below `keep_from`, except the newest of all and those being read. Returns how
     /// many it removed. Call it after the mark of a newer one is durable.
     ///
+    /// If [`newest`](Self::newest) has skipped the newest files as unreadable, they stay, and so does the one before
+    /// them.
+    ///
     /// # Errors
     /// [`Error::Io`]; files that could not be removed stay listed.
     pub fn purge(&self, keep_from: u64) -> Result<usize, Error> {
         self.directory.check_writable()?;
         let old: Vec<SnapshotId> = {
-            let Catalog { files, pins, busy, .. } = &mut *self.directory.state.lock();
-            let newest = files.last().copied();
-            let old = files.iter().filter(|id| id.index < keep_from && Some(**id) != newest);
+            let Catalog { files, unreadable, pins, busy, .. } = &mut *self.directory.state.lock();
+            let newest_usable = files.iter().rfind(|id| !unreadable.contains(id));
+            let is_superseded = |id| newest_usable.is_some_and(|newest| id < newest);
+            let old = files.iter().filter(|id| id.index < keep_from && is_superseded(*id));
             let old: Vec<_> =
                 old.filter(|id| !pins.contains_key(id) && !busy.contains(id)).copied().collect();
             // From here on these snapshots can be neither opened nor created.
             files.retain(|id| !old.contains(id));
+            unreadable.retain(|id| files.contains(id));
             busy.extend(&old);
             old
         };
@@ -374,7 +394,9 @@ impl Claim {
             }
             return Err(error);
         }
-        self.directory.state.lock().files.insert(self.id);
+        let mut state = self.directory.state.lock();
+        state.files.insert(self.id);
+        state.unreadable.remove(&self.id);
         Ok(())
     }
 }

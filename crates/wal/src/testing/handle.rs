@@ -328,6 +328,10 @@ impl File for SimFile {
         if is_supported { reserved } else { write_zeros(self, offset, len) }
     }
 
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buf, offset)
+    }
+
     fn timed_sync(&self) -> io::Result<Duration> {
         self.sync().map(|()| Duration::ZERO)
     }

@@ -1,10 +1,11 @@
 //! Blocks that the disk cannot read, and disks that only look so (W16).
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::Arc;
 
 use oarlock_wal::repair::{ApplyOptions, Remedy, Weight};
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
+use oarlock_wal::vfs::{Access, File, Vfs};
 use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SegmentId, SnapshotMark, snapshot};
 
 use crate::util::{BLOCK, DIR, FRAMES_START, SEGMENT_LEN, append, end_of, options, segment};
@@ -153,26 +154,114 @@ fn a_read_without_maps_names_the_unreadable_block() {
     }
 }
 
+fn snapshots(disk: &SimDisk) -> snapshot::SnapshotStore {
+    snapshot::Options::new().vfs(Arc::new(disk.clone())).open("/snap").expect("opens")
+}
+
+/// Returns the path of the new snapshot.
+fn save(store: &snapshot::SnapshotStore, index: u64, len: usize) -> String {
+    let mut writer = store.create(index, 1).expect("creates");
+    writer.write_all(&vec![1; len]).expect("writes");
+    format!("/snap/{}.snap", writer.commit().expect("commits").id)
+}
+
+fn newest(store: &snapshot::SnapshotStore) -> Option<u64> {
+    store.newest(|_, _| true).expect("W16").map(|id| id.index)
+}
+
+/// Makes a file readable again. The simulated disk heals only sectors that are overwritten as a whole.
+fn heal(disk: &SimDisk, path: &str) {
+    let bytes = disk.contents(path).expect("W16: the snapshot has lost its name");
+    disk.remove(path.as_ref()).expect("removes");
+    disk.create_new(path.as_ref()).and_then(|file| file.write_all_at(&bytes, 0)).expect("writes");
+}
+
 #[test]
-fn a_snapshot_with_an_unreadable_block_is_set_aside() {
+fn a_snapshot_with_an_unreadable_block_is_skipped_until_the_disk_recovers() {
     for (len, offset) in [(10, 0), (20_000, 0), (20_000, 10_000), (20_000, 20_000)] {
         let disk = SimDisk::new();
-        let store =
-            snapshot::Options::new().vfs(Arc::new(disk.clone())).open("/snap").expect("opens");
-        let mut writer = store.create(7, 1).expect("creates");
-        writer.write_all(&vec![1; len]).expect("writes");
-        let path = format!("/snap/{}.snap", writer.commit().expect("commits").id);
+        let store = snapshots(&disk);
+        let path = save(&store, 7, len);
         assert!(disk.make_unreadable(&path, offset));
-        assert_eq!(store.newest(|_, _| true).expect("W16"), None);
-        assert!(disk.contents(format!("{path}.broken")).is_some());
+        assert_eq!(newest(&store), None);
         assert!(disk.contents(format!("{path}.tmp")).is_none());
+        assert_eq!(store.purge(u64::MAX).expect("purges"), 0);
+        heal(&disk, &path);
+        assert_eq!(newest(&snapshots(&disk)), Some(7));
     }
+}
+
+#[test]
+fn a_purge_does_not_take_a_skipped_snapshot_for_the_good_one() {
+    // The disk recovers, the snapshot is written again, or a newer one is written.
+    for written in [None, Some(4), Some(5)] {
+        let disk = SimDisk::new();
+        let store = snapshots(&disk);
+        let purge = || {
+            store.purge(u64::MAX).expect("purges");
+            Vec::from_iter(store.list().iter().map(|id| id.index))
+        };
+        let [_, _, third, fourth] = [1, 2, 3, 4].map(|index| save(&store, index, 20_000));
+        assert!(disk.make_unreadable(third, 0) && disk.make_unreadable(&fourth, 10_000));
+        assert_eq!(newest(&store), Some(2));
+        assert_eq!(purge(), [4, 3, 2], "W16: a snapshot that may be needed is purged");
+        if let Some(index) = written {
+            save(&store, index, 20_000);
+        } else {
+            heal(&disk, &fourth);
+            assert_eq!(newest(&store), Some(4));
+        }
+        assert_eq!(purge(), [written.unwrap_or(4)]);
+    }
+}
+
+/// A wrapper that has only the required methods.
+#[derive(Debug)]
+struct Wrapper(Box<dyn File>);
+
+impl File for Wrapper {
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.write_all_at(bytes, offset)
+    }
+
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(buf, offset)
+    }
+
+    fn view(&self, offset: u64, len: usize) -> io::Result<bytes::Bytes> {
+        self.0.view(offset, len)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.0.sync_all()
+    }
+}
+
+#[test]
+fn the_cached_reads_of_a_wrapper_do_not_show_that_the_disk_works() {
+    let disk = SimDisk::new();
+    let path = save(&snapshots(&disk), 1, 10);
+    let file = Wrapper(disk.open(path.as_ref(), Access::Read).expect("opens"));
+    let error = file.read_uncached_at(&mut [0], 0).expect_err("W16");
+    assert_eq!(error.kind(), io::ErrorKind::Unsupported);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn an_uncached_read_of_a_real_file_needs_no_alignment() {
-    use oarlock_wal::{RealVfs, Vfs};
+    use oarlock_wal::RealVfs;
 
     let Some(()) = oarlock_ports::require_proc() else { return };
     // An older tmpfs, as in `/tmp`, has no `O_DIRECT`.

@@ -7,7 +7,7 @@ use oarlock_core::SnapshotView;
 use oarlock_core::bootstrap::{
     Boot, BootError, Recovered, Standalone, boot, found_from_backup, is_initialised,
 };
-use oarlock_logstore::{MemSnapshots, MemStore, SnapshotStore};
+use oarlock_logstore::{MemSnapshots, MemStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Cluster, Levels, UncommittedTail};
 use oarlock_wire::{SnapshotHead, Window};
 use sha2::{Digest, Sha256};
@@ -133,6 +133,29 @@ fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
         cuts > 60 && unfinished > 6,
         "{cuts} cuts, {unfinished} with a snapshot alone: too few"
     );
+}
+
+#[test]
+fn an_unreadable_snapshot_refuses_a_bootstrap_and_a_join() {
+    let (mut place, cluster) = (Place::disk(), founders(1));
+    let id = cluster.members().next().expect("one").id;
+    let snapshots = place.open().1;
+    let mut sink = snapshots.create(SnapshotId::new(1, 1)).expect("no fault");
+    backup().write_to(&mut sink).expect("no fault");
+    sink.commit().expect("no fault");
+    let Place::Disk { disk, .. } = &place else { unreachable!() };
+    assert!(disk.make_unreadable("/data/snap/0000000000000001-0000000000000001.snap", 10_000));
+    assert_eq!(snapshots.newest(&|_| true).expect("it is skipped"), None);
+    for how in
+        [Boot::New { id, cluster: cluster.clone() }, Boot::Join { id, cluster: cluster.clone() }]
+    {
+        let refused = place.boot(&how);
+        let is_refused = matches!(refused, Err(BootError::Unfinished(_)));
+        assert!(is_refused, "it began beside a backup: {refused:?}");
+    }
+    place.try_found_from(&cluster, &mut backup()).expect("the advice works");
+    place.crash();
+    assert!(place.boot(&Boot::Restart).expect("whole").snapshot.is_some());
 }
 
 /// The process fails between the snapshot and the log.
