@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, delays, schedules, mistakes, hosts, states, upgrade, disks, programs, requests, etcd, backups, procedures, patroni, docker, kubernetes, prometheus]
+        part: [planted, features, long, delays, schedules, mistakes, hosts, states, upgrade, disks, programs, requests, soak, etcd, backups, procedures, patroni, docker, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v6
         with:

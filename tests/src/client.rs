@@ -17,6 +17,8 @@ use tonic_prost::ProstCodec;
 mod users;
 pub use users::{Credentials, KeyRange, UserChange, is_denial};
 
+mod watches;
+
 /// A client of one server. It never retries a call that may have had an effect, so a test knows exactly which writes
 /// were acknowledged.
 #[derive(Debug)]

@@ -100,6 +100,9 @@ pub use server::{Accepts, ClientTls, Flags, PeerTls, failpoint_binary, server_bi
 mod sharers;
 pub use sharers::Sharers;
 
+mod soak;
+pub use soak::{SoakOptions, soak};
+
 mod upgrade;
 pub use upgrade::{
     UpgradeOptions, UpgradeReport, Version, upgrade, upgrade_during_splits, upgrade_library,

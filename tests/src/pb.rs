@@ -257,7 +257,7 @@ pub(crate) struct CompactionResponse {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WatchRequest {
-    #[prost(oneof = "WatchAsk", tags = "1, 3")]
+    #[prost(oneof = "WatchAsk", tags = "1, 2, 3")]
     pub(crate) ask: Option<WatchAsk>,
 }
 
@@ -265,6 +265,8 @@ pub(crate) struct WatchRequest {
 pub(crate) enum WatchAsk {
     #[prost(message, tag = "1")]
     Create(WatchCreateRequest),
+    #[prost(message, tag = "2")]
+    Cancel(WatchCancelRequest),
     #[prost(message, tag = "3")]
     Progress(WatchProgressRequest),
 }
@@ -278,6 +280,12 @@ pub(crate) struct WatchCreateRequest {
     #[prost(int64, tag = "3")]
     pub(crate) start_revision: i64,
     #[prost(int64, tag = "7")]
+    pub(crate) watch_id: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WatchCancelRequest {
+    #[prost(int64, tag = "1")]
     pub(crate) watch_id: i64,
 }
 

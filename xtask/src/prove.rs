@@ -28,6 +28,7 @@ const PARTS: &[Part] = &[
     ("disks", power_cuts),
     ("programs", long_programs),
     ("requests", random_requests),
+    ("soak", leaks),
     ("etcd", beside_etcd),
     ("backups", backups_of_etcd),
     ("procedures", operators_procedures),
@@ -51,6 +52,9 @@ const HOST_SEEDS: &str = "5000";
 
 /// Random requests that three members have to accept and survive; the tests try 600.
 const REQUESTS: &str = "10000";
+
+/// The leases and the rounds of the soak.
+const SOAK: [&str; 2] = ["100000", "60"];
 
 /// Operations whose answers have to be those of a real etcd; the tests compare 3000.
 const OPERATIONS: &str = "100000";
@@ -156,6 +160,16 @@ fn random_requests(root: &Path, steps: &mut Steps) {
     let mut command = sh::cargo(root);
     command.args(["test", "-p", "oarlock-tests", "--test", "cluster", "--", "random_requests"]);
     steps.run("random requests", command.arg("--nocapture").env("OARLOCK_REQUESTS", REQUESTS));
+}
+
+fn leaks(root: &Path, steps: &mut Steps) {
+    if !Path::new("/proc/self/status").exists() {
+        return steps.skip("/proc", "soak");
+    }
+    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--", "soak"];
+    for (name, control) in [("soak", None), ("soak, a control that leaks", Some("--control"))] {
+        steps.count(name, || sh::run(sh::cargo(root).args(tool).args(SOAK).args(control)));
+    }
 }
 
 fn beside_etcd(root: &Path, steps: &mut Steps) {

@@ -1,4 +1,4 @@
-//! The parts of `cargo xtask prove` in which `oarlock` meets programs of other projects, or real file systems.
+//! The parts of `cargo xtask prove` in which `oarlock` meets other projects' programs, real file systems or long loads.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::print_stdout,
@@ -7,8 +7,8 @@
 )]
 
 use oarlock_tests::{
-    Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, Version, docker,
-    kubernetes, patroni, power_cuts, procedures, prometheus, server_binary,
+    Connections, Failure, Outcome, PatroniPrograms, ProcedureOptions, Scratch, SoakOptions,
+    Version, docker, kubernetes, patroni, power_cuts, procedures, prometheus, server_binary, soak,
 };
 use std::process::ExitCode;
 use std::time::Instant;
@@ -16,6 +16,7 @@ use std::time::Instant;
 const USAGE: &str =
     "prove docker | kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
     | disks ext4|xfs|btrfs ROUNDS [SEED]
+    | soak LEASES ROUNDS [--control]
     | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";
 
 /// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
@@ -32,6 +33,7 @@ fn main() -> ExitCode {
         ["patroni", "--without-tls", ref others @ ..] => databases(Connections::Plain, others),
         ["patroni", ref others @ ..] => databases(Connections::Tls, others),
         ["procedures", ref options @ ..] => sequences(options),
+        ["soak", ref args @ ..] => leaks(args),
         _ => Err(Failure::new(USAGE)),
     };
     match outcome {
@@ -50,6 +52,16 @@ fn disks(args: &[&str]) -> Outcome {
         _ => return Err(Failure::new(USAGE)),
     };
     in_scratch("disks", |scratch, say| power_cuts(scratch, file_system, rounds, seed, say))
+}
+
+fn leaks(args: &[&str]) -> Outcome {
+    let (leases, rounds, is_control) = match args {
+        [leases, rounds] => (leases.parse()?, rounds.parse()?, false),
+        [leases, rounds, "--control"] => (leases.parse()?, rounds.parse()?, true),
+        _ => return Err(Failure::new(USAGE)),
+    };
+    let options = SoakOptions { leases, rounds, is_control };
+    in_scratch("soak", |scratch, say| soak(scratch, options, say))
 }
 
 fn databases(connections: Connections, args: &[&str]) -> Outcome {
