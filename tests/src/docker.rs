@@ -60,8 +60,10 @@ struct Deployment {
 impl Deployment {
     fn run_alone(&self) -> Outcome {
         let script = self.project.manual("docker run")?;
-        let script = replace(&script, "--name oarlock ", "--name $NAME --dns 127.0.0.1 ")?;
+        let script =
+            replace(&script, "--name oarlock ", "--name $NAME --network $NAME --dns 127.0.0.1 ")?;
         let script = replace(&script, "-v oarlock:", "-v $NAME:")?;
+        self.project.run("docker network create $NAME")?;
         for puts in 1..=2 {
             self.project.run(&script)?;
             let found = self.cluster.client(0)?.get("boat")?;

@@ -13,9 +13,9 @@ const PORTS: [&str; 3] = ["127.0.0.1:12379", "127.0.0.1:22379", "127.0.0.1:32379
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The project's image, containers, network and volumes are removed on drop.
+/// The project's image, containers, networks and volumes are removed on drop.
 pub(super) struct Project {
-    /// Also the name of one container and one volume beside those of the compose file. Scripts have it as `$NAME`.
+    /// Also names a container, a network and a volume beside the compose file's. Scripts have it as `$NAME`.
     pub(super) name: String,
     dir: PathBuf,
     ports: Vec<u16>,
@@ -64,7 +64,7 @@ impl Project {
         fs::copy(server_binary()?, self.dir.join("oarlock"))?;
         self.run(&format!(
             r#"mkdir docs; cp -r "$ROOT/docs/deploy" docs; cp "$ROOT"/LICENSE-* .; touch THIRD-PARTY-LICENSES
-            {build} --build-arg BINARY=prebuilt --build-arg "BASE_IMAGE=$OARLOCK_BASE_IMAGE""#
+            {build} --network none --build-arg BINARY=prebuilt --build-arg "BASE_IMAGE=$OARLOCK_BASE_IMAGE""#
         ))
         .map(drop)
     }
@@ -90,7 +90,7 @@ impl Project {
 impl Drop for Project {
     fn drop(&mut self) {
         let script = "set +e; docker compose logs --no-color > members.log
-            docker rm --force --volumes $NAME; docker volume rm --force $NAME
+            docker rm --force --volumes $NAME; docker volume rm --force $NAME; docker network rm $NAME
             docker compose down --volumes --remove-orphans && docker image rm localhost/$NAME";
         if let Err(failure) = self.run(script) {
             eprintln!("parts of {} may be left: {failure}", self.name);
