@@ -37,7 +37,7 @@ impl<R> Rounds<R> {
         Self { waiting: Vec::new(), waiting_bytes: 0, open: VecDeque::new(), open_bytes: 0 }
     }
 
-    pub(super) const fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.waiting_bytes + self.open_bytes < MAX_BYTES
     }
 
