@@ -122,6 +122,9 @@ mod tests {
         listeners
             .serve(&services, &RefusalCounters::default(), &stopping, &mut tasks)
             .expect("listens");
+        for thread in threads.handles() {
+            thread.spawn(async {}).await.expect("the thread has begun to accept");
+        }
         let mut clients = Vec::new();
         for _ in 0..count {
             clients.push(TcpStream::connect(address).await.expect("listens"));
