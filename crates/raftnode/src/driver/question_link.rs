@@ -19,7 +19,7 @@ pub struct QuestionLink {
 }
 
 impl QuestionLink {
-    /// Refills the allowance. Call it regularly while the other host answers heartbeats (O55).
+    /// Refills the allowance. Call it regularly while the other host answers heartbeats.
     pub fn note_heard(&self, now: Instant) {
         self.allowance.refill(now);
     }
