@@ -23,6 +23,9 @@ mod chain;
 mod error;
 pub use error::{FrameFault, PeerError, QueryError, SnapshotSendError};
 
+mod queue_usage;
+pub use queue_usage::QueueUsage;
+
 mod stats;
 pub use stats::{PeerStats, Stats};
 

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::{Envelope, PeerError, QueryError, SnapshotEnvelope, SnapshotSendError, Stats};
+use crate::{
+    Envelope, Lane, PeerError, QueryError, QueueUsage, SnapshotEnvelope, SnapshotSendError, Stats,
+};
 
 /// Called once with the outcome of sending a snapshot. `Ok` means that the receiver has stored and accepted it
 /// completely.
@@ -177,6 +179,13 @@ pub trait Transport: Send + Sync + 'static {
         usize::MAX
     }
 
+    /// How full the queue of a lane to a peer is, so that the owner can hold back envelopes that would be dropped.
+    /// `None` if the peer is unknown, or if the transport cannot tell, which is the default.
+    fn queue_usage(&self, id: u64, lane: Lane) -> Option<QueueUsage> {
+        let _ = (id, lane);
+        None
+    }
+
     /// Since when the peer has been connected without interruption; `None` while it is not.
     fn active_since(&self, id: u64) -> Option<Instant>;
 
@@ -253,6 +262,10 @@ impl<T: Transport + ?Sized> Transport for Arc<T> {
 
     fn max_frame(&self) -> usize {
         (**self).max_frame()
+    }
+
+    fn queue_usage(&self, id: u64, lane: Lane) -> Option<QueueUsage> {
+        (**self).queue_usage(id, lane)
     }
 
     fn active_since(&self, id: u64) -> Option<Instant> {

@@ -10,7 +10,7 @@ use super::output::Output;
 use super::queue::Queue;
 use super::url::{PeerUrl, Urls};
 use super::wire::Wire;
-use crate::Envelope;
+use crate::{Envelope, QueueUsage};
 
 /// One lane's queue and its connection.
 ///
@@ -105,6 +105,10 @@ impl Mailbox {
         drop(state);
         self.sender.notify_one();
         dropped
+    }
+
+    pub(super) fn usage(&self) -> QueueUsage {
+        self.state.lock().queue.usage()
     }
 
     /// Drops all queued envelopes, and returns their number.

@@ -52,8 +52,8 @@ use parking_lot::Mutex;
 
 use crate::completion::SnapshotCompletion;
 use crate::{
-    Envelope, Handler, Identity, Lane, PeerError, QueryError, SnapshotDone, SnapshotEnvelope,
-    SnapshotSendError, Stats, Transport,
+    Envelope, Handler, Identity, Lane, PeerError, QueryError, QueueUsage, SnapshotDone,
+    SnapshotEnvelope, SnapshotSendError, Stats, Transport,
 };
 use peer::Peer;
 use shared::TransportState;
@@ -506,6 +506,10 @@ impl Transport for TcpTransport {
         shared.clear_slots(id);
         shared.incoming_snapshots.cancel(|from| from == id);
         shared.counters.remove_peer(id);
+    }
+
+    fn queue_usage(&self, id: u64, lane: Lane) -> Option<QueueUsage> {
+        Some(self.shared.peer(id)?.lane(lane).usage())
     }
 
     fn active_since(&self, id: u64) -> Option<Instant> {

@@ -2,11 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::{Envelope, Shed};
+use crate::queue_usage::cost;
+use crate::{Envelope, QueueUsage, Shed};
 
-/// The fixed cost of an envelope beside its bytes, so that the limit also applies to empty ones.
-const ENVELOPE_COST: usize = 128;
-const PAYLOAD_COST: usize = 32;
 /// The size of a batch in envelopes and bytes. The sending thread checks its deadlines between batches.
 const BATCH_ENVELOPES: usize = 64;
 const BATCH_BYTES: usize = 256 << 10;
@@ -29,6 +27,11 @@ impl Queue {
 
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    pub(super) fn usage(&self) -> QueueUsage {
+        let Self { bytes, max_envelopes, max_bytes, .. } = *self;
+        QueueUsage { envelopes: self.waiting.len(), bytes, max_envelopes, max_bytes }
     }
 
     /// Queues an envelope. Returns how many were dropped, which may include the new one.
@@ -98,11 +101,6 @@ impl Queue {
     }
 }
 
-fn cost(envelope: &Envelope) -> usize {
-    let overhead = ENVELOPE_COST + PAYLOAD_COST * envelope.payloads.len();
-    envelope.content_len().saturating_add(overhead)
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -165,7 +163,11 @@ mod tests {
                 let shed = [Shed::First, Shed::Normal, Shed::Last][shed as usize];
                 let head = [&(number as u32).to_be_bytes()[..], &vec![0; len]].concat().into();
                 pushed += 1;
-                dropped += queue.push(Envelope { head, ..envelope("", shed) });
+                let envelope = Envelope { head, ..envelope("", shed) };
+                let fits = queue.usage().try_add(&envelope);
+                let lost = queue.push(envelope);
+                prop_assert_eq!(fits, lost == 0, "the usage predicts each drop");
+                dropped += lost;
                 prop_assert!(queue.waiting.len() <= 16 && queue.bytes <= 20_000);
                 if pop {
                     popped.extend(names(&mut queue));
