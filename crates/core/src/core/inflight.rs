@@ -25,6 +25,8 @@
 //! the probe, the repetition is a question, and a rejection resends the entries at once. Otherwise the repetition
 //! checks for that entry, as the probe does, and raft-rs continues from the answer.
 
+mod allowance;
+
 use std::collections::VecDeque;
 
 use oarlock_membership::Configuration;
@@ -92,6 +94,13 @@ struct InflightWindow {
     /// Whether a message was lost since the last rejection. If the lost message was a question, the next rejection is
     /// matched to the wrong question, and may mean that the probe is lost.
     has_lost_message: bool,
+    /// The bytes of entries that the driver still allows; `None` if it sets no limit.
+    allowance: Option<u64>,
+    /// Whether a probe or a question is due, and waits for an allowance.
+    is_probe_deferred: bool,
+    /// With an allowance: the last index in flight when an answered heartbeat last caused a question, and the number of
+    /// heartbeats that were answered since. A rejection or a loss clears it.
+    heartbeat_question: Option<(u64, u32)>,
 }
 
 /// An append message that was not answered.
@@ -110,6 +119,7 @@ impl InflightWindow {
     fn push(&mut self, prev: u64, last: u64, bytes: u64) {
         self.messages += usize::from(bytes > 0);
         self.bytes += bytes;
+        self.allowance = self.allowance.map(|allowed| allowed.saturating_sub(bytes));
         match self.sent.back_mut() {
             Some(back) if bytes == 0 && (back.prev, back.last) == (prev, prev) => back.times += 1,
             _ => self.sent.push_back(InflightAppend { prev, last, bytes, times: 1 }),
@@ -149,6 +159,7 @@ impl InflightWindow {
         let under_way = |prev: &u64| self.sent.iter().any(|s| s.bytes > 0 && s.prev == *prev);
         self.probed = self.probed.filter(|prev| !self.has_lost_message && under_way(prev));
         self.has_lost_message = false;
+        self.heartbeat_question = None;
     }
 
     fn drop_through(&mut self, end: usize) {
@@ -289,6 +300,7 @@ impl Core {
     pub(super) fn forget_probe(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to) {
             (window.probed, window.is_probe_empty, window.has_lost_message) = (None, false, true);
+            window.heartbeat_question = None;
         }
     }
 
@@ -334,6 +346,10 @@ impl Core {
         let question = if full || (repeated && matches) { self.question(to) } else { None };
         let retry_heartbeats = self.inflight.retry_heartbeats;
         let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
+        window.is_probe_deferred = progress.is_some() && window.is_paused();
+        if window.is_probe_deferred {
+            return false;
+        }
         window.is_probe_empty = full || (repeated && question.is_some());
         if (full && question.is_some() && !window.may_ask(retry_heartbeats))
             || (repeated && !window.may_ask_again(retry_heartbeats))
@@ -364,6 +380,7 @@ impl Core {
             let (state, next, open) = (progress.state, progress.next_idx, !window.is_closed);
             let full = self.inflight.is_full(window);
             match state {
+                _ if window.is_paused() => return self.pause_appends(to),
                 ProgressState::Snapshot => return self.close_window(to),
                 ProgressState::Probe => {
                     self.close_window(to);
@@ -406,13 +423,13 @@ impl Core {
     }
 
     /// Sends the entries of a probe that had to leave without them, if budget is left now and they are not under way.
+    /// Also sends a probe that has waited for an allowance.
     fn fill_probe(&mut self, to: u64, full: bool) {
         if let Some(window) = self.inflight.windows.get_mut(&to)
-            && window.is_probe_empty
-            && window.probed.is_none()
-            && !full
+            && (window.is_probe_deferred
+                || window.is_probe_empty && window.probed.is_none() && !full)
         {
-            window.is_probe_empty = false;
+            (window.is_probe_empty, window.is_probe_deferred) = (false, false);
             if let Some(progress) = self.raw.raft.mut_prs().get_mut(to) {
                 progress.resume();
             }

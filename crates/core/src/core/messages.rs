@@ -89,7 +89,7 @@ impl Core {
         if is_only_for_reads {
             self.step_without_probe(message)?;
         } else {
-            self.raw.step(message)?;
+            self.step_within_allowance(message)?;
         }
         self.adopt_commit(from);
         if may_change_history {

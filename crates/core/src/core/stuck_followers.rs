@@ -84,7 +84,8 @@ impl Core {
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot
                 && progress.pending_request_snapshot == 0
-                && !self.awaits_snapshot(*id);
+                && !self.awaits_snapshot(*id)
+                && !self.inflight.awaits_allowance(*id);
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };

@@ -102,6 +102,11 @@ impl Fetches {
         }
     }
 
+    /// Whether the read that begins at `low` has no result yet.
+    pub(super) fn is_open(&self, low: u64) -> bool {
+        self.asked.borrow().open.contains_key(&low)
+    }
+
     /// The next read to make.
     pub(super) fn take(&mut self) -> Option<Fetch> {
         self.asked.get_mut().queued.pop_front()

@@ -386,6 +386,11 @@ impl LogView {
         self.fetches.as_mut()?.take()
     }
 
+    /// Whether the entries from `low` on are being read for a follower.
+    pub(crate) fn is_fetching(&self, low: u64) -> bool {
+        self.fetches.as_ref().is_some_and(|fetches| fetches.is_open(low))
+    }
+
     /// Stores the result of a read until [`forget_fetched`](Self::forget_fetched).
     pub(crate) fn put_fetched(
         &mut self,

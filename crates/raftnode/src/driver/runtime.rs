@@ -55,6 +55,21 @@ pub trait Runtime: Send + Sync + 'static {
         true
     }
 
+    /// For a runtime whose nodes share connections: how many bytes of entries a leader may send to this follower in the
+    /// pass that begins. The last message may exceed that. With 0, the follower gets heartbeats, but no appends. The
+    /// default sets no limit.
+    fn append_allowance(&self, follower: u64) -> u64 {
+        let _ = follower;
+        u64::MAX
+    }
+
+    /// Learns after each pass which followers have appends to come. Those to the `paused` followers wait for an
+    /// [allowance](Self::append_allowance): make a pass when there is one. Those to the `reading` followers have an
+    /// allowance, and need it again in the pass after their entries are read from the log.
+    fn pending_appends(&self, paused: &[u64], reading: &[u64]) {
+        let _ = (paused, reading);
+    }
+
     /// Whether the leader may take a snapshot for this follower now. If not, it asks again when the follower answers.
     /// Defaults to `true`.
     fn may_take_snapshot_for(&self, follower: u64) -> bool {

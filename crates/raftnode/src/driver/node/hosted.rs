@@ -33,8 +33,11 @@ impl HostedLoop {
     /// One iteration. Returns when the next is due; `None` once the node has ended.
     pub(crate) fn pass(&mut self, is_released: impl FnOnce() -> bool) -> Option<Instant> {
         let due = self.state.guarded(|node, arrivals| {
+            node.core.limit_appends(|follower| node.shared.runtime.append_allowance(follower));
             node.iterate(arrivals)?;
             node.update_liveness()?;
+            let (paused, reading) = node.core.pending_appends();
+            node.shared.runtime.pending_appends(&paused, &reading);
             if node.sleep.is_asleep {
                 node.trim();
                 arrivals.trim();
@@ -88,6 +91,7 @@ impl Node {
     fn release(&mut self) {
         self.refuse_callers();
         self.disconnect();
+        self.shared.runtime.pending_appends(&[], &[]);
         self.threads.writer.close(Duration::ZERO);
         self.shared.runtime.wake(Work::Write);
         self.shared.runtime.wake(Work::Apply);
