@@ -24,12 +24,16 @@ use super::beats::Timing;
 use super::descriptor::Descriptor;
 use super::links::Links;
 use super::row::{Body, Greeting, Refused, Row};
+use super::send_budget::Ticket;
 use super::session::{Session, Sessions};
 use super::warm_up::Wakefulness;
 use crate::queue::{Clock, MemberJobs};
 
 /// Once an endpoint has this many sessions, it adds further ones only for the node's peers and for outgoing snapshots.
 const MAX_SESSIONS: usize = 256;
+
+/// The label that tells a node's appends from the other messages on their lane.
+const APPEND_LABEL: &str = "append";
 
 const OTHER_HISTORY: &str = "the group was bootstrapped twice, and the member there is of the other history: \
     call `Host::remove` on the hosts of the later one";
@@ -62,6 +66,8 @@ pub(crate) struct Endpoint {
     /// Whether `handler` is set. The router checks this flag for every row.
     is_running: AtomicBool,
     pub(super) sessions: Mutex<Sessions>,
+    /// The turns to send appends that this member has or waits for, at most one for each follower.
+    pub(super) tickets: Mutex<Vec<Arc<Ticket>>>,
     /// These two track changes to the sessions and the links: `upkeep` since [`maintain`](Self::maintain) last ran, and
     /// `liveness` since the node last asked which peers are alive.
     pub(crate) upkeep: Seen,
@@ -117,6 +123,7 @@ impl Endpoint {
             handler: RwLock::default(),
             is_running: AtomicBool::new(false),
             sessions: Mutex::default(),
+            tickets: Mutex::default(),
             upkeep: Seen::default(),
             liveness: Seen::default(),
             wakefulness: Wakefulness::default(),
@@ -452,13 +459,17 @@ impl Transport for Endpoint {
         if self.is_paused.load(Relaxed) {
             return;
         }
-        for Envelope { to, lane, shed, head, payloads, .. } in envelopes {
+        for Envelope { to, lane, label, shed, head, payloads } in envelopes {
             let Some(session) = self.session_to(to) else { continue };
             let row = Row {
                 payloads: payloads.len() as u32,
                 ..self.row(to, session, Body::Message(head))
             };
-            self.links.push(host_of(to), (lane, shed), &row, payloads);
+            if label == APPEND_LABEL {
+                self.links.push_replication(host_of(to), &row, payloads);
+            } else {
+                self.links.push(host_of(to), (lane, shed), &row, payloads);
+            }
         }
         self.links.flush_unless_delayed();
     }

@@ -2,27 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
 use oarlock_raftnode::hosted::QuestionLink;
 use oarlock_raftnode::transport::{
-    Envelope, Lane, PeerError, Shed, SnapshotDone, SnapshotEnvelope, Transport,
+    Lane, PeerError, QueueUsage, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
 use parking_lot::{Mutex, RwLock};
-use prost::Message;
 
 use super::beats::{Beats, Health, Timing};
+use super::bundles::{Bundles, Traffic};
 use super::catalog::Catalog;
 use super::row::{Body, Row};
+use super::send_budget::SendBudget;
 use crate::permits::Permits;
 use crate::queue::Jobs;
 
-/// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
-const BUNDLE_BYTES: usize = 256 << 10;
-const BUNDLE_PAYLOADS: usize = 4096;
+/// Stands for a queue that takes every bundle at once.
+const UNLIMITED: QueueUsage = QueueUsage::new(usize::MAX, usize::MAX);
 /// An upper bound on the bytes that a row adds to a message.
 const ROW_OVERHEAD: usize = 64;
 
@@ -53,6 +53,7 @@ pub(super) struct Link {
     pub(super) questions: Arc<QuestionLink>,
     /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
+    pub(super) budget: Arc<SendBudget>,
     catalog: Mutex<Catalog>,
     lanes: [Mutex<Bundles>; 2],
     /// The queues of outgoing snapshots, for voters and for learners; `None` while no snapshot is in flight.
@@ -60,32 +61,6 @@ pub(super) struct Link {
 }
 
 pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
-
-/// The rows for one host and lane since the last flush.
-#[derive(Default)]
-struct Bundles {
-    closed: Vec<Envelope>,
-    head: Vec<u8>,
-    payloads: Vec<Bytes>,
-    /// The lengths of `head` and `payloads` in the last bundle. The next bundle is likely to reach them too.
-    last_lens: (usize, usize),
-    bytes: usize,
-    /// The highest [`Shed`] among the rows of the open bundle; `None` if the bundle has no rows.
-    shed: Option<Shed>,
-    rows: u64,
-}
-
-impl Bundles {
-    fn close(&mut self, host: u32, lane: Lane) {
-        if let Some(shed) = self.shed.take() {
-            self.last_lens = (self.head.len(), self.payloads.len());
-            let envelope = Envelope::new(host.into(), lane, std::mem::take(&mut self.head));
-            self.closed
-                .push(envelope.with_shed(shed).with_payloads(std::mem::take(&mut self.payloads)));
-            self.bytes = 0;
-        }
-    }
-}
 
 /// A guard that delays flushes, so that rows share bundles. Dropping any such guard flushes all rows.
 pub(crate) struct FlushDelay<'a>(&'a Links);
@@ -141,7 +116,8 @@ impl Links {
         let urls = [url.to_owned()];
         let is_new = !self.contains(host);
         let link = || {
-            let (snapshot_slots, start, losses, catalog, lanes, snapshots) = Default::default();
+            let (snapshot_slots, start, losses, budget, catalog, snapshots) = Default::default();
+            let lanes = Lane::ALL.map(|lane| Mutex::new(Bundles::new(host, lane)));
             let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
             Arc::new(Link {
                 beats,
@@ -149,6 +125,7 @@ impl Links {
                 start,
                 questions: Arc::default(),
                 losses,
+                budget,
                 catalog,
                 lanes,
                 snapshots,
@@ -229,7 +206,8 @@ impl Links {
         self.read(host, |link| link.beats.is_peer_slow()) == Some(true)
     }
 
-    /// Ends the links that have been silent for too long, and sends the beats that are due.
+    /// Ends the links that have been silent for too long, and sends the beats that are due. Also flushes, because
+    /// a transport does not announce that its queue has room again.
     pub(crate) fn beat(&self, now: Instant, health: Health) {
         let mut beats = Vec::new();
         let hosts = self.hosts.read().clone(); // `poll` waits for notice delivery, which also locks `hosts`
@@ -244,6 +222,7 @@ impl Links {
             if link.beats.is_heard() {
                 link.questions.note_heard(now);
             }
+            link.budget.expire_turns(now, self.timing.election_timeout());
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));
         }
@@ -252,6 +231,7 @@ impl Links {
             let row = Row { body: Some(Body::Beat(Box::new(beat))), ..Row::default() };
             self.push(host, (Lane::Message, Shed::Last), &row, Vec::new());
         }
+        self.flush_unless_delayed();
     }
 
     pub(crate) fn delay_flush(&self) -> FlushDelay<'_> {
@@ -269,24 +249,17 @@ impl Links {
     ) {
         let hosts = self.hosts.read();
         let Some(link) = hosts.get(&host) else { return };
-        let len = row.encoded_len();
-        let bytes = len + payloads.iter().map(|payload| payload.len() + 4).sum::<usize>();
         let mut bundles = link.lanes[lane as usize].lock();
-        if bundles.bytes + bytes > BUNDLE_BYTES.min(self.transport.max_frame() / 2)
-            || bundles.payloads.len() + payloads.len() > BUNDLE_PAYLOADS
-        {
-            bundles.close(host, lane);
-        }
-        if bundles.head.is_empty() {
-            let (head, payloads) = bundles.last_lens;
-            bundles.head.reserve(head);
-            bundles.payloads.reserve(payloads);
-        }
-        row.append_to(&mut bundles.head, len);
-        bundles.payloads.extend(payloads);
-        bundles.shed = bundles.shed.max(Some(shed));
-        bundles.bytes += bytes;
-        bundles.rows += 1;
+        bundles.push((Traffic::Other, shed), row, payloads, self.transport.max_frame());
+    }
+
+    /// As [`push`](Self::push), for an append or an inline snapshot, which counts against the link's budget.
+    pub(super) fn push_replication(&self, host: u32, row: &Row, payloads: Vec<Bytes>) {
+        let hosts = self.hosts.read();
+        let Some(link) = hosts.get(&host) else { return };
+        let mut bundles = link.lanes[Lane::Append as usize].lock();
+        let class = (Traffic::Replication, Shed::Normal);
+        link.budget.spend(bundles.push(class, row, payloads, self.transport.max_frame()));
     }
 
     pub(super) fn flush_unless_delayed(&self) {
@@ -295,17 +268,37 @@ impl Links {
         }
     }
 
+    /// Sends the bundles for which the transport has room, and wakes the groups whose turn has come.
     fn flush(&self) {
+        let mut woken = Vec::new();
         for (host, link) in self.hosts.read().iter() {
             for lane in Lane::ALL {
-                let mut bundles = link.lanes[lane as usize].lock();
-                bundles.close(*host, lane);
-                if !bundles.closed.is_empty() {
-                    self.rows_sent.fetch_add(std::mem::take(&mut bundles.rows), Relaxed);
-                    self.bundles_sent.fetch_add(bundles.closed.len() as u64, Relaxed);
-                    self.transport.send(std::mem::take(&mut bundles.closed)); // under the lock, which keeps the order
-                }
+                self.flush_lane(*host, link, lane);
             }
+            link.budget.grant_turns(&mut woken);
+        }
+        for owner in woken.iter().filter_map(Weak::upgrade) {
+            owner.wake_for_pass();
+        }
+    }
+
+    fn flush_lane(&self, host: u32, link: &Link, lane: Lane) {
+        let mut bundles = link.lanes[lane as usize].lock();
+        if bundles.is_empty() {
+            return;
+        }
+        // The message lane holds nothing back. Its queue drops the oldest heartbeats, which is better than a delay.
+        let mut usage = UNLIMITED;
+        if lane == Lane::Append {
+            usage = self.transport.queue_usage(host.into(), lane).unwrap_or(UNLIMITED);
+            link.budget.fit_queue(usage.max_bytes);
+        }
+        link.budget.release(bundles.forget_sent(usage));
+        let envelopes = bundles.take(usage);
+        if !envelopes.is_empty() {
+            self.rows_sent.fetch_add(std::mem::take(&mut bundles.rows), Relaxed);
+            self.bundles_sent.fetch_add(envelopes.len() as u64, Relaxed);
+            self.transport.send(envelopes); // under the lock, which keeps the order
         }
     }
 

@@ -6,6 +6,7 @@
 mod beats;
 pub(crate) use beats::{Health, Timing};
 
+mod bundles;
 mod catalog;
 mod descriptor;
 pub(crate) use descriptor::Descriptor;
@@ -23,6 +24,7 @@ mod router;
 pub(crate) use router::{HostGuard, Invitation, Router};
 
 mod row;
+mod send_budget;
 mod session;
 mod snapshots;
 mod support;

@@ -11,7 +11,7 @@ use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::JobKind;
 use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_raftnode::transport::{
-    Lane, Refusal, Shed, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
+    Refusal, SnapshotDone, SnapshotEnvelope, SnapshotSendError, Transport,
 };
 use oarlock_raftnode::wire::decode_snapshot;
 use prost::Message;
@@ -101,6 +101,7 @@ impl Endpoint {
             (sent.done)(Err(SnapshotSendError::NoAnswer));
         }
         let Some(this) = self.this.upgrade() else { return };
+        let charge = link.budget.charge(bytes as usize);
         self.jobs.spawn(JobKind::Read, move || {
             let mut read = Vec::with_capacity(len as usize);
             // Read one byte more than declared, so that the end of the content is verified, and longer content is
@@ -109,7 +110,8 @@ impl Endpoint {
                 return this.finish_snapshot(to, number, Err(SnapshotSendError::Content(error)));
             }
             let row = Row { payloads: 1, ..row };
-            this.links.push(host_of(to), (Lane::Append, Shed::Normal), &row, vec![read.into()]);
+            this.links.push_replication(host_of(to), &row, vec![read.into()]);
+            drop(charge);
             this.links.flush_unless_delayed();
         });
     }

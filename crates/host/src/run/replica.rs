@@ -460,6 +460,14 @@ impl Runtime for NodeRuntime {
         Some(self.replica.upgrade()?.liveness(standing))
     }
 
+    fn append_allowance(&self, follower: u64) -> u64 {
+        self.endpoint.append_allowance(follower) as u64
+    }
+
+    fn pending_appends(&self, paused: &[u64], reading: &[u64]) {
+        self.endpoint.update_tickets(paused, reading);
+    }
+
     fn may_take_snapshot_for(&self, follower: u64) -> bool {
         self.endpoint.take_snapshot_slot(follower)
     }

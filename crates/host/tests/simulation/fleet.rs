@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use oarlock_host::raftnode::Role;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
-use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config, host_of};
+use oarlock_host::{
+    Config, Error, Host, HostBuilder, ManualHost, NodeHandle, group_config, host_of,
+};
 use parking_lot::Mutex;
 
 use crate::ledger::{Ledger, ORIGINAL, Tallies};
@@ -24,6 +26,8 @@ pub(crate) struct Directory {
 }
 
 pub(crate) struct Fleet {
+    /// The settings for the hosts that start from now on.
+    pub(crate) config: Config,
     pub(crate) now: Duration,
     pub(crate) clock: Arc<Mutex<Instant>>,
     pub(crate) network: Network,
@@ -43,8 +47,21 @@ impl Fleet {
         let (now, ledger, directories, processes, held) = Default::default();
         let (clock, network) = (Arc::new(Mutex::new(Instant::now())), Network::new(Rng::new()));
         network.0.lock().max_delay_ms = 0;
-        let mut fleet =
-            Self { now, clock, network, ledger, directories, processes, held, worker_pause: None };
+        let config = (group_config().heartbeat_interval(4 * STEP).election_ticks(5))
+            .request_timeout(40 * STEP)
+            .max_request_bytes(2 << 10)
+            .max_size_per_msg(2 << 10);
+        let mut fleet = Self {
+            config,
+            now,
+            clock,
+            network,
+            ledger,
+            directories,
+            processes,
+            held,
+            worker_pause: None,
+        };
         fleet.directories = (1..=hosts).map(|host| (host, fleet.empty(ORIGINAL))).collect();
         fleet
     }
@@ -83,13 +100,9 @@ impl Fleet {
         let (Directory { disk, machines }, clock) =
             (&self.directories[&host], Arc::clone(&self.clock));
         let (clock, mut identity) = (move || *clock.lock(), None);
-        let config = (group_config().heartbeat_interval(4 * STEP).election_ticks(5))
-            .request_timeout(40 * STEP)
-            .max_request_bytes(2 << 10)
-            .max_size_per_msg(2 << 10);
         let process = (HostBuilder::new(host, "/data")
             .hosts(self.directories.keys().map(|it| (*it, ""))))
-        .config(config)
+        .config(self.config.clone())
         .workers(1)
         .log(log_options(disk, None))
         .snapshot_vfs(Arc::new(disk.clone()))

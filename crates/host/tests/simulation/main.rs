@@ -5,6 +5,7 @@
 mod absences;
 mod admission;
 mod ambush;
+mod bottleneck;
 mod busy;
 mod checks;
 mod clients;
@@ -25,6 +26,7 @@ mod mistakes;
 mod nemesis;
 mod network;
 mod operator;
+mod overload;
 mod promises;
 mod questions;
 mod recovery;
@@ -42,6 +44,7 @@ use world::World;
 
 const FAULT_SEEDS: u64 = 100;
 const OUTAGE_SEEDS: u64 = 8;
+const SMALL_QUEUE_SEEDS: u64 = 8;
 const MISTAKE_SEEDS: u64 = 30;
 const LIFE_SEEDS: u64 = 20;
 
@@ -162,6 +165,16 @@ fn a_majority_serves_whatever_an_absent_or_stuck_voter_has_missed() {
         "moves",
     ];
     assert_covers(OUTAGE_SEEDS, &[], World::run_outage, &expected);
+}
+
+#[test]
+fn groups_that_take_turns_at_small_queues_recover_whatever_fails() {
+    assert_covers(
+        SMALL_QUEUE_SEEDS,
+        &[],
+        World::run_with_small_queues,
+        &["acknowledged writes", "crashes"],
+    );
 }
 
 #[test]

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use oarlock_host::raftnode::transport::{
-    Envelope, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, SnapshotDone,
+    Envelope, Handler, Identity, Lane, PeerError, PeerInfo, QueueUsage, Refusal, SnapshotDone,
     SnapshotEnvelope, SnapshotSendError, Stats, Transport,
 };
 use parking_lot::Mutex;
 
+use crate::bottleneck::Bottleneck;
 use crate::promises::Promises;
 
 /// A sender and a receiver.
@@ -57,6 +58,9 @@ pub(crate) struct State {
     connections: BTreeMap<Pair, Connection>,
     /// The directions in which all messages are silently dropped.
     pub(crate) cuts: BTreeSet<Pair>,
+    /// The append lanes that have a rate and a bounded queue.
+    pub(crate) bottlenecks: BTreeMap<Pair, Bottleneck>,
+    pub(crate) max_frame: usize,
     pub(crate) loss_percent: u32,
     pub(crate) max_delay_ms: u64,
     /// The groups whose large snapshots do not arrive for now, and the number of snapshots that this has held up.
@@ -80,6 +84,8 @@ impl Network {
             processes,
             connections,
             cuts,
+            bottlenecks: BTreeMap::new(),
+            max_frame: MAX_FRAME,
             loss_percent: 0,
             max_delay_ms: CALM_DELAY_MS,
             congested: BTreeSet::new(),
@@ -123,6 +129,11 @@ impl Network {
     }
 
     pub(crate) fn break_connections(&self, which: impl Fn(Pair) -> bool) {
+        for (_, bottleneck) in
+            self.0.lock().bottlenecks.iter_mut().filter(|(pair, _)| which(**pair))
+        {
+            bottleneck.clear();
+        }
         let broken = |(_, it): (_, &mut Connection)| {
             std::mem::replace(it, Connection { has_lost: true, ..Connection::default() })
         };
@@ -155,12 +166,15 @@ impl Network {
             };
             let (sender, receiver) = (handler(from), handler(to));
             let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
-            let State { connections, congested, holds_appends, .. } = &mut *state;
+            let State { connections, congested, holds_appends, bottlenecks, .. } = &mut *state;
             let connection = connections.get_mut(&pair).expect("none is removed");
             let dials = connection.since.is_none() && connection.redial_at <= now;
             let has_lost = sender.is_some()
                 && (dials || connection.since.is_some())
                 && std::mem::take(&mut connection.has_lost);
+            if let Some(bottleneck) = bottlenecks.get_mut(&pair) {
+                connection.lanes[Lane::Append as usize].extend(bottleneck.transmit(now));
+            }
             let mut due = Vec::new();
             let open_lanes = if *holds_appends { 1 } else { 2 };
             for lane in connection.lanes[..open_lanes].iter_mut().filter(|_| receiver.is_some()) {
@@ -238,8 +252,10 @@ impl Transport for SimTransport {
             } else if !state.cuts.contains(&pair) && state.random.u32(..100) >= state.loss_percent {
                 let due =
                     state.now + Duration::from_millis(state.random.u64(..=state.max_delay_ms));
-                connection.lanes[usize::from(envelope.lane == Lane::Append)]
-                    .push_back((due, envelope));
+                match state.bottlenecks.get_mut(&pair).filter(|_| envelope.lane == Lane::Append) {
+                    Some(bottleneck) => connection.has_lost |= !bottleneck.push(due, envelope),
+                    None => connection.lanes[envelope.lane as usize].push_back((due, envelope)),
+                }
             }
         }
     }
@@ -283,7 +299,16 @@ impl Transport for SimTransport {
     }
 
     fn max_frame(&self) -> usize {
-        MAX_FRAME
+        self.network.0.lock().max_frame
+    }
+
+    fn queue_usage(&self, id: u64, lane: Lane) -> Option<QueueUsage> {
+        let state = self.network.0.lock();
+        state
+            .bottlenecks
+            .get(&(self.host, id))
+            .filter(|_| lane == Lane::Append)
+            .map(Bottleneck::usage)
     }
 
     fn pause(&self) {}

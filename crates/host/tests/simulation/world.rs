@@ -9,11 +9,13 @@ use fastrand::Rng;
 use oarlock_host::grouplog::{self, GroupLog, Options};
 use oarlock_host::raftnode::Pending;
 use oarlock_host::raftnode::hosted::Memory;
+use oarlock_host::raftnode::transport::QueueUsage;
 use oarlock_host::raftnode::wal::{self, testing::SimDisk};
 use oarlock_host::{Error, Host, HostBuilder, ManualHost, NodeHandle, group_config};
 use parking_lot::Mutex;
 
 use crate::ambush::{AMBUSH_MS, Event, OUTAGE_MS};
+use crate::bottleneck::Bottleneck;
 use crate::clients::Clients;
 use crate::machine::{Kinds, Lists, Place};
 use crate::network::Network;
@@ -153,18 +155,32 @@ impl World {
             draw if draw <= if loses_host { 36 } else { 6 } => Kind::Focused,
             _ => Kind::Short,
         };
-        Self::run_kind(random, kind, loses_host)
+        Self::run_kind(Self::new(random, kind, loses_host), kind)
     }
 
     pub(crate) fn run_outage(seed: u64) -> BTreeMap<&'static str, u64> {
         fastrand::seed(seed);
         let mut random = Rng::with_seed(!seed);
         let loses_host = random.u8(..3) > 0;
-        Self::run_kind(random, Kind::Outage, loses_host)
+        Self::run_kind(Self::new(random, Kind::Outage, loses_host), Kind::Outage)
     }
 
-    fn run_kind(random: Rng, kind: Kind, loses_host: bool) -> BTreeMap<&'static str, u64> {
-        let mut world = Self::new(random, kind, loses_host);
+    /// As a short [`run`](Self::run), with queues so small that the groups keep taking turns (H28).
+    pub(crate) fn run_with_small_queues(seed: u64) -> BTreeMap<&'static str, u64> {
+        fastrand::seed(seed);
+        let mut random = Rng::with_seed(!seed);
+        let queue = QueueUsage::new(random.usize(1..4), 64 << random.u8(..5));
+        let world = Self::new(random, Kind::Short, false);
+        for from in world.hosts() {
+            for to in world.hosts() {
+                let lane = Bottleneck::new(1 << 20, queue);
+                world.network.0.lock().bottlenecks.insert((from.into(), to.into()), lane);
+            }
+        }
+        Self::run_kind(world, Kind::Short)
+    }
+
+    fn run_kind(mut world: Self, kind: Kind) -> BTreeMap<&'static str, u64> {
         log::info!("a run of kind {kind:?} on hosts {:?}, with {:?}", world.listed, world.families);
         world.run_faults(kind);
         world.heal();
