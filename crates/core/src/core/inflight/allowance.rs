@@ -119,32 +119,23 @@ impl Core {
         }
     }
 
-    /// Gives a message to raft-rs. For each answered heartbeat, raft-rs resumes the follower, and reads entries from
-    /// the log for it. Only the state `Snapshot` prevents that, so a follower that must wait has it for this step.
+    /// Gives a message to raft-rs. An answered heartbeat causes no append, and no read for one, if that has to wait.
     pub(in crate::core) fn step_within_allowance(&mut self, message: Message) -> raft::Result<()> {
         let (from, last) = (message.from, self.raw.raft.raft_log.last_index());
-        let mut before = None;
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && self.leads_in() == Some(message.term)
             && let Some(window) = self.inflight.windows.get_mut(&from)
             && window.allowance.is_some()
-            && let Some(progress) = self.raw.raft.mut_prs().get_mut(from)
+            && let Some(progress) = self.raw.raft.prs().get(from)
             && lacks_data(progress, last)
         {
             let is_pending = window.is_question_pending(progress, self.inflight.retry_heartbeats);
             if is_pending || window.is_paused() {
                 window.is_probe_deferred |= !is_pending;
-                before = Some((progress.state, progress.paused));
-                progress.state = ProgressState::Snapshot;
+                return self.step_without_probe(message);
             }
         }
-        let stepped = self.raw.step(message);
-        if let Some(before) = before
-            && let Some(progress) = self.raw.raft.mut_prs().get_mut(from)
-        {
-            (progress.state, progress.paused) = before;
-        }
-        stepped
+        self.raw.step(message)
     }
 }
 
