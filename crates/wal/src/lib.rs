@@ -6,9 +6,10 @@
 //!
 //! ```
 //! # let tmp = tempfile::tempdir()?;
-//! use oarlock_wal::{Batch, Entry, HardState, Options};
+//! use oarlock_wal::{Batch, Entry, HardState, Maintainer, Options};
 //!
 //! let log = Options::new().create(tmp.path().join("wal"), b"member 1")?;
+//! let _maintainer = Maintainer::spawn(&log)?; // keep it while the log is in use
 //! let entries = [Entry::new(1, 1, 0, "set x=1"), Entry::new(2, 1, 0, "set y=2")];
 //! let state = HardState { term: 1, vote: 1, commit: 0 };
 //! let ticket = log.append(&Batch { hard_state: Some(state), ..Batch::of(&entries) })?;
@@ -17,13 +18,20 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! At later starts, call [`Options::open`]. [`Options::open_or_create`] does either, but takes a lost log for a new
+//! one.
+//!
 //! # After a crash
 //!
 //! Every batch whose ticket was waited for survives a crash. A batch that was in flight survives completely or not at
 //! all. A torn tail, the partial write that a crash leaves, is copied to a file, cut off, and reported in
-//! [`Wal::recovery`]. Any other damage makes opening fail with its position ([`Error::Corrupt`]) and is never repaired
-//! silently. To tell damage from a torn tail, every frame records how far the log was known to be durable when the
-//! frame was written.
+//! [`Wal::recovery`]. To tell other damage from a torn tail, the log records how far it was known to be durable. Such
+//! damage makes opening fail with its position ([`Error::Corrupt`]), with two limits:
+//!
+//! - Damage that begins after the last mark, and destroys everything up to the end of the log, looks like a torn tail.
+//!   A [`Maintainer`] writes marks, which limits this to about the last 600 ms of writes. Without one, or your own
+//!   calls of [`Wal::idle`], it can cost everything that was written since the log was opened.
+//! - Entries of sealed segments are checked when they are read. Opening checks them only with [`Options::verify`].
 //!
 //! # Where to go from here
 //!
