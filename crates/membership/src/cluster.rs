@@ -148,7 +148,7 @@ pub enum ChangeError {
     },
 }
 
-crate::chain::debug_as_message!(ChangeError);
+crate::debug::debug_as_message!(ChangeError);
 
 /// What a change did.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@
 
 pub mod record;
 
-mod chain;
+mod debug;
 
 mod id;
 pub use id::{ProposalId, cluster_id, member_id, rescued_cluster_id};

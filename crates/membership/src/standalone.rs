@@ -251,7 +251,7 @@ pub enum PlanError {
     },
 }
 
-crate::chain::debug_as_message!(PlanError);
+crate::debug::debug_as_message!(PlanError);
 
 impl StandalonePlan {
     /// Plans the rescue number `epoch` (counted from 1) of a survivor whose log has `entries`.

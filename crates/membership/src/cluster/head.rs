@@ -45,7 +45,7 @@ pub enum HeadError {
     NoVoters,
 }
 
-crate::chain::debug_as_message!(HeadError);
+crate::debug::debug_as_message!(HeadError);
 
 /// The parts of a cluster that a [`ClusterRecord`] does not have. These fields follow those of the record in the same
 /// bytes, take no space while they are empty, and are skipped by the first release.

@@ -64,7 +64,7 @@ pub enum InitialError {
     },
 }
 
-crate::chain::debug_as_message!(InitialError);
+crate::debug::debug_as_message!(InitialError);
 
 /// What is wrong with a peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -46,7 +46,7 @@ pub enum JoinError {
     },
 }
 
-crate::chain::debug_as_message!(JoinError);
+crate::debug::debug_as_message!(JoinError);
 
 /// Finds the member of a running cluster that has the peer URLs of this process, which has no data yet.
 ///

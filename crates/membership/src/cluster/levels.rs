@@ -74,7 +74,7 @@ impl fmt::Display for Levels {
 #[error("{0:?} is not LIBRARY.MACHINE, two numbers such as 1.0")]
 pub struct ParseLevelsError(String);
 
-crate::chain::debug_as_message!(ParseLevelsError);
+crate::debug::debug_as_message!(ParseLevelsError);
 
 impl std::str::FromStr for Levels {
     type Err = ParseLevelsError;
