@@ -128,6 +128,7 @@ fn updates_change_what_they_name_and_nothing_else() {
     use ChangeError as E;
     let mut cluster = example();
     assert_eq!(cluster.update_peer_urls(4, &urls(9)), Err(E::Removed { id: 4 }));
+    assert_eq!(cluster.update_peer_urls(4, &urls(3)), Err(E::Removed { id: 4 }));
     assert_eq!(cluster.update_peer_urls(5, &urls(9)), Err(E::Unknown { id: 5 }));
     let in_use = E::UrlInUse { url: "http://127.0.0.1:3".into(), owner: 3 };
     assert_eq!(cluster.update_peer_urls(2, &urls(3)), Err(in_use));

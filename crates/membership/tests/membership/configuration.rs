@@ -222,3 +222,10 @@ fn unknown_changes_stop_the_fold() {
     let error = ids_from(&state("l1"), []).expect_err("illegal");
     assert_eq!(error.to_string(), "conf change at index 0: configuration: no voter would be left");
 }
+
+#[test]
+fn a_configuration_shows_its_learners_and_a_lack_of_voters() {
+    let configuration = Configuration::from_conf_state(&ConfState::new(vec![1], vec![4]));
+    assert_eq!(configuration.expect("valid").to_string(), "voters 1, learners 4");
+    assert_eq!(Configuration::default().to_string(), "voters none");
+}

@@ -131,6 +131,8 @@ fn peer_urls_are_scheme_host_and_port() {
         ("http://127.0.0.1", UrlFault::HostPort),
         ("http://:2379", UrlFault::HostPort),
         ("http://[]:2379", UrlFault::HostPort),
+        ("http://[fe80::1%]:2379", UrlFault::HostPort),
+        ("http://[fe80::1%a:b]:2379", UrlFault::HostPort),
         ("http://::1:2379", UrlFault::HostPort),
         ("http://a b:2379", UrlFault::HostPort),
         ("http://user@h:2379", UrlFault::HostPort),

@@ -4,5 +4,7 @@ mod cluster;
 mod configuration;
 mod founding;
 mod plain;
+mod profiles;
 mod properties;
+mod requests;
 mod standalone;

@@ -2,8 +2,8 @@
 
 use oarlock_membership::record::{ConfChangeTransition, ConfState};
 use oarlock_membership::{
-    Change, ChangeEntry, Cluster, Configuration, HardState, Member, PlannedEntry, StandalonePlan,
-    Survivor, UncommittedTail,
+    Change, ChangeEntry, ChangeError, Cluster, Configuration, HardState, Member, PlannedEntry,
+    StandalonePlan, Survivor, UncommittedTail,
 };
 use proptest::prelude::*;
 
@@ -25,6 +25,25 @@ fn entry() -> impl Strategy<Value = ChangeEntry> {
             .prop_map(|changes| ChangeEntry::joint(changes, ConfChangeTransition::Explicit)),
         2 => Just(ChangeEntry::leave_joint()),
     ]
+}
+
+#[test]
+fn a_plain_entry_cannot_add_a_removed_id_or_take_the_last_voter() {
+    let (mut cluster, mut configuration) = (Cluster::new(7), Configuration::default());
+    for change in [Change::AddVoter(member(1)), Change::AddVoter(member(2)), Change::Remove(2)] {
+        configuration =
+            cluster.apply_plain_entry(&configuration, &ChangeEntry::new(change)).expect("valid");
+    }
+    for (change, error) in [
+        (Change::AddVoter(member(2)), ChangeError::Removed { id: 2 }),
+        (Change::Remove(1), ChangeError::LastVoter { id: 1 }),
+        (Change::AddLearner(member(1)), ChangeError::LastVoter { id: 1 }),
+    ] {
+        assert_eq!(
+            cluster.apply_plain_entry(&configuration, &ChangeEntry::new(change)),
+            Err(error)
+        );
+    }
 }
 
 #[test]

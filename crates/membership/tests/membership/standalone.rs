@@ -2,8 +2,8 @@
 
 use oarlock_membership::record::{ConfChangeTransition, ConfState};
 use oarlock_membership::{
-    Change, ChangeEntry, Cluster, EntryKind, EntryView, HardState, Member, PlanError, PlannedEntry,
-    StandalonePlan, Survivor, UncommittedTail, rescued_cluster_id,
+    Change, ChangeEntry, Cluster, EntryKind, EntryView, HardState, History, Member, PlanError,
+    PlannedEntry, RescueProof, StandalonePlan, Survivor, UncommittedTail, rescued_cluster_id,
 };
 
 /// The cluster's id before a rescue.
@@ -433,4 +433,13 @@ fn a_dry_run_is_json_too() {
         (&serde_json::json!(3), &serde_json::json!("remove 2"))
     );
     assert!(entry["data"].as_str().is_some_and(|data| data.starts_with("10011802")), "{entry}");
+}
+
+#[test]
+fn a_rescue_proof_keeps_the_newest_sixteen_histories() {
+    let mut proof = None;
+    for id in 1..=17 {
+        proof = Some(RescueProof::after(proof, 1, Some(History::new(id, 4))));
+    }
+    assert_eq!(proof.expect("rescued").continued, Vec::from_iter(2..=17));
 }
