@@ -1,6 +1,6 @@
 //! Peers that get new URLs, are removed and are added again while connections to them are being made.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -14,7 +14,9 @@ use crate::common::raw::{
     ENVELOPE, FROM_DIALLER, Greeting, Key, PREFACE, REFUSAL, Raw, TO_DIALLER, WELCOME, frame,
     purpose,
 };
-use crate::common::{CLUSTER, NOWHERE, Recorder, envelope, eventually, tcp_member, url};
+use crate::common::{
+    BOUND, CLUSTER, NOWHERE, Recorder, envelope, eventually, tcp_member, url, without_timeouts,
+};
 
 /// A member with long timeouts, so that only the change itself can end a connection.
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
@@ -202,4 +204,59 @@ fn a_peer_that_is_added_again_gets_nothing_from_its_old_queue() {
     });
     let heads = inbox.heads(Lane::Append);
     assert!(heads.is_sorted(), "out of order: {heads:?}");
+}
+
+#[test]
+fn the_connections_to_a_removed_peer_end() {
+    let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    let acceptor = SlowAcceptor::new();
+    one.add_peer(2, &[acceptor.url()]).expect("a good url");
+    let lanes = [acceptor.next().0, acceptor.next().0];
+    for stream in &lanes {
+        SlowAcceptor::welcome(stream);
+    }
+    eventually("both lanes", || one.stats().peers[&2].connects == 2);
+    one.remove_peer(2);
+    for mut stream in lanes {
+        stream.set_read_timeout(Some(BOUND)).expect("a timeout");
+        stream.read_to_end(&mut Vec::new()).expect("the member closes the connection");
+    }
+}
+
+/// Otherwise two calls of the handler would run at once for one peer and lane.
+#[test]
+fn a_new_connection_is_refused_while_the_handler_of_the_old_one_runs() {
+    let options = without_timeouts(TcpOptions::new()).handshake_timeout(Duration::from_secs(1));
+    let (two, inbox) = tcp_member(2, options);
+    let (gate, (entered, has_entered)) = (Arc::new(Mutex::new(())), channel());
+    let (_closed, handlers_gate) = (gate.lock(), gate.clone());
+    *inbox.receive.lock() = Box::new(move |_| {
+        let _ = entered.send(());
+        drop(handlers_gate.lock());
+        Ok(())
+    });
+    let (one, _) = member(1);
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    eventually("the first call", || {
+        one.send(vec![envelope(2, Lane::Message, "first")]);
+        has_entered.try_recv().is_ok()
+    });
+    one.remove_peer(2);
+    let (restarted, _) = member(1);
+    restarted.add_peer(2, &[url(&two)]).expect("a good url");
+    eventually("the refusal", || {
+        assert!(restarted.active_since(2).is_none(), "the message lane is connected twice");
+        restarted.stats().peers[&2].refused_us.contains_key("busy")
+    });
+}
+
+#[test]
+fn the_handler_learns_of_a_peer_that_expects_another_member_here() {
+    let ((one, first), (two, second)) = (member(1), member(2));
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    deliver(&one, &second, "the right member");
+    assert_eq!(*second.misdirected.lock(), []);
+    one.add_peer(3, &[url(&two)]).expect("a good url");
+    first.wait_refused(3);
+    assert_eq!(second.misdirected.lock().first(), Some(&(1, 3)));
 }

@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 
 use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
-use crate::common::{CLUSTER, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url};
+use crate::common::{
+    CLUSTER, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url, without_timeouts,
+};
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
     let handler = Recorder::new();
@@ -138,4 +140,27 @@ fn stop_does_not_wait_for_a_handler_that_does_not_return() {
     eventually("the handler's turn", || entered.load(Ordering::SeqCst) == 1);
     let _two = stopped(two);
     drop(held);
+}
+
+#[test]
+fn a_queue_is_limited_by_bytes_too() {
+    let options = without_timeouts(TcpOptions::new()).max_frame(64 << 10).queue(1000, 210_000);
+    let (one, _) = tcp_member(1, options);
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let urls = [format!("http://{}", silent.local_addr().expect("bound"))];
+    one.add_peer(2, &urls).expect("a good url");
+    one.send((0..10).map(|_| envelope(2, Lane::Append, vec![7; 50_000])).collect());
+    assert_eq!(one.stats().peers[&2].dropped, 6);
+}
+
+#[test]
+fn an_identity_has_at_most_sixteen_urls() {
+    for (count, is_valid) in [(16, true), (17, false)] {
+        let identity = Identity::new(1, CLUSTER)
+            .urls((1..=count).map(|port| format!("http://127.0.0.1:{port}")));
+        assert_eq!(
+            TcpTransport::bind(identity, "127.0.0.1:0", TcpOptions::new()).is_ok(),
+            is_valid
+        );
+    }
 }

@@ -8,6 +8,7 @@ mod faults;
 mod hostile;
 mod limits;
 mod mem;
+mod queries;
 mod resume;
 mod reverse;
 mod snapshot;

@@ -14,10 +14,12 @@ use prost::Message;
 
 use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
-use crate::common::raw::{ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, code, purpose};
+use crate::common::raw::{
+    ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, WELCOME, code, purpose,
+};
 use crate::common::{
     BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, member_at, outcome, tcp_member,
-    url,
+    url, without_timeouts,
 };
 
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
@@ -311,4 +313,36 @@ fn a_refusal_on_a_reverse_connection_is_counted_and_not_believed() {
     first.wait_unreachable(2);
     let told = |event: &Event| matches!(event, Event::Refused(..));
     assert!(!first.events().iter().any(told), "the owner was told: {:?}", first.events());
+}
+
+#[test]
+fn a_member_that_can_no_longer_be_dialled_is_asked_for_reverse_connections() {
+    let ((one, _), (two, second)) = (member(1), member(2));
+    let proxy = Proxy::to(two.local_addrs()[0]);
+    one.add_peer(2, &[proxy.url()]).expect("a good url");
+    deliver_on_both_lanes(&one, 2, &second, "dialled");
+    one.update_peer(2, &[NOWHERE.into()]).expect("known");
+    drop(proxy);
+    two.add_peer(1, &[url(&one)]).expect("a good url");
+    deliver_on_both_lanes(&one, 2, &second, "reverse");
+}
+
+#[test]
+fn the_write_timeout_ends_a_reverse_connection_that_is_not_read() {
+    let options = without_timeouts(TcpOptions::new())
+        .backoff(Duration::from_millis(5), Duration::from_millis(20))
+        .write_timeout(Duration::from_millis(50));
+    let (one, _) = tcp_member(1, options);
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+    let mut unread = None;
+    eventually("a reverse connection", || {
+        let raw = Raw::greet(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE, true));
+        unread.insert(raw).read_answer().expect("an answer").0 == WELCOME
+    });
+    eventually("its use", || one.active_since(2).is_some());
+    let head = Bytes::from(vec![7; 512 << 10]);
+    eventually("its end", || {
+        one.send(vec![envelope(2, Lane::Message, head.clone())]);
+        one.active_since(2).is_none()
+    });
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 use std::net::TcpListener;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use oarlock_transport::{SnapshotSendError, TcpOptions, TcpTransport, Transport};
 
@@ -11,7 +11,7 @@ use crate::common::raw::{
     Greeting, Key, PING, Raw, SNAPSHOT_ACCEPTED, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_RECEIVED,
     SNAPSHOT_RESUME, SNAPSHOT_START, code, frame, purpose,
 };
-use crate::common::{CLUSTER, tcp_member};
+use crate::common::{CLUSTER, tcp_member, with_growing_timeout};
 
 const TRANSFER_ID: u64 = 0x0102_0304_0506_0708;
 /// The usual input for checking a CRC-32, which is cbf43926.
@@ -185,4 +185,37 @@ fn a_receiver_of_the_first_release_gets_the_frames_that_it_knows() {
     let running = begin_snapshot(&sender, UNKNOWN_LEN, CONTENT);
     let _raw = accept();
     assert!(matches!(running.get(), Err(SnapshotSendError::LengthRequired)));
+}
+
+#[test]
+fn the_snapshot_timeout_limits_each_pause_and_not_the_whole_transfer() {
+    with_growing_timeout(Duration::from_millis(250), |timeout| {
+        let (receiver, _) = tcp_member(2, options().snapshot_timeout(timeout));
+        let mut raw = send_first_part(&receiver);
+        for byte in CONTENT[BREAK_AT..].chunks(1) {
+            std::thread::sleep(timeout / 4);
+            let ping = frame(&mut raw.send, PING, b"", &[]);
+            let chunk = frame(&mut raw.send, SNAPSHOT_CHUNK, b"", &[byte]);
+            raw.write(&[ping, chunk].concat());
+            if !matches!(raw.read(), Ok((SNAPSHOT_RECEIVED, _))) {
+                return Err("the receiver has given up".into());
+            }
+        }
+        raw.send(SNAPSHOT_END, DIGEST, &[]);
+        assert_eq!(raw.next().0, SNAPSHOT_ACCEPTED);
+        Ok(())
+    });
+}
+
+/// A receiver with a slow disk stops reading, so the shorter timeout for writes must not end the transfer.
+#[test]
+fn a_blocked_write_is_given_up_after_the_snapshot_timeout() {
+    let timeout = Duration::from_millis(500);
+    let (sender, listener) =
+        sender(options().write_timeout(timeout / 25).snapshot_timeout(timeout));
+    let start = Instant::now();
+    let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
+    let _unread = Raw::accept(&listener, &greeting(2, 1, false));
+    let error = outcome.get().expect_err("nothing is read");
+    assert!(start.elapsed() >= timeout, "after {:?}: {error}", start.elapsed());
 }

@@ -613,3 +613,20 @@ fn a_non_blocking_listener_accepts_without_spinning() {
     introduce(&one, 2, &two);
     connected(&one, 2);
 }
+
+#[test]
+fn dropping_a_transport_ends_its_threads() {
+    let (one, handler) = member(1, options());
+    assert_threads_end(one, &handler);
+}
+
+/// `main` and `unwrap` print `Debug`.
+#[test]
+fn the_debug_of_an_error_names_its_cause_once() {
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = taken.local_addr().expect("bound");
+    let cause = TcpListener::bind(address).expect_err("in use").to_string();
+    let error = TcpTransport::bind(Identity::new(1, CLUSTER), address, TcpOptions::new())
+        .expect_err("in use");
+    assert_eq!(format!("{error:?}").matches(&cause).count(), 1, "{error:?}");
+}

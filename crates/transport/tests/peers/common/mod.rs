@@ -59,6 +59,8 @@ pub(crate) struct Recorder {
     pub(crate) before_snapshot: Mutex<ReceiveSnapshot>,
     pub(crate) after_snapshot: Mutex<ReceiveSnapshot>,
     pub(crate) members: Mutex<Option<Bytes>>,
+    /// The calls of `misdirected`: the peer, and the member that it expected.
+    pub(crate) misdirected: Mutex<Vec<(u64, u64)>>,
 }
 
 impl Recorder {
@@ -72,6 +74,7 @@ impl Recorder {
             before_snapshot: Mutex::new(Box::new(|| Ok(()))),
             after_snapshot: Mutex::new(Box::new(|| Ok(()))),
             members: Mutex::default(),
+            misdirected: Mutex::default(),
         })
     }
 
@@ -213,6 +216,10 @@ impl Handler for Recorder {
 
     fn refused(&self, peer: u64, refusal: &Refusal) {
         self.record(Event::Refused(peer, refusal.clone()));
+    }
+
+    fn misdirected(&self, peer: &PeerInfo, member: u64) {
+        self.misdirected.lock().push((peer.id, member));
     }
 
     fn members(&self) -> Option<Bytes> {

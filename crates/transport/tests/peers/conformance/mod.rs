@@ -17,13 +17,14 @@ use crate::common::port::ReservedPort;
 struct Loopback(Vec<ReservedPort>);
 
 impl TransportFixture for Loopback {
-    type Transport = TcpTransport;
+    /// In an `Arc`, which has to pass every call on.
+    type Transport = Arc<TcpTransport>;
 
     fn start(
         &mut self,
         identity: Identity,
         handler: Arc<dyn Handler>,
-    ) -> (TcpTransport, Vec<String>) {
+    ) -> (Arc<TcpTransport>, Vec<String>) {
         let options =
             TcpOptions::new().backoff(Duration::from_millis(10), Duration::from_millis(50));
         let port = ReservedPort::new();
@@ -31,7 +32,7 @@ impl TransportFixture for Loopback {
         self.0.push(port);
         transport.start(handler).expect("started");
         let url = format!("http://{}", transport.local_addrs()[0]);
-        (transport, vec![url])
+        (Arc::new(transport), vec![url])
     }
 }
 
