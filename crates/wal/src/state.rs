@@ -251,3 +251,6 @@ impl State {
         true
     }
 }
+
+#[cfg(all(test, feature = "testing"))]
+mod tests;

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, Wal};
 
-use crate::util::{DIR, all_entries, append, full_segment, options, sized_entries};
+use crate::util::{DIR, all_entries, append, full_segment, options, segment, sized_entries};
 
 const ACKNOWLEDGED: u64 = 12;
 
@@ -62,4 +62,15 @@ fn an_eviction_during_recovery_damages_nothing() {
             }
         }
     }
+}
+
+/// The mark beside a footer proves that a later segment exists. An opening that finds it in the cache writes no other.
+#[test]
+fn opening_makes_a_footer_and_its_mark_durable_after_their_sync_failed() {
+    let disk = after_failure(|log| log.finish_segment().map(drop));
+    let sealed = |disk: &SimDisk| disk.contents(segment(1)).expect("exists");
+    let cached = sealed(&disk);
+    assert!(sealed(&disk.after(Unsynced::Lost)) != cached, "the failed sync has stored them");
+    let _log = options(&disk).open(DIR).expect("opens");
+    assert!(sealed(&disk.after(Unsynced::Lost)) == cached, "W15: a part is only in the cache");
 }

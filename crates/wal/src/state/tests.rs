@@ -1,0 +1,75 @@
+//! Records with valid checksums that contradict the log before them. The API cannot write these.
+
+use std::sync::Arc;
+
+use crate::format::{ChecksumKey, Encoder, Staging, read_frame};
+use crate::testing::{SimDisk, Unsynced};
+use crate::{Batch, Damage, Entry, EntryId, Error, Options, SnapshotMark};
+
+const LOG_ID: u64 = 7;
+
+/// Whether a log opens if `record` follows the entries 1 to 5 of term 1, of which a snapshot covers two.
+fn opens_with(record: impl FnOnce(&mut Encoder<'_>)) -> bool {
+    let options = |disk: &SimDisk| {
+        Options::new().segment_size(32 << 10).log_id(LOG_ID).vfs(Arc::new(disk.clone()))
+    };
+    let disk = SimDisk::new();
+    let log = options(&disk).create("/wal", b"").expect("creates");
+    let entries = [1, 2, 3, 4, 5].map(|index| Entry::new(index, 1, 0, "data"));
+    let last_frame = log.append(&Batch::of(&entries)).expect("appends").lsn();
+    let end = log.append(&Batch::compact(SnapshotMark::new(2, 1, ""))).expect("appends").lsn();
+    log.sync().expect("syncs");
+
+    let disk = disk.reboot(Unsynced::Lost);
+    let exists = disk.tamper(format!("/wal/{}", end.segment()), |bytes| {
+        let (key, mut staging) = (ChecksumKey(LOG_ID), Staging::default());
+        let chain = read_frame(bytes, key, end.segment(), last_frame.offset()).expect("intact").crc;
+        record(&mut Encoder::new(&mut staging, key, end, chain, end));
+        let frames = staging.whole().expect("nothing is shared");
+        bytes[end.offset() as usize..][..frames.len()].copy_from_slice(frames);
+    });
+    assert!(exists);
+    match options(&disk).open("/wal") {
+        Ok(_) => true,
+        Err(Error::Corrupt { offset, damage: Damage::Contradiction, .. }) => {
+            assert_eq!(offset, u64::from(end.offset()));
+            false
+        }
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn replay_refuses_a_gap_in_the_indexes() {
+    for (index, is_valid) in [(0, false), (5, true), (6, true), (7, false), (u64::MAX, false)] {
+        let entries = [Entry::new(index, 2, 0, "data")];
+        let opens = opens_with(|encoder| encoder.batch(&Batch::of(&entries), false));
+        assert_eq!(opens, is_valid, "entry {index}");
+    }
+}
+
+#[test]
+fn replay_refuses_a_truncation_of_covered_or_missing_entries() {
+    for (index, term, is_valid) in
+        [(1, 1, false), (2, 1, true), (4, 1, true), (4, 2, false), (5, 1, false), (6, 1, false)]
+    {
+        let opens = opens_with(|encoder| encoder.truncation(EntryId::new(index, term)));
+        assert_eq!(opens, is_valid, "after entry {index} of term {term}");
+    }
+}
+
+#[test]
+fn replay_refuses_a_snapshot_mark_that_goes_back_or_compacts_missing_entries() {
+    for (index, may_compact, may_install) in [
+        (1, false, false),
+        (2, true, true),
+        (5, true, true),
+        (6, false, true),
+        (u64::MAX, false, false),
+    ] {
+        let mark = SnapshotMark::new(index, 1, "");
+        let batches = [Batch::compact(mark.clone()), Batch::install(mark)];
+        let opens = batches.map(|batch| opens_with(|encoder| encoder.batch(&batch, false)));
+        assert_eq!(opens, [may_compact, may_install], "index {index}");
+    }
+}
