@@ -4,8 +4,9 @@
 
 use std::{future::pending, os::fd::RawFd, time::Duration};
 
-/// How long a client's machine may acknowledge nothing.
-pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+/// How long a client's machine may acknowledge nothing. It outlasts ordinary outages, because an outage also swallows
+/// the reset: a client that only watches would never learn that it was disconnected.
+pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(300);
 
 /// The probes of a closed window are up to two minutes apart, so silence alone proves nothing. One probe may be on its
 /// way, and one may be lost.

@@ -7,17 +7,15 @@ use rustix::net::sockopt;
 use tokio::{net::TcpStream, sync::Mutex};
 
 use super::{
-    Source,
+    SILENCE_LIMIT, Source,
     slots::ConnectionSlots,
     socket::{Socket, Stream},
 };
 
 /// The time without traffic after which TCP checks whether the client's machine is reachable.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long that machine may take to answer.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many probes are sent in that time.
-const KEEPALIVE_PROBES: u32 = 4;
+/// How many probes go unanswered, at that interval, until the limit of silence is reached.
+const KEEPALIVE_PROBES: u32 = (SILENCE_LIMIT.as_secs() / KEEPALIVE_INTERVAL.as_secs() - 1) as u32;
 
 /// Accepts clients on one address. When all slots are taken, new connections wait in the system's queue.
 pub(crate) struct PlainListener {
@@ -60,14 +58,14 @@ pub(super) fn prepare(stream: &TcpStream, address: SocketAddr) {
     }
 }
 
-/// Makes the system close an idle connection within half a minute after its client vanished, so that its slot, its
+/// Makes the system close an idle connection within five minutes after its client vanished, so that its slot, its
 /// requests and their answers are freed.
 ///
 /// This uses TCP's keepalive instead of HTTP/2's, which etcd uses (after two hours): the client's machine answers, even
 /// if the client itself is busy or its network slow.
 fn set_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_TIMEOUT / KEEPALIVE_PROBES)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
     sockopt::set_socket_keepalive(stream, true)
 }
@@ -93,10 +91,11 @@ mod tests {
         let _client = TcpStream::connect(address).await.expect("connects");
         let (stream, _) = clients.listener.accept().await;
         assert!(sockopt::socket_keepalive(&stream).expect("asks"));
-        assert_eq!(sockopt::tcp_keepidle(&stream).expect("asks"), KEEPALIVE_INTERVAL);
-        assert_eq!(sockopt::tcp_keepcnt(&stream).expect("asks"), KEEPALIVE_PROBES);
+        let idle = sockopt::tcp_keepidle(&stream).expect("asks");
+        let interval = sockopt::tcp_keepintvl(&stream).expect("asks");
+        let probes = sockopt::tcp_keepcnt(&stream).expect("asks");
+        assert_eq!(idle + interval * probes, Duration::from_secs(300), "the manual's limit");
         #[cfg(target_os = "linux")]
         assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(0), "it would end a client that pauses");
-        assert!(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT <= Duration::from_secs(30));
     }
 }
