@@ -149,13 +149,6 @@ impl Core {
         }
     }
 
-    /// Called for each tick. A forward without an answer for half an election timeout is sent again, like a round of
-    /// reads.
-    pub(in crate::core) fn tick_forwards(&mut self) {
-        let retry_ticks = self.raw.raft.election_timeout().div_ceil(2) as u32;
-        self.proposals.forwarded.tick(retry_ticks);
-    }
-
     /// The leader's answer to a forwarded proposal.
     pub fn handle_forward_reply(&mut self, from: u64, reply: &ForwardReply) {
         let p = &mut self.proposals;

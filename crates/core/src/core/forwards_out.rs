@@ -3,31 +3,47 @@
 //! The transport may lose a forward without a report: the leader's messages arrive before this node's own connection to
 //! it is up, or the leader's inbox is full. So a forward without an answer is sent again, to the same leader in the
 //! same term. The leader recognises the duplicate by its id, and repeats its answer, or answers later if it has none
-//! yet (O29).
+//! yet (O29). The forward may also just be queued on a slow link, so the repeats back off (O54).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use oarlock_membership::ProposalId;
 use oarlock_wire::{Forward, ForwardReply};
+
+use crate::Config;
+use crate::util::retry_timeout::RetryTimeout;
 
 /// The largest number of forwards that wait for an answer. The leader answers when it has appended them. Until then
 /// they take up space in its inbox, which silently drops the excess, and in the lane to it.
 const MAX_AWAITED: usize = 512;
 
+/// The length of a tick if the ticker is stopped, as in tests. It is so long that only ticks end a backoff.
+const MANUAL_TICK: Duration = Duration::from_secs(3600);
+
 /// The forwards without an answer, kept in case they have to be sent again.
-#[derive(Debug, Default)]
+///
+/// Times are sums of ticks. The driver's clock, which is optional, only measures how long a member has slept.
+#[derive(Debug)]
 pub(super) struct Forwarded {
     sent: BTreeMap<ProposalId, PendingForward>,
     /// The present leader to which proposals are forwarded, and its term.
     asked: (u64, u64),
-    /// The tick at which each forward was sent to that leader, in order. Some may have been answered since.
-    awaited: VecDeque<(u64, ProposalId)>,
+    /// When each forward was sent to that leader, in order. Some may have been answered since.
+    awaited: VecDeque<(Duration, ProposalId)>,
     /// How many of `sent` are awaited.
     unanswered: usize,
     /// Forwards to that leader without an answer for too long. Some may have been answered since.
     overdue: VecDeque<ProposalId>,
-    /// Ticks so far.
-    now: u64,
+    timeout: RetryTimeout,
+    /// When that leader's last answer came, and for which forward. That forward may have been given up before.
+    last_answer: Option<(Duration, ProposalId)>,
+    /// When an answer was last awaited.
+    busy_at: Duration,
+    /// The same by the driver's clock; zero without one.
+    busy_at_clock: Duration,
+    tick: Duration,
+    now: Duration,
 }
 
 /// A forward without an answer.
@@ -38,16 +54,42 @@ pub(super) struct PendingForward {
     /// Whether it was sent more than once. Then the refusal of one copy does not prove that no other copy was appended.
     pub(super) repeated: bool,
     awaited: bool,
+    first_sent: Duration,
 }
 
 impl Forwarded {
+    /// Without a backoff, a forward is sent again after half an election timeout, like a round of reads.
+    pub(super) fn new(config: &Config) -> Self {
+        let interval = config.heartbeat_interval;
+        let tick = if interval.is_zero() { MANUAL_TICK } else { interval };
+        Self {
+            sent: BTreeMap::new(),
+            asked: (0, 0),
+            awaited: VecDeque::new(),
+            unanswered: 0,
+            overdue: VecDeque::new(),
+            timeout: RetryTimeout::new(tick.saturating_mul(config.election_ticks.div_ceil(2))),
+            last_answer: None,
+            busy_at: Duration::ZERO,
+            busy_at_clock: Duration::ZERO,
+            tick,
+            now: Duration::ZERO,
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.sent.is_empty()
     }
 
     pub(super) fn trim(&mut self) {
-        if self.is_empty() {
-            *self = Self::default();
+        if !self.is_empty() {
+            return;
+        }
+        self.sent = BTreeMap::new();
+        self.awaited = VecDeque::new();
+        self.overdue = VecDeque::new();
+        if self.busy_at_clock.is_zero() {
+            self.timeout.reset(); // the length of the sleep will be unknown
         }
     }
 
@@ -64,6 +106,8 @@ impl Forwarded {
             self.awaited.clear();
             self.overdue.clear();
             self.unanswered = 0;
+            self.timeout.reset();
+            self.last_answer = None;
             for sent in self.sent.values_mut() {
                 sent.awaited = false;
             }
@@ -72,47 +116,84 @@ impl Forwarded {
     }
 
     /// A forward is sent to the leader for the first time.
-    pub(super) fn send(&mut self, forward: Forward) {
-        let (id, leader) = (forward.id, self.asked.0);
-        self.sent.insert(id, PendingForward { leader, forward, repeated: false, awaited: true });
-        self.awaited.push_back((self.now, id));
-        self.unanswered += 1;
+    pub(super) fn send(&mut self, forward: Forward, clock: Duration) {
+        let (id, leader, first_sent) = (forward.id, self.asked.0, self.now);
+        let sent = PendingForward { leader, forward, repeated: false, awaited: true, first_sent };
+        self.sent.insert(id, sent);
+        self.await_answer(id, clock);
     }
 
     /// The next forward that has to be sent to the leader again. It counts as sent.
-    pub(super) fn send_again(&mut self) -> Option<Forward> {
+    pub(super) fn send_again(&mut self, clock: Duration) -> Option<Forward> {
         while let Some(id) = self.overdue.pop_front() {
             if let Some(sent) = self.sent.get_mut(&id) {
                 (sent.repeated, sent.awaited) = (true, true);
-                self.awaited.push_back((self.now, id));
-                self.unanswered += 1;
-                return Some(sent.forward.clone());
+                let forward = sent.forward.clone();
+                self.await_answer(id, clock);
+                return Some(forward);
             }
         }
         None
     }
 
-    /// Called for each tick. A forward without an answer for `retry_ticks` ticks is presumed lost.
-    pub(super) fn tick(&mut self, retry_ticks: u32) {
-        self.now += 1;
-        while let Some((at, id)) = self.awaited.front().copied()
-            && at + u64::from(retry_ticks) <= self.now
-        {
-            self.awaited.pop_front();
+    fn await_answer(&mut self, id: ProposalId, clock: Duration) {
+        if self.unanswered == 0 {
+            let idle = self.now - self.busy_at;
+            self.timeout.note_idle(idle.max(clock.saturating_sub(self.busy_at_clock)));
+        }
+        (self.busy_at, self.busy_at_clock) = (self.now, clock);
+        self.awaited.push_back((self.now, id));
+        self.unanswered += 1;
+    }
+
+    /// Called for each tick. A forward whose timeout has passed is presumed lost.
+    pub(super) fn tick(&mut self, clock: Duration) {
+        self.now = self.now.saturating_add(self.tick);
+        if self.unanswered > 0 {
+            (self.busy_at, self.busy_at_clock) = (self.now, clock);
+        }
+        let overdue_before = self.overdue.len();
+        while let Some((at, id)) = self.awaited.front().copied() {
+            let waited = self.now - self.timer_start(id, at);
             if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.awaited) {
+                if waited < self.timeout.get() {
+                    break;
+                }
                 sent.awaited = false;
                 self.unanswered -= 1;
                 self.overdue.push_back(id);
             }
+            self.awaited.pop_front();
+        }
+        if self.overdue.len() > overdue_before {
+            self.timeout.back_off();
+        }
+    }
+
+    /// When the timeout of a forward began. The answer to an earlier forward restarts it, because the queue in front of
+    /// this one is moving. Otherwise a queue that is longer than the longest timeout would double the load.
+    fn timer_start(&self, id: ProposalId, sent_at: Duration) -> Duration {
+        match self.last_answer {
+            Some((at, answered)) if answered < id => at.max(sent_at),
+            _ => sent_at,
         }
     }
 
     /// Removes and returns the forward that this reply answers. `None` if it was answered before, was never sent, or
     /// was sent again in a later term.
     pub(super) fn answered(&mut self, from: u64, reply: &ForwardReply) -> Option<PendingForward> {
+        if (from, reply.term()) == self.asked {
+            self.last_answer = Some((self.now, reply.id()));
+        }
         let sent = self.sent.get(&reply.id())?;
         let answers = sent.leader == from && reply.term() == sent.forward.term;
-        if answers { self.remove(reply.id()) } else { None }
+        if !answers {
+            return None;
+        }
+        if sent.awaited && !sent.repeated {
+            self.timeout.sample(self.now - sent.first_sent);
+        }
+        self.remove(reply.id())
     }
 
     /// Keeps a forward until the log shows its outcome. It is not sent again in its term.

@@ -178,7 +178,7 @@ fn ticks(promise: Duration, config: &Config) -> u32 {
 
 impl Core {
     /// Sets the time, by a monotonic clock with any origin. Leases use it, and rounds of reads overlap only while it
-    /// advances.
+    /// advances. It also tells a member that has slept whether the backoff of its forwards is over.
     ///
     /// Call it before handling a batch of inputs, with a time at which all of them had arrived. A lease read is
     /// answered if the lease is in force at this time, so with an earlier time the read might miss writes that were

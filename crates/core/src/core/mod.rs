@@ -288,7 +288,7 @@ impl Core {
                 applied,
             ),
             inflight,
-            proposals: proposals::Proposals::new(config.max_waiting_proposals),
+            proposals: proposals::Proposals::new(config),
             changes: members::PendingChanges::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
             lease: lease::Lease::new(config, recovered),

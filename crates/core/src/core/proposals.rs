@@ -19,7 +19,7 @@ use super::forwards_out::Forwarded;
 use super::proposal_positions::{ProposalPosition, ProposalPositions};
 use super::{Core, batches};
 use crate::effects::Event;
-use crate::{Busy, ProposeError};
+use crate::{Busy, Config, ProposeError};
 
 /// Entries in one MsgPropose, so that one step of raft-rs stays short.
 const MAX_BATCH: usize = 4096;
@@ -32,7 +32,7 @@ const MAX_SEEN: usize = 16_384;
 /// is forgotten while its proposer may still repeat it.
 const MAX_SEEN_CHANGES: usize = 1024;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Proposals {
     pub(super) max_waiting: usize,
     /// Not yet appended or forwarded, in order.
@@ -86,12 +86,22 @@ impl From<ProposalPosition> for Queued {
 }
 
 impl Proposals {
-    pub(super) fn new(max_waiting: usize) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
-            max_waiting,
+            max_waiting: config.max_waiting_proposals,
+            waiting: VecDeque::new(),
+            batch: Vec::new(),
+            changes: VecDeque::new(),
+            forwarded: Forwarded::new(config),
+            has_bound: false,
+            deposed: (0, 0),
+            positions: ProposalPositions::default(),
+            committed_term: 0,
             seen: SeenForwards::new(MAX_SEEN),
             seen_changes: SeenForwards::new(MAX_SEEN_CHANGES),
-            ..Self::default()
+            transfer_for: None,
+            own_removal: None,
+            caught_up: BTreeSet::new(),
         }
     }
 
@@ -272,14 +282,14 @@ impl Core {
         let mut free_slots = p.forwarded.free_slots((leader, term));
         // Uses half of the free slots, so that proposals that are lost each time do not block the others.
         for _ in 0..free_slots.div_ceil(2) {
-            let Some(forward) = p.forwarded.send_again() else { break };
+            let Some(forward) = p.forwarded.send_again(self.lease.now) else { break };
             self.events.push_back(Event::Forward { to: leader, forward });
             free_slots -= 1;
         }
         let free_slots = free_slots.min(p.waiting.len());
         for queued in p.waiting.drain(..free_slots).chain(p.changes.drain(..)) {
             let forward = Forward { term, ..queued.forward };
-            p.forwarded.send(forward.clone());
+            p.forwarded.send(forward.clone(), self.lease.now);
             self.events.push_back(Event::Forward { to: leader, forward });
         }
     }

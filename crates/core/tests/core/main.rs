@@ -11,6 +11,7 @@ mod campaign;
 mod chosen_commands;
 mod copies;
 mod fetch;
+mod forward_retries;
 mod histories;
 mod inflight;
 mod leadership;

@@ -27,10 +27,14 @@ use crate::sim::workload::{Services, Setup, Subscribers};
 mod changes;
 mod clients;
 mod clocks;
+#[cfg(test)]
+mod congestion;
 mod connections;
 mod disks;
 mod event;
 mod heal;
+#[cfg(test)]
+mod lanes;
 mod late_copies;
 mod leaders;
 mod levels;

@@ -20,11 +20,20 @@ pub(super) struct Network {
     cut: BTreeSet<Link>,
     /// When the last message of each lane arrives: the next one is not earlier, unless messages are delayed.
     arrivals: BTreeMap<(Link, Lane), u64>,
+    /// The rates and queues of the lanes, in the scenario of congestion.
+    #[cfg(test)]
+    pub(super) narrow: Option<super::lanes::NarrowLanes>,
 }
 
 impl Network {
     pub(super) const fn new(random: Random) -> Self {
-        Self { random, cut: BTreeSet::new(), arrivals: BTreeMap::new() }
+        Self {
+            random,
+            cut: BTreeSet::new(),
+            arrivals: BTreeMap::new(),
+            #[cfg(test)]
+            narrow: None,
+        }
     }
 
     /// Every link carries messages again.
@@ -54,6 +63,13 @@ impl<M: StateMachine> World<'_, M> {
             return self.lose(&packet);
         }
         let mut delay = random.within(1..5);
+        #[cfg(test)]
+        if let Some(lanes) = &mut self.network.narrow {
+            let Some(queued) = lanes.enqueue(&packet, self.env.trace.now) else {
+                return self.lose(&packet);
+            };
+            delay += queued;
+        }
         if self.faults.contains(&Fault::Delay) {
             if random.one_in(8) {
                 delay = random.within(1..1_000);

@@ -1,0 +1,161 @@
+//! When a follower sends a forward again (O54). The base of the timeout is five ticks.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::support::sim::{Packet, Sim, elected};
+
+/// Member 2 follows member 1. Its forwards stay in a queue until the test delivers or drops them.
+struct Follower {
+    sim: Sim,
+    queued: Vec<(u64, u64, Packet)>,
+}
+
+impl Follower {
+    fn new() -> Self {
+        Self { sim: elected(3), queued: Vec::new() }
+    }
+
+    /// A follower whose timeout is the longest, and which awaits nothing.
+    fn after_an_outage(time: Duration) -> Self {
+        let mut follower = Self::new();
+        follower.sim.core(2).set_time(time);
+        let id = follower.sim.propose(2, "given up");
+        assert_eq!(follower.repeats(80), [5, 15, 35, 75]);
+        assert_eq!(follower.sim.core(2).cancel(&[id]), []);
+        follower.queued.clear();
+        follower
+    }
+
+    /// Moves new forwards to the queue, delivers all other messages, and returns the number of the former.
+    fn settle(&mut self) -> usize {
+        let (forwards, others): (VecDeque<_>, _) =
+            self.sim.net.drain(..).partition(|(.., packet)| matches!(packet, Packet::Forward(_)));
+        self.sim.net = others;
+        let count = forwards.len();
+        self.queued.extend(forwards);
+        self.sim.settle();
+        count
+    }
+
+    /// Lets ticks pass, and returns the tick of each repeated forward.
+    fn repeats(&mut self, ticks: u32) -> Vec<u32> {
+        self.settle();
+        let mut repeats = Vec::new();
+        for tick in 1..=ticks {
+            self.sim.tick(self.sim.leader().expect("a leader"));
+            self.sim.tick(2);
+            repeats.extend(std::iter::repeat_n(tick, self.settle()));
+        }
+        repeats
+    }
+
+    /// Delivers the oldest forward in the queue, and its answer.
+    fn deliver(&mut self) {
+        self.settle();
+        self.sim.net.push_back(self.queued.remove(0));
+        self.sim.settle();
+    }
+
+    /// The ticks until a new forward is repeated.
+    fn timeout(mut self) -> u32 {
+        self.sim.propose(2, "lost");
+        self.repeats(80)[0]
+    }
+}
+
+#[test]
+fn the_timeout_of_forwards_doubles_up_to_a_limit() {
+    let mut follower = Follower::new();
+    follower.sim.propose(2, "a");
+    follower.sim.propose(2, "b");
+    let expected = [5, 15, 35, 75, 155, 235].map(|tick| [tick; 2]);
+    assert_eq!(follower.repeats(240), expected.as_flattened(), "no backoff (O54)");
+}
+
+#[test]
+fn only_the_answer_to_a_forward_that_was_sent_once_sets_the_timeout() {
+    for (round_trip, timeout) in [(0, 5), (7, 14), (79, 80)] {
+        let mut follower = Follower::after_an_outage(Duration::ZERO);
+        follower.sim.propose(2, "answered");
+        follower.repeats(round_trip);
+        follower.deliver();
+        assert_eq!(follower.timeout(), timeout, "after a round trip of {round_trip} ticks (O54)");
+    }
+    let mut follower = Follower::new();
+    follower.sim.propose(2, "repeated");
+    assert_eq!(follower.repeats(8), [5]);
+    follower.deliver();
+    assert_eq!(follower.timeout(), 10, "the answer may belong to either copy");
+}
+
+#[test]
+fn a_loss_after_an_old_outage_is_repaired_without_backoff() {
+    for (idle, timeout) in [(79, 80), (80, 5)] {
+        let mut follower = Follower::after_an_outage(Duration::ZERO);
+        follower.repeats(idle);
+        assert_eq!(follower.timeout(), timeout, "after {idle} ticks");
+    }
+}
+
+/// A sleeping member gets no ticks. Without a clock, it cannot tell a short sleep from a long one.
+#[test]
+fn a_long_sleep_ends_the_backoff() {
+    for (from, until, timeout) in [(100, 107, 80), (100, 108, 5), (0, 0, 5)] {
+        let mut follower = Follower::after_an_outage(Duration::from_secs(from));
+        follower.sim.core(2).trim();
+        follower.sim.core(2).set_time(Duration::from_secs(until));
+        assert_eq!(follower.timeout(), timeout, "after a sleep from second {from} to {until}");
+    }
+}
+
+#[test]
+fn a_new_leader_ends_the_backoff() {
+    let mut follower = Follower::after_an_outage(Duration::ZERO);
+    follower.sim.elect(3);
+    assert_eq!(follower.timeout(), 5);
+}
+
+/// A full queue is reported like a broken connection, so the report itself must repeat nothing.
+#[test]
+fn forwards_that_a_broken_connection_lost_follow_the_first_answer() {
+    let mut follower = Follower::new();
+    follower.sim.propose(2, "lost");
+    follower.sim.core(2).handle_unreachable(1);
+    assert_eq!(follower.repeats(40), [5, 15, 35]);
+    follower.queued.clear();
+    follower.sim.propose(2, "reconnected");
+    follower.deliver();
+    assert_eq!(follower.repeats(1), [1]);
+    follower.deliver();
+    assert_eq!(follower.sim.lines(2), ["reconnected", "lost"]);
+}
+
+#[test]
+fn forwards_that_a_full_inbox_dropped_are_repeated_while_later_ones_are_answered() {
+    let mut follower = Follower::new();
+    for line in ["taken", "dropped", "dropped too"] {
+        follower.sim.propose(2, line);
+    }
+    follower.deliver();
+    follower.queued.clear();
+    for _ in 0..4 {
+        assert_eq!(follower.repeats(1).len(), 0);
+        follower.sim.propose(2, "later");
+        follower.deliver();
+    }
+    assert_eq!(follower.repeats(1), [1, 1]);
+}
+
+#[test]
+fn a_forward_is_not_repeated_while_those_before_it_are_being_answered() {
+    let mut follower = Follower::new();
+    let given_up: Vec<_> = (0..30).map(|_| follower.sim.propose(2, "given up")).collect();
+    follower.sim.propose(2, "last");
+    assert_eq!(follower.sim.core(2).cancel(&given_up), []);
+    for _ in given_up {
+        assert_eq!(follower.repeats(4).len(), 0, "a queued forward is repeated (O54)");
+        follower.deliver();
+    }
+    assert_eq!(follower.repeats(5), [5]);
+}
