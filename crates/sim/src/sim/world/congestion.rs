@@ -27,6 +27,8 @@ const LOAD_BEGINS: u64 = 10_000;
 const STALL_BEGINS: u64 = 12_000;
 /// The calls that count begin so many milliseconds after the end of the stall.
 const JUDGED: Range<u64> = 30_000..60_000;
+/// Milliseconds between two reads at a member.
+const READ_INTERVAL: usize = 10;
 
 /// Times are milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +43,8 @@ struct Scenario {
     election_ticks: u32,
     /// Whether heartbeats stall too, so that the follower loses its leader.
     stalls_heartbeats: bool,
+    /// Whether the leader and the follower also serve reads.
+    has_readers: bool,
 }
 
 impl Scenario {
@@ -54,6 +58,7 @@ impl Scenario {
             stall: random.within(2_000..5_000),
             election_ticks: 10,
             stalls_heartbeats: seed.is_multiple_of(2),
+            has_readers: false,
         }
     }
 
@@ -88,6 +93,7 @@ impl Scenario {
         let stall_ends = STALL_BEGINS + self.stall;
         let judged = stall_ends + JUDGED.start..stall_ends + JUDGED.end;
         let (mut open, mut results, mut calls) = (VecDeque::new(), Vec::new(), 0);
+        let mut reads = 0;
         while world.env.trace.now < judged.end + self.timeout {
             let now = world.env.trace.now;
             if (STALL_BEGINS..stall_ends).contains(&now) {
@@ -105,8 +111,19 @@ impl Scenario {
                     results.push(has_succeeded);
                 }
             }
-            world.run_without_clients(now + random.within(1..2 * self.interval));
+            let next_call = now + random.within(1..2 * self.interval);
+            if self.has_readers {
+                for time in (now..next_call).step_by(READ_INTERVAL) {
+                    world.run_without_clients(time);
+                    world.read(world.pid_of(leader).expect("it runs"), 1);
+                    world.read(follower, 1);
+                    reads += 2;
+                }
+            }
+            world.run_without_clients(next_call);
         }
+        let served = world.outcome.reads;
+        assert!(served * 100 >= reads * 98, "{served} of {reads} reads are served: {self:?}");
         let (succeeded, all) = (results.iter().filter(|ok| **ok).count(), results.len());
         assert!(
             all > 0 && succeeded * 10 >= all * 9,
@@ -163,6 +180,13 @@ fn scenarios() -> impl Iterator<Item = Scenario> {
 fn calls_succeed_again_after_a_stall_under_load() {
     for scenario in scenarios() {
         scenario.play();
+    }
+}
+
+#[test]
+fn calls_succeed_again_after_a_stall_beside_readers() {
+    for scenario in scenarios() {
+        Scenario { has_readers: true, ..scenario }.play();
     }
 }
 
