@@ -183,6 +183,8 @@ pub mod hosted {
     #[doc(hidden)]
     pub use crate::driver::question_link::QuestionLink;
     pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
+    #[doc(hidden)]
+    pub use crate::driver::shared_backoff::SharedBackoff;
     pub use crate::waiter::{Resolver, pending};
 }
 

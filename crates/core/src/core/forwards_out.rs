@@ -11,6 +11,7 @@ use std::time::Duration;
 use oarlock_membership::ProposalId;
 use oarlock_wire::{Forward, ForwardReply};
 
+use super::Core;
 use crate::Config;
 use crate::util::retry_timeout::RetryTimeout;
 
@@ -217,5 +218,14 @@ impl Forwarded {
             .map(|f| f.id)
             .collect();
         ids.into_iter().filter_map(|id| self.remove(id)).map(|sent| sent.forward).collect()
+    }
+}
+
+impl Core {
+    /// The timeout of forwards while some have no outcome, so that nodes that share a link can back off together.
+    #[doc(hidden)]
+    pub fn forward_timeout(&mut self) -> Option<&mut RetryTimeout> {
+        let forwarded = &mut self.proposals.forwarded;
+        (!forwarded.is_empty()).then_some(&mut forwarded.timeout)
     }
 }

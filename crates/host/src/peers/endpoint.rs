@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use oarlock_host_core::members::{generation_of, has_own_urls, host_of};
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::hosted::{LogScope, QuestionLink, random_id};
+use oarlock_raftnode::hosted::{LogScope, QuestionLink, SharedBackoff, random_id};
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerError, PeerInfo, Refusal, Shed,
@@ -151,6 +151,10 @@ impl Endpoint {
 
     pub(crate) fn timing(&self) -> Timing {
         self.links.timing
+    }
+
+    pub(crate) fn forward_backoff(&self, member: u64) -> Option<Arc<SharedBackoff>> {
+        self.links.read(host_of(member), |link| Arc::clone(&link.forward_backoff))
     }
 
     pub(crate) fn question_link(&self, member: u64) -> Option<Arc<QuestionLink>> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
-use oarlock_raftnode::hosted::QuestionLink;
+use oarlock_raftnode::hosted::{QuestionLink, SharedBackoff};
 use oarlock_raftnode::transport::{
     Lane, PeerError, QueueUsage, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
@@ -51,6 +51,7 @@ pub(super) struct Link {
     /// The highest start number with which the other host was admitted.
     pub(super) start: AtomicU64,
     pub(super) questions: Arc<QuestionLink>,
+    pub(super) forward_backoff: Arc<SharedBackoff>,
     /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
     pub(super) budget: Arc<SendBudget>,
@@ -124,6 +125,7 @@ impl Links {
                 snapshot_slots,
                 start,
                 questions: Arc::default(),
+                forward_backoff: Arc::default(),
                 losses,
                 budget,
                 catalog,

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use oarlock_host_core::members::{GroupMember, due_removal};
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::hosted::{
-    Hosted, Job, JobKind, Liveness, Memory, QuestionLink, Runtime, Standing, Work, random_id,
+    Hosted, Job, JobKind, Liveness, Memory, QuestionLink, Runtime, SharedBackoff, Standing, Work,
+    random_id,
 };
 use oarlock_raftnode::{LogReader, NodeHandle};
 use parking_lot::{Mutex, MutexGuard};
@@ -446,6 +447,10 @@ impl Runtime for NodeRuntime {
     fn budget(&self, held: Memory) -> Memory {
         let mut memory = self.memory.lock();
         self.scheduler.budgets.update(std::mem::replace(&mut *memory, held), held)
+    }
+
+    fn forward_backoff(&self, leader: u64) -> Option<Arc<SharedBackoff>> {
+        self.endpoint.forward_backoff(leader)
     }
 
     fn question_link(&self, peer: u64) -> Option<Arc<QuestionLink>> {

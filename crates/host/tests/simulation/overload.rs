@@ -198,3 +198,28 @@ fn a_flood_of_forwards_is_bounded_and_displaces_no_append() {
     let (sent, dropped) = link.lane(|lane| (lane.payload_bytes, lane.dropped));
     assert!(sent < 100_000 && dropped == 0, "{sent} bytes, and {dropped} dropped bundles (H28)");
 }
+
+/// Host 3 leads all groups, and the forwards to it use 60 % of the lane. Each group sends one in ten seconds, so its
+/// own backoff is over before the next.
+#[test]
+fn the_groups_of_a_host_back_off_their_forwards_together() {
+    const GROUPS: u64 = 200;
+    let configure = |config: Config| config.request_timeout(STEP * 7 * SECOND as u32);
+    let mut link = NarrowLink::new(GROUPS, QueueUsage::new(4096, 64 << 20), configure);
+    link.transfer(1..=GROUPS, 3);
+    let mut calls = Vec::new();
+    for (step, node) in link.near.iter().cycle().take(62 * SECOND).enumerate() {
+        if step == 2 * SECOND {
+            link.lane(|lane| lane.rate = SECOND * (1000 + APPEND_OVERHEAD) * 10 / 6);
+        }
+        calls.push(node.propose(command(1000)));
+        link.fleet.step();
+    }
+    link.fleet.until("all calls have ended", |_| calls.iter().all(|call| call.is_ready()));
+    let copies = link.lane(|lane| lane.payload_bytes) as f64 / (calls.len() * 1000) as f64;
+    let failed = calls.into_iter().filter_map(|call| call.wait().err()).count();
+    assert!(
+        failed == 0 && copies < 1.1,
+        "{failed} calls have failed, with {copies:.2} copies (O54)"
+    );
+}

@@ -63,6 +63,7 @@ mod node;
 mod peers;
 mod question_allowance;
 pub(crate) mod question_link;
+pub(crate) mod shared_backoff;
 
 mod requests;
 pub use requests::backup::Backup;

@@ -7,6 +7,7 @@ use std::{io, thread};
 use oarlock_membership::{Cluster, Configuration};
 
 use super::question_link::QuestionLink;
+use super::shared_backoff::SharedBackoff;
 
 /// Supplies a [node without threads](crate::hosted) with time, randomness and background jobs, and learns when it has
 /// work.
@@ -81,6 +82,13 @@ pub trait Runtime: Send + Sync + 'static {
     /// applied index. If the newest is older, the leader takes another. Defaults to 0.
     fn min_join_index(&self) -> u64 {
         0
+    }
+
+    /// For nodes that share their connections: the backoff of all forwards to the host of `leader`.
+    #[doc(hidden)]
+    fn forward_backoff(&self, leader: u64) -> Option<Arc<SharedBackoff>> {
+        let _ = leader;
+        None
     }
 
     /// For nodes that share their connections: the link to the host of `peer`. By default, a node shares nothing.

@@ -87,6 +87,26 @@ impl Drop for HostedLoop {
 }
 
 impl Node {
+    /// Ticks once. Forwards wait at least as long as those of other groups to the same host, and tell these when they
+    /// time out (O54).
+    pub(super) fn tick_with_shared_backoff(&mut self) {
+        let leader = self.core.vitals().leader;
+        let Some(timeout) = self.core.forward_timeout() else { return self.tick() };
+        let Some(backoff) = self.shared.runtime.forward_backoff(leader) else { return self.tick() };
+        if let Some(shared) = backoff.min_timeout(self.now)
+            && shared.get() > timeout.get()
+        {
+            *timeout = shared;
+        }
+        let before = timeout.get();
+        self.tick();
+        if let Some(timeout) = self.core.forward_timeout()
+            && timeout.get() > before
+        {
+            backoff.note(*timeout, self.now);
+        }
+    }
+
     /// Stops accepting requests, and lets the writer and the apply loop end.
     fn release(&mut self) {
         self.refuse_callers();

@@ -111,7 +111,7 @@ impl Node {
                     self.fall_asleep();
                     break;
                 }
-                self.tick();
+                self.tick_with_shared_backoff();
             }
             self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
             self.after_ticks();

@@ -125,7 +125,7 @@ impl QuestionTable {
         now: Instant,
     ) -> Vec<(u64, Bytes)> {
         self.follow(route, now);
-        if let Some(shared) = link.and_then(|link| link.min_timeout(now)) {
+        if let Some(shared) = link.and_then(|link| link.backoff.min_timeout(now)) {
             self.raise_timeout(shared);
         }
         let (mut due, mut has_timed_out) = (Vec::new(), false);
@@ -143,7 +143,7 @@ impl QuestionTable {
         if has_timed_out {
             self.timeout.back_off();
             if let Some(link) = link {
-                link.note_backoff(self.timeout, now);
+                link.backoff.note(self.timeout, now);
             }
         }
         due
