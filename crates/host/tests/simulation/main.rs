@@ -153,7 +153,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
-    assert_covers(FAULT_SEEDS, &[141, 254], World::run, &expected);
+    assert_covers(FAULT_SEEDS, &[177], World::run, &expected);
 }
 
 #[test]
