@@ -142,6 +142,16 @@ mod tests {
     }
 
     #[test]
+    fn only_a_vote_replaces_an_append() {
+        for (shed, kept) in [(Shed::First, "old"), (Shed::Normal, "old"), (Shed::Last, "new")] {
+            let mut queue = Queue::new(1, usize::MAX);
+            queue.push(envelope("old", Shed::Normal));
+            queue.push(envelope("new", shed));
+            assert_eq!(names(&mut queue), [kept], "{shed:?}");
+        }
+    }
+
+    #[test]
     fn bytes_are_bounded_too() {
         let mut queue = Queue::new(100, 10_000);
         let large = |len| Envelope { head: vec![0; len].into(), ..envelope("", Shed::Normal) };
@@ -150,6 +160,8 @@ mod tests {
         assert_eq!(queue.push(large(900)), 1);
         assert_eq!(names(&mut queue).len(), 1);
         assert_eq!(queue.push(large(9_000)), 0, "its room is free again");
+        assert_eq!(queue.drop_appends(), 1);
+        assert_eq!(queue.push(large(9_000)), 0, "so is that of a dropped append");
     }
 
     proptest! {

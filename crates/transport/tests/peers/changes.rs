@@ -207,6 +207,24 @@ fn a_peer_that_is_added_again_gets_nothing_from_its_old_queue() {
 }
 
 #[test]
+fn a_peer_that_is_added_again_gets_nothing_over_a_connection_that_was_being_dialled() {
+    let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    let acceptor = SlowAcceptor::new();
+    one.add_peer(2, &[acceptor.url()]).expect("a good url");
+    one.add_peer(3, &[NOWHERE.into()]).expect("a good url");
+    let lanes = [acceptor.next().0, acceptor.next().0];
+    one.send(Lane::ALL.map(|lane| envelope(2, lane, "old")).into());
+    one.remove_peer(2);
+    one.remove_peer(3); // this must not make the member forget the lanes to peer 2
+    one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+    for mut stream in lanes {
+        SlowAcceptor::welcome(&stream);
+        stream.set_read_timeout(Some(BOUND)).expect("a timeout");
+        assert_eq!(stream.read(&mut [0]).expect("the member closes the connection"), 0);
+    }
+}
+
+#[test]
 fn the_connections_to_a_removed_peer_end() {
     let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
     let acceptor = SlowAcceptor::new();

@@ -340,6 +340,7 @@ fn the_write_timeout_ends_a_reverse_connection_that_is_not_read() {
         unread.insert(raw).read_answer().expect("an answer").0 == WELCOME
     });
     eventually("its use", || one.active_since(2).is_some());
+    eventually("the end of its handshake", || one.stats().half_open == 0);
     let head = Bytes::from(vec![7; 512 << 10]);
     eventually("its end", || {
         one.send(vec![envelope(2, Lane::Message, head.clone())]);

@@ -219,3 +219,12 @@ fn a_blocked_write_is_given_up_after_the_snapshot_timeout() {
     let error = outcome.get().expect_err("nothing is read");
     assert!(start.elapsed() >= timeout, "after {:?}: {error}", start.elapsed());
 }
+
+#[test]
+fn a_blocked_write_is_given_up_when_the_keepalives_stop() {
+    let idle = Duration::from_millis(500);
+    let (sender, listener) = sender(options().idle_timeout(idle).write_timeout(idle / 25));
+    let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
+    let _unread = Raw::accept(&listener, &greeting(2, 1, false));
+    assert!(matches!(outcome.get(), Err(SnapshotSendError::Lost(_))));
+}
