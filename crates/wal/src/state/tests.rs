@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::format::{ChecksumKey, Encoder, Staging, read_frame};
+use crate::format::{Checkpoint, ChecksumKey, Encoder, Staging, read_frame};
 use crate::testing::{SimDisk, Unsynced};
-use crate::{Batch, Damage, Entry, EntryId, Error, Options, SnapshotMark};
+use crate::{Batch, Damage, Entry, EntryId, Error, HardState, Options, SnapshotMark};
 
 const LOG_ID: u64 = 7;
 
@@ -72,4 +72,11 @@ fn replay_refuses_a_snapshot_mark_that_goes_back_or_compacts_missing_entries() {
         let opens = batches.map(|batch| opens_with(|encoder| encoder.batch(&batch, false)));
         assert_eq!(opens, [may_compact, may_install], "index {index}");
     }
+}
+
+#[test]
+fn replay_refuses_a_checkpoint_inside_a_segment() {
+    let (last, mark) = (EntryId::new(5, 1), SnapshotMark::new(2, 1, ""));
+    let current = Checkpoint::new("".into(), HardState::default(), last, Some(&mark));
+    assert!(!opens_with(|encoder| encoder.checkpoint(&current)));
 }

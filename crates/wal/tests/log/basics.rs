@@ -167,3 +167,34 @@ fn the_segment_size_may_change_between_openings() {
     append(&log, &Batch::of(&sized_entries(200..=500, 1, 2000)));
     assert_eq!(all_entries(&log).len(), 500);
 }
+
+#[test]
+fn a_snapshot_mark_must_not_go_back_or_contradict_its_entry() {
+    let log = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+    let mark = |index, term| SnapshotMark::new(index, term, "");
+    append(&log, &Batch { compact: Some(mark(2, 1)), ..Batch::of(&small_entries(1..=4, 1)) });
+    for batch in
+        [Batch::compact(mark(1, 1)), Batch::install(mark(1, 1)), Batch::install(mark(u64::MAX, 1))]
+    {
+        assert!(matches!(log.append(&batch), Err(Error::MarkOutOfRange { .. })), "{batch:?}");
+    }
+    let entries = small_entries(5..=6, 2);
+    for (index, term) in [(2, 1), (3, 1), (6, 2)] {
+        let refused = log.append(&Batch { compact: Some(mark(index, 9)), ..Batch::of(&entries) });
+        assert!(
+            matches!(refused, Err(Error::MarkTerm { held, .. }) if held == term),
+            "{index}: {refused:?}"
+        );
+    }
+}
+
+#[test]
+fn a_gap_inside_a_batch_and_the_highest_index_are_refused() {
+    let log = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+    let is_refused =
+        |entries: Vec<Entry>| matches!(log.append(&Batch::of(&entries)), Err(Error::Gap { .. }));
+    assert!(is_refused(small_entries([1, 3], 1)));
+    assert!(is_refused(small_entries([1, 1], 1)));
+    append(&log, &Batch::install(SnapshotMark::new(u64::MAX - 1, 1, "")));
+    assert!(is_refused(small_entries([u64::MAX], 1)));
+}

@@ -6,7 +6,7 @@ use oarlock_wal::{Batch, Damage, Error, HardState, SnapshotMark, Vfs};
 
 use crate::util::{
     BLOCK, DIR, FRAMES_START, HEADER_LEN, LOG_ID, MARK_SLOTS, Model, OwnedBatch, SECTOR,
-    SEGMENT_SIZE, SLOT_LEN, append, options, reopen, segment, sized_entries, small_entries,
+    SEGMENT_SIZE, SLOT_LEN, append, end_of, options, reopen, segment, sized_entries, small_entries,
 };
 
 /// A log of three segments with a mark, and the model of its content.
@@ -263,4 +263,23 @@ fn garbage_is_refused() {
         let _ = reopen(&disk);
         let _ = options(&disk).open_read_only(DIR);
     }
+}
+
+#[test]
+fn torn_tails_at_one_offset_share_a_copy_only_if_they_are_equal() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    let end = end_of(&log).offset() as usize;
+    let (mut disk, mut copies) = (disk.reboot(Unsynced::Lost), Vec::new());
+    let tails: [&[u8]; 4] = [b"abcd", b"abc", b"wxyz", b"abcd"];
+    for tail in tails {
+        disk.tamper(segment(1), |bytes| bytes[end..][..tail.len()].copy_from_slice(tail));
+        let log = reopen(&disk).expect("opens");
+        copies.push(log.recovery().torn.as_ref().expect("torn").set_aside[0].clone());
+        disk = disk.reboot(Unsynced::Lost);
+    }
+    for (copy, tail) in copies.iter().zip(tails) {
+        assert_eq!(disk.contents(copy).expect("kept"), tail, "{}", copy.display());
+    }
+    assert_eq!(copies[0], copies[3]);
 }

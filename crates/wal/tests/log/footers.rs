@@ -5,8 +5,8 @@ use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, SegmentId, SnapshotMark, Wal};
 
 use crate::util::{
-    DIR, MARK_SLOTS, Model, OwnedBatch, SEGMENT_SIZE, all_entries, append, end_of, full_segment,
-    options, reopen, segment, sized_entries, small_entries,
+    BLOCK, DIR, FRAMES_START, MARK_SLOTS, Model, OwnedBatch, SEGMENT_SIZE, all_entries, append,
+    end_of, full_segment, options, reopen, segment, sized_entries, small_entries,
 };
 
 /// Where the trailer of a segment begins, from the end of its file.
@@ -348,5 +348,27 @@ fn opening_a_closed_log_skips_its_unused_space() {
         reads_of_unused_segment(&killed),
         1,
         "the slot that does not read back may have said otherwise"
+    );
+}
+
+/// That mark proves that a later segment exists. A crash may keep the footer without it.
+#[test]
+fn a_lost_mark_beside_a_footer_is_written_again() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    append(&log, &Batch::of(&full_segment(1, 1)));
+    append(&log, &Batch::of(&full_segment(11, 1)));
+    let head = disk.contents(segment(1)).expect("exists")[..FRAMES_START].to_vec();
+    log.finish_segment().expect("finishes");
+    let disk = disk.reboot(Unsynced::Lost);
+    disk.tamper(segment(1), |bytes| bytes[..FRAMES_START].copy_from_slice(&head));
+    let log = reopen(&disk).expect("opens");
+    log.finish_segment().expect("finishes");
+
+    let disk = disk.reboot(Unsynced::Lost);
+    disk.tamper(segment(2), |bytes| bytes[BLOCK..].fill(0));
+    assert!(
+        matches!(reopen(&disk), Err(Error::Corrupt { .. })),
+        "entries 11 to 20 are lost silently"
     );
 }
