@@ -6,6 +6,7 @@ use bytes::Bytes;
 use oarlock_raftnode::transport::{Envelope, Lane, QueueUsage, Shed};
 use prost::Message;
 
+use super::backlog::Totals;
 use super::row::Row;
 
 /// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
@@ -46,6 +47,7 @@ pub(super) struct Bundles {
     shed: Option<Shed>,
     /// The number of rows that the host's counter does not include yet.
     pub(super) rows: u64,
+    pub(super) totals: Totals,
 }
 
 impl Bundles {
@@ -63,6 +65,7 @@ impl Bundles {
             size: Size::default(),
             shed: None,
             rows: 0,
+            totals: Totals::default(),
         }
     }
 
@@ -98,6 +101,7 @@ impl Bundles {
         self.payloads.extend(payloads);
         self.shed = self.shed.max(Some(shed));
         self.rows += 1;
+        self.totals.pushed += bytes as u64;
         match traffic {
             Traffic::Replication => self.size.replication += bytes,
             Traffic::Other => {
@@ -124,6 +128,7 @@ impl Bundles {
         let (sent, mut bytes) = (self.queued.len().saturating_sub(usage.envelopes), 0);
         for size in self.queued.drain(..sent) {
             self.other_bytes -= size.other;
+            self.totals.drained += (size.replication + size.other) as u64;
             bytes += size.replication;
         }
         bytes

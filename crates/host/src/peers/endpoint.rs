@@ -263,7 +263,7 @@ impl Endpoint {
                 hello = next_hello(session);
             }
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
-            overdue.extend(session.snapshot.take_if(|sent| sent.deadline <= now));
+            overdue.extend(session.snapshot.take_if(|sent| sent.expire(link.as_deref(), now)));
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
             let slot = self.expire_idle_slot(session, now);
             due = [due, hello, outcome, slot].into_iter().flatten().min();

@@ -13,6 +13,7 @@ use oarlock_raftnode::transport::{
 };
 use parking_lot::{Mutex, RwLock};
 
+use super::backlog::Backlog;
 use super::beats::{Beats, Health, Timing};
 use super::bundles::{Bundles, Traffic};
 use super::catalog::Catalog;
@@ -55,6 +56,7 @@ pub(super) struct Link {
     /// How often the transport has reported that messages to the host were lost.
     pub(super) losses: AtomicU64,
     pub(super) budget: Arc<SendBudget>,
+    pub(super) backlog: Mutex<Backlog>,
     catalog: Mutex<Catalog>,
     lanes: [Mutex<Bundles>; 2],
     /// The queues of outgoing snapshots, for voters and for learners; `None` while no snapshot is in flight.
@@ -128,6 +130,7 @@ impl Links {
                 forward_backoff: Arc::default(),
                 losses,
                 budget,
+                backlog: Mutex::default(),
                 catalog,
                 lanes,
                 snapshots,
@@ -225,6 +228,7 @@ impl Links {
                 link.questions.note_heard(now);
             }
             link.budget.expire_turns(now, self.timing.election_timeout());
+            self.measure_backlog(host, &link, now);
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));
         }
@@ -234,6 +238,13 @@ impl Links {
             self.push(host, (Lane::Message, Shed::Last), &row, Vec::new());
         }
         self.flush_unless_delayed();
+    }
+
+    fn measure_backlog(&self, host: u32, link: &Link, now: Instant) {
+        self.flush_lane(host, link, Lane::Append); // so that a late tick does not look like a slow queue
+        let totals = link.lanes[Lane::Append as usize].lock().totals;
+        let has_turns = link.budget.has_turns();
+        link.budget.fit_rate(link.backlog.lock().tick(now, totals, has_turns));
     }
 
     pub(crate) fn delay_flush(&self) -> FlushDelay<'_> {

@@ -3,6 +3,7 @@
 //! A node sends through its [`Endpoint`], which makes a `row` of each message. The [`Links`] put rows into bundles, and
 //! the [`Router`] of the other host passes them to the endpoint there.
 
+mod backlog;
 mod beats;
 pub(crate) use beats::{Health, Timing};
 

@@ -15,12 +15,14 @@ use super::endpoint::{Endpoint, Owner};
 
 /// The largest budget. It only has to keep a connection busy until the next groups have read their entries. A larger
 /// one would delay the forwards that queue behind it.
-const MAX_BYTES: usize = 4 << 20;
+pub(super) const MAX_BYTES: usize = 4 << 20;
 /// Each turn reserves this much, which is one message by default.
 const TURN_BYTES: usize = 256 << 10;
 
 pub(super) struct SendBudget {
-    limit: AtomicUsize,
+    /// The smaller of these two limits applies.
+    queue_limit: AtomicUsize,
+    rate_limit: AtomicUsize,
     used: AtomicUsize,
     turns: Mutex<Turns>,
 }
@@ -57,14 +59,30 @@ impl Drop for Charge {
 
 impl Default for SendBudget {
     fn default() -> Self {
-        Self { limit: MAX_BYTES.into(), used: 0.into(), turns: Mutex::default() }
+        Self {
+            queue_limit: MAX_BYTES.into(),
+            rate_limit: MAX_BYTES.into(),
+            used: 0.into(),
+            turns: Mutex::default(),
+        }
     }
 }
 
 impl SendBudget {
     /// Leaves at least half of a queue of this size to forwards and questions.
     pub(super) fn fit_queue(&self, max_bytes: usize) {
-        self.limit.store((max_bytes / 2).clamp(1, MAX_BYTES), Relaxed);
+        self.queue_limit.store((max_bytes / 2).clamp(1, MAX_BYTES), Relaxed);
+    }
+
+    /// Keeps forwards and questions from waiting long in a queue that drains slowly.
+    pub(super) fn fit_rate(&self, bytes: usize) {
+        self.rate_limit.store(bytes, Relaxed);
+    }
+
+    /// Whether any leader has a turn, or waits for one.
+    pub(super) fn has_turns(&self) -> bool {
+        let turns = self.turns.lock();
+        !turns.waiting.is_empty() || !turns.granted.is_empty()
     }
 
     pub(super) fn spend(&self, bytes: usize) {
@@ -82,7 +100,8 @@ impl SendBudget {
     }
 
     fn free(&self) -> usize {
-        self.limit.load(Relaxed).saturating_sub(self.used.load(Relaxed))
+        let limit = self.queue_limit.load(Relaxed).min(self.rate_limit.load(Relaxed));
+        limit.saturating_sub(self.used.load(Relaxed))
     }
 
     /// Grants as many turns as the free budget allows, and adds their members to `woken`.

@@ -129,6 +129,10 @@ pub(super) struct SentSnapshot {
     pub(super) number: u64,
     pub(super) deadline: Instant,
     pub(super) done: SnapshotDone,
+    /// The link's counts of losses, answered snapshots and pushed bytes when the snapshot began.
+    pub(super) losses: u64,
+    pub(super) answers: u64,
+    pub(super) pushed: u64,
 }
 
 impl Session {

@@ -17,13 +17,17 @@ use oarlock_raftnode::wire::decode_snapshot;
 use prost::Message;
 
 use super::endpoint::Endpoint;
+use super::links::Link;
 use super::row::{Body, Row, Snapshot, SnapshotOutcome};
+use super::send_budget::MAX_BYTES;
 use super::session::{SentSnapshot, Session};
 
 /// The maximum bytes of an inline snapshot, with its head.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
-/// How long the sender waits for the outcome of an inline snapshot. The row or its answer may be lost.
+/// How long the sender waits for the outcome of an inline snapshot on a quiet link. The row or its answer may be lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bytes that may have left the transport's queue without having arrived: Linux's largest send buffer by default.
+const SEND_BUFFER_BYTES: usize = 4 << 20;
 /// The maximum number of snapshots that are being taken for one host, or wait to be sent to it. Each snapshot holds a
 /// `SnapshotView` at first, and a file later.
 const SLOTS: usize = 16;
@@ -32,6 +36,28 @@ const LEARNER_SLOTS: usize = 12;
 /// In election timeouts: how long a slot lasts while no snapshot is being written, and how long its group must then
 /// wait for another. So a state machine that hangs or fails does not block other groups.
 const SLOT_TIMEOUTS: (u32, u32) = (3, 10);
+
+impl SentSnapshot {
+    fn new(number: u64, link: &Link, now: Instant, done: SnapshotDone) -> Self {
+        let (backlog, losses) = (link.backlog.lock(), link.losses.load(Relaxed));
+        let (answers, pushed) = (backlog.answers, backlog.totals.pushed);
+        Self { number, deadline: now + OUTCOME_TIMEOUT, done, losses, answers, pushed }
+    }
+
+    /// Extends the deadline if the row may still wait behind others (H28). Returns whether the deadline has passed.
+    pub(super) fn expire(&mut self, link: Option<&Link>, now: Instant) -> bool {
+        if let Some(link) = link.filter(|link| link.losses.load(Relaxed) == self.losses) {
+            let backlog = link.backlog.lock();
+            // While its content is read, a budget of appends or a round of snapshots may get ahead of the row.
+            let is_overtaken = backlog.answers > self.answers + 2 * SLOTS as u64
+                || backlog.totals.drained > self.pushed + (MAX_BYTES + SEND_BUFFER_BYTES) as u64;
+            if let Some(busy_at) = backlog.busy_at.filter(|_| !is_overtaken) {
+                self.deadline = self.deadline.max(busy_at + OUTCOME_TIMEOUT);
+            }
+        }
+        self.deadline <= now
+    }
+}
 
 impl Endpoint {
     /// Acquires a snapshot slot for `member`. Returns whether the member's session now holds a slot.
@@ -94,7 +120,7 @@ impl Endpoint {
                 self.sessions.lock().get(&to).is_some_and(|session| session.is_voter);
             return self.links.queue_snapshot(link, is_for_voter, (envelope, content, done));
         }
-        let sent = SentSnapshot { number, deadline: (self.clock)() + OUTCOME_TIMEOUT, done };
+        let sent = SentSnapshot::new(number, &link, (self.clock)(), done);
         let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(Box::new(sent));
         self.touch();
         if let Some(sent) = earlier {
@@ -123,6 +149,12 @@ impl Endpoint {
     ) {
         let outcome =
             refused.map_or(Ok(()), |refused| Err(SnapshotSendError::Refused(refused.into())));
+        let now = (self.clock)();
+        self.links.read(host_of(from), |link| {
+            let mut backlog = link.backlog.lock();
+            backlog.answers += 1;
+            backlog.busy_at = Some(now);
+        });
         self.finish_snapshot(from, number, outcome);
     }
 

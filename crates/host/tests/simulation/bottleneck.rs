@@ -8,6 +8,8 @@ use oarlock_host::raftnode::transport::{Envelope, QueueUsage};
 pub(crate) struct Bottleneck {
     /// In bytes a second. With 0 the lane stalls, and loses nothing.
     pub(crate) rate: usize,
+    /// The bytes at the front of the queue that its usage omits, as if they were in the kernel's send buffer.
+    pub(crate) send_buffer: usize,
     empty: QueueUsage,
     /// The envelopes, each with the earliest time of its arrival.
     queue: VecDeque<(Duration, Envelope)>,
@@ -23,13 +25,18 @@ pub(crate) struct Bottleneck {
 impl Bottleneck {
     pub(crate) fn new(rate: usize, empty: QueueUsage) -> Self {
         let (queue, progress, time, payload_bytes, dropped) = Default::default();
-        Self { rate, empty, queue, progress, time, payload_bytes, dropped }
+        Self { rate, send_buffer: 0, empty, queue, progress, time, payload_bytes, dropped }
     }
 
     pub(crate) fn usage(&self) -> QueueUsage {
         let mut usage = self.empty;
         usage.max_bytes = usize::MAX;
-        assert!(self.queue.iter().all(|(_, envelope)| usage.try_add(envelope)));
+        let mut bytes = 0;
+        let mut queued = self.queue.iter().skip_while(|(_, envelope)| {
+            bytes += envelope.content_len();
+            bytes < self.send_buffer
+        });
+        assert!(queued.all(|(_, envelope)| usage.try_add(envelope)));
         usage.max_bytes = self.empty.max_bytes;
         usage
     }

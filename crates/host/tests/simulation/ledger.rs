@@ -30,6 +30,8 @@ pub(crate) struct Ledger {
     removed: BTreeSet<(Labelled, u64)>,
     /// The groups of which any member may be destroyed.
     pub(crate) deleted: BTreeSet<u64>,
+    /// The number of zeros at the end of each snapshot.
+    pub(crate) snapshot_padding: usize,
     pub(crate) violations: Vec<String>,
 }
 
@@ -155,11 +157,13 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
-        Ok(Box::new(self.0.state(self.1.id).ok_or("it has no state")?))
+        let tally = self.0.state(self.1.id).ok_or("it has no state")?;
+        Ok(Box::new(View { tally, padding: self.0.ledger.lock().snapshot_padding }))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
         let [label, len] = decode(content)?;
+        io::copy(content, &mut io::sink())?;
         self.0.set(&self.1, Tally { label, len });
         Ok(())
     }
@@ -178,8 +182,13 @@ impl StateMachine for Machine {
     }
 }
 
-impl SnapshotView for Tally {
+struct View {
+    tally: Tally,
+    padding: usize,
+}
+
+impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        to.write_all(&encode(self.label, self.len))
+        to.write_all(&[encode(self.tally.label, self.tally.len), vec![0; self.padding]].concat())
     }
 }

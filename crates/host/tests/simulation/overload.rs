@@ -4,13 +4,14 @@ use oarlock_host::raftnode::transport::QueueUsage;
 use oarlock_host::{Config, NodeHandle};
 
 use crate::bottleneck::Bottleneck;
-use crate::fleet::{Fleet, STEP};
+use crate::fleet::{Fleet, PATIENCE, STEP};
 use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
 /// The number of steps in a second.
 const SECOND: usize = 1000 / STEP.as_millis() as usize;
 const SMALL_QUEUE: QueueUsage = QueueUsage::new(4096, 32 << 10);
+const LARGE_QUEUE: QueueUsage = QueueUsage::new(4096, 64 << 20);
 /// An upper bound on the bytes that a command gains as an entry, and as an append of its own.
 const ENTRY_OVERHEAD: usize = 32;
 const APPEND_OVERHEAD: usize = 100;
@@ -89,6 +90,20 @@ impl NarrowLink {
         (applied(&self.near) - applied(&self.far)) as usize
     }
 
+    /// Makes host 3 need a snapshot of `len` bytes for each group.
+    fn compact_during_outage(&mut self, len: usize) {
+        self.fleet.ledger.lock().snapshot_padding = len;
+        self.fleet.partition(&[3]);
+        self.load(3, self.near.len(), 16);
+        self.fleet.steps(3 * SECOND as u32);
+        let compact =
+            |node: &NodeHandle<u64>| node.compact_log(node.vitals().commit, STEP * PATIENCE);
+        let calls: Vec<_> = self.near.iter().map(compact).collect();
+        self.fleet.until("the logs are compacted", |_| calls.iter().all(|call| call.is_ready()));
+        assert!(calls.into_iter().all(|call| call.wait().is_ok()));
+        self.fleet.partition(&[]);
+    }
+
     /// Loads the lane to 60 % of its rate, for 5 s of a stall and for 15 s after it.
     fn recovers(mut self, per_step: usize, len: usize, at_end_of_stall: impl FnOnce(&Fleet)) {
         self.load(5 * SECOND, per_step, len);
@@ -158,6 +173,74 @@ fn an_overloaded_link_serves_every_group_and_has_room_for_forwards() {
         }
     }
     assert_eq!(link.lane(|lane| lane.dropped), 0);
+}
+
+/// The lane has 2 Mbit/s. The first 4 MiB are queued before its rate is known, and take 17 s of the 40 s.
+#[test]
+fn the_budget_follows_the_rate_of_the_link() {
+    let mut link = NarrowLink::new(21, LARGE_QUEUE, |config| {
+        let config = config.max_request_bytes(4 << 10).max_size_per_msg(256 << 10);
+        config.request_timeout(STEP * 7 * SECOND as u32)
+    });
+    link.lane(|lane| lane.rate = 250_000);
+    link.transfer(21..=21, 3);
+    let forwarder = link.near.pop().expect("the last group");
+    link.far.pop();
+    link.load(SECOND, 125, 4000);
+    link.fleet.steps(17 * SECOND as u32);
+    for _ in 0..4 {
+        let forward = forwarder.propose(command(1000));
+        link.fleet.steps(4 * SECOND as u32);
+        assert!(forward.is_ready() && forward.wait().is_ok(), "a forward waits too long (H28)");
+    }
+    let sent = link.lane(|lane| lane.payload_bytes);
+    assert!(link.lag() > 0 && sent > 32 * 250_000, "the lane has carried {sent} bytes in 34 s");
+
+    link.lane(|lane| lane.rate = 0);
+    link.fleet.steps(3 * SECOND as u32);
+    link.load(4, 125, 4000);
+    link.lane(|lane| lane.rate = 1 << 30);
+    link.fleet.steps(SECOND as u32);
+    assert_eq!(link.lag(), 0, "the budget stays small after a stall");
+
+    link.lane(|lane| lane.rate = 0);
+    link.load(3 * SECOND, 1, 16);
+    link.lane(|lane| lane.rate = 1 << 30);
+    link.fleet.steps(3 * SECOND as u32);
+    link.lane(|lane| lane.rate = 0);
+    link.load(4, 125, 4000);
+    assert!(link.lane(|lane| lane.usage().bytes) > 2_000_000, "a burst after idleness waits");
+}
+
+#[test]
+fn inline_snapshots_cross_a_narrow_link_once() {
+    const LEN: usize = 60 << 10;
+    for (rate, send_buffer) in [(62_500, 0), (62_500, 4 << 20), (20_000, 0)] {
+        let mut link = NarrowLink::new(20, LARGE_QUEUE, |config| config);
+        link.lane(|lane| (lane.rate, lane.send_buffer) = (rate, send_buffer));
+        link.compact_during_outage(LEN);
+        link.fleet.until("all have a snapshot (H28)", |_| {
+            link.far.iter().all(|node| node.stats().snapshots_installed > 0)
+        });
+        link.lane(|lane| lane.rate = 1 << 30);
+        link.fleet.step();
+        link.settle();
+        let copies = link.lane(|lane| lane.payload_bytes) as f64 / (20 * LEN) as f64;
+        assert!((1.0..1.05).contains(&copies), "{copies:.2} copies of each snapshot (H28)");
+    }
+}
+
+#[test]
+fn an_inline_snapshot_that_is_lost_without_a_report_is_sent_again() {
+    let mut link = NarrowLink::new(1, LARGE_QUEUE, |config| config);
+    link.lane(|lane| lane.rate = 2000);
+    link.compact_during_outage(60 << 10);
+    link.fleet.steps(15 * SECOND as u32);
+    assert!(link.lane(|lane| lane.usage().bytes) > 60 << 10);
+    link.lane(Bottleneck::clear);
+    link.lane(|lane| lane.rate = 1 << 20);
+    link.fleet.steps(10 * SECOND as u32);
+    assert_eq!(link.lag(), 0);
 }
 
 /// Of the groups that wait for a turn, some lose their leader, some are deleted, and some get no more answers.
