@@ -28,7 +28,8 @@
 //! are yours:
 //!
 //! * **Number the snapshots.** Index and term are only a name and a sort key: snapshots are ordered by index, then by
-//!   term. Without Raft, use a growing version as the index, and 0 as the term.
+//!   term. Without Raft, use a growing version as the index, and 0 as the term. After a start, continue above the
+//!   first of [`list`](SnapshotStore::list), which includes unreadable files.
 //! * **Keep other processes out.** The store takes no lock, and opening it removes unfinished files. Hold a
 //!   [`Vfs::lock`](crate::Vfs::lock) on a file outside the store's directory.
 //! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) passes over damaged files, and

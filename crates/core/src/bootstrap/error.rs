@@ -100,8 +100,8 @@ pub enum BootError {
     },
     /// The log needs a snapshot that is missing or damaged. Restore the file, or replace the member.
     #[error(
-        "snapshot {needed} is missing or damaged, and the log begins after it: restore its file, or remove this \
-         member and add it again"
+        "snapshot {needed} is missing or damaged, and the log begins after it: restore its file, start again if the \
+         disk had an outage, or remove this member and add it again"
     )]
     SnapshotMissing {
         /// The snapshot that the log's newest mark names.

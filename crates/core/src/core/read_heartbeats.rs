@@ -59,7 +59,7 @@ impl Core {
     /// Records a response to a heartbeat, and sends the withheld heartbeat if its round is still open.
     ///
     /// Returns whether the response counts only for reads. Flow control answers each response with a probe, so it gets
-    /// only those to ticks, and one more for each round trip.
+    /// only one of the responses that answer a new round in each round trip, and all that answer none.
     pub(super) fn note_heartbeat_response(&mut self, response: &Message) -> bool {
         if response.get_msg_type() != MessageType::MsgHeartbeatResponse
             || self.leads_in() != Some(response.term)

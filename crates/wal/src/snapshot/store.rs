@@ -219,7 +219,8 @@ impl SnapshotStore {
     /// and logged. Snapshots without a mark are skipped and stay.
     ///
     /// A snapshot with an [unreadable block](Damage::Unreadable) is logged and skipped, but keeps its name, because the
-    /// disk may recover. So only [`list`](Self::list) tells whether the store is empty.
+    /// disk may recover. So only [`list`](Self::list) tells whether the store is empty. Without Raft, number the next
+    /// snapshot above all of that list, or the skipped one hides it when the disk recovers.
     ///
     /// If the result is an older snapshot, the caller has to check that the log still has the entries after it.
     ///
@@ -270,7 +271,10 @@ impl SnapshotStore {
         self.directory.check_writable()?;
         let old: Vec<SnapshotId> = {
             let Catalog { files, unreadable, pins, busy, .. } = &mut *self.directory.state.lock();
-            let newest_usable = files.iter().rfind(|id| !unreadable.contains(id));
+            // A file after `keep_from` may have no mark, so it cannot stand in for a skipped one.
+            let last = if unreadable.is_empty() { u64::MAX } else { keep_from };
+            let newest_usable =
+                files.iter().rfind(|id| id.index <= last && !unreadable.contains(id));
             let is_superseded = |id| newest_usable.is_some_and(|newest| id < newest);
             let old = files.iter().filter(|id| id.index < keep_from && is_superseded(*id));
             let old: Vec<_> =

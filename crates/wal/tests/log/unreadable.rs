@@ -215,6 +215,19 @@ fn a_purge_does_not_take_a_skipped_snapshot_for_the_good_one() {
     }
 }
 
+/// A crash has left snapshot 12 without its mark.
+#[test]
+fn a_snapshot_without_a_mark_does_not_stand_in_for_a_skipped_one() {
+    let disk = SimDisk::new();
+    let store = snapshots(&disk);
+    let [_, marked, _] = [5, 10, 12].map(|index| save(&store, index, 20_000));
+    assert!(disk.make_unreadable(marked, 10_000));
+    let usable = store.newest(|index, _| index <= 10).expect("reads");
+    assert_eq!(usable.map(|id| id.index), Some(5));
+    assert_eq!(store.purge(10).expect("purges"), 0, "W16: the only usable snapshot is purged");
+    assert_eq!(store.purge(12).expect("purges"), 2);
+}
+
 /// A wrapper that has only the required methods.
 #[derive(Debug)]
 struct Wrapper(Box<dyn File>);

@@ -7,7 +7,7 @@ use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_wal::{
     EntryId, Options, SnapshotMark,
     repair::{ApplyOptions, Finding, Plan, Remedy, RepairError, Weight},
-    snapshot::{self, SnapshotReader},
+    snapshot::{self, Damage, SnapshotReader},
 };
 
 use super::{EXIT_FOUND, LogDirs, print, print_json};
@@ -111,6 +111,12 @@ fn intact_snapshots(dir: &Path) -> Result<(Vec<EntryId>, Vec<SnapshotMark>), sna
     for id in store.list() {
         match store.open_file(id.index, id.term).and_then(SnapshotReader::verify) {
             Ok(_) => intact.push(EntryId::new(id.index, id.term)),
+            Err(error @ snapshot::Error::Corrupt { damage: Damage::Unreadable, .. }) => {
+                print_stderr(&format!(
+                    "warning: {error}; if the disk recovers, a repair may keep more: check it, and plan again\n"
+                ));
+                continue;
+            }
             Err(snapshot::Error::Corrupt { .. }) => continue,
             Err(error) => return Err(error), // the file may be intact
         }
