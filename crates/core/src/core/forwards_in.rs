@@ -162,8 +162,10 @@ impl Core {
                     p.queue_again([Queued::free(sent.forward)]);
                 }
             }
+            // The entry may be in a snapshot that is being installed. `positions_lost` then answers the caller.
             ForwardReply::Accepted { index, term, .. }
-                if index > self.pipeline.apply_cursor.handed() =>
+                if index > self.pipeline.apply_cursor.handed()
+                    || self.pipeline.installing.is_some() =>
             {
                 p.positions.insert(ProposalPosition {
                     index,

@@ -175,6 +175,34 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     assert_eq!(sim.reports(3).forwards, 2, "what took effect is proposed again");
 }
 
+/// The entry is in the snapshot, so this member never applies it.
+#[test]
+fn a_forward_that_is_accepted_during_an_installation_is_answered() {
+    let mut sim = elected(3);
+    let id = sim.propose(3, "late answer");
+    sim.deliver_all();
+    let reply = sim.net.iter().find(|(.., packet)| matches!(packet, Packet::Reply(_)));
+    let (from, to, reply) = reply.cloned().expect("the leader has answered");
+    sim.cut = vec![3];
+    for n in 0..4 {
+        sim.propose(1, &format!("missed {n}"));
+        sim.settle();
+    }
+    sim.snapshot(1);
+    sim.cut.clear();
+    sim.core(1).handle_unreachable(3);
+    for _ in 0..20 {
+        sim.tick(1);
+        sim.deliver_and_write();
+    }
+    let (third, snapshot) = (sim.node(3).core.status(), sim.node(1).core.status().snapshot_index);
+    assert!(third.commit >= snapshot && third.applied < snapshot, "{third:?}");
+    sim.deliver(from, to, reply);
+    sim.run_heartbeats();
+    let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
+    assert_eq!(sim.reports(3).refused, [(id, unknown)], "it waits for its deadline");
+}
+
 /// O8: a joint change is answered when it is left again, also if it was left in a snapshot.
 #[test]
 fn a_joint_change_that_a_snapshot_ends_is_answered() {
