@@ -337,6 +337,7 @@ impl Links {
         link: Arc<Link>,
         (envelope, content, done): OutgoingSnapshot,
     ) {
+        link.questions.note_snapshot();
         let links = Arc::clone(self);
         let done = move |outcome| {
             done(outcome);

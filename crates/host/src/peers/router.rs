@@ -306,6 +306,9 @@ impl Handler for Router {
         len: u64,
         content: &mut dyn Read,
     ) -> Result<(), Refusal> {
+        if let Some(links) = self.links.upgrade() {
+            links.read(host(from), |link| link.questions.note_snapshot());
+        }
         let row =
             Row::decode(head).map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
         let endpoint = self.endpoint(row.group, row.to).ok_or(Refusal::UnknownMember)?;
