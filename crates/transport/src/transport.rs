@@ -181,6 +181,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// How full the queue of a lane to a peer is, so that the owner can hold back envelopes that would be dropped.
     /// `None` if the peer is unknown, or if the transport cannot tell, which is the default.
+    /// A wrapper should pass the call on.
     fn queue_usage(&self, id: u64, lane: Lane) -> Option<QueueUsage> {
         let _ = (id, lane);
         None
