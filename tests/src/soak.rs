@@ -27,6 +27,8 @@ const MEMBERS: usize = 3;
 const CLIENTS: usize = 8 * MEMBERS;
 /// A session is one login, on one connection with one watch stream.
 const LEASES_PER_SESSION: usize = 14;
+/// The index of the log's active segment grows until the segment is full. These values fill one in about a quarter.
+const VALUE_BYTES: usize = 2000;
 const BOUND: Duration = Duration::from_secs(60);
 
 /// These let the bounded tables and the log fill early, and keep a busy machine from causing elections.
@@ -106,7 +108,7 @@ fn session(member: &Member, keeps_leases: bool) -> Outcome {
         let key = format!("key/{lease:x}");
         let create = pb::WatchCreateRequest { key: key.clone().into(), ..Default::default() };
         let watch_id = watches.ask(pb::WatchAsk::Create(create))?.watch_id;
-        client.put(&key, &"v".repeat(200))?;
+        client.put(&key, &"v".repeat(VALUE_BYTES))?;
         let written = watches.receive()?;
         client.delete(&key)?;
         if written.events.is_empty() || watches.receive()?.events.is_empty() {
