@@ -30,7 +30,7 @@ impl QuestionLink {
     }
 
     /// Discounts one connection, because each streamed snapshot has its own. A series of snapshots would otherwise
-    /// repeat the questions of all groups without a backoff, just when the link is full (O54). A real reconnection
+    /// repeat the questions of all groups without a backoff, just when the link is full. A real reconnection
     /// still counts, since it makes a connection for each lane.
     pub fn note_snapshot(&self) {
         self.has_snapshot.store(true, Relaxed);
