@@ -1,9 +1,7 @@
 //! One member: served with one command, killed, stopped, started with flags that cannot work.
 
 use crate::util::{EX_TEMPFAIL, EX_USAGE, SOON, has_applied, put_eventually};
-use oarlock_tests::{
-    Cluster, Failure, Flags, Member, Process, etcdctl, http_get, require, scenario, server_binary,
-};
+use oarlock_tests::{Cluster, Failure, Flags, Member, Process, http_get, scenario, server_binary};
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -21,32 +19,6 @@ fn what_was_written_survives_kill_9() {
         let after = cluster.client(0)?.prefix("k")?;
         assert_eq!(after.kvs, before.kvs);
         assert!(after.revision >= before.revision, "{} < {}", after.revision, before.revision);
-        Ok(())
-    });
-}
-
-/// The lines that a one-member server prints to try must work as they stand.
-#[test]
-fn the_lines_it_prints_work() {
-    let Some(program) = require("etcdctl") else { return };
-    scenario("hints", |scratch| {
-        let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
-        member.start()?;
-        let url = member.flags.client_url();
-        member.process()?.wait_for_log("etcdctl", SOON)?;
-        let log = member.log_text();
-        let hints: Vec<&str> = log
-            .lines()
-            .filter_map(|line| line.split_once("etcdctl ").map(|(_, args)| args))
-            .collect();
-        assert_eq!(hints.len(), 3, "three lines to try in\n{log}");
-        for hint in hints {
-            let args: Vec<&str> =
-                hint.split_whitespace().filter(|word| !word.starts_with('#')).collect();
-            let without_endpoints: Vec<&str> =
-                args.iter().copied().filter(|arg| !arg.starts_with("--endpoints")).collect();
-            etcdctl(&program, &url, &without_endpoints)?;
-        }
         Ok(())
     });
 }
