@@ -134,6 +134,7 @@ fn check_data_dir(dir: &Path) -> Result<(), Failure> {
     if dir.symlink_metadata().is_err() || dir.is_dir() {
         return Ok(());
     }
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is not a directory", dir.display()))
         .at(dir, None)
         .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
