@@ -28,8 +28,7 @@
 //! are yours:
 //!
 //! * **Number the snapshots.** Index and term are only a name and a sort key: snapshots are ordered by index, then by
-//!   term. Without Raft, use a growing version as the index, and 0 as the term. After a start, continue above the
-//!   first of [`list`](SnapshotStore::list), which includes unreadable files.
+//!   term. Without Raft, use a growing version as the index, and 0 as the term.
 //! * **Keep other processes out.** The store takes no lock, and opening it removes unfinished files. Hold a
 //!   [`Vfs::lock`](crate::Vfs::lock) on a file outside the store's directory.
 //! * **Decide whether an older snapshot will do.** [`newest`](SnapshotStore::newest) passes over damaged files, and
@@ -75,7 +74,7 @@
 //!
 //! # The file, version 1
 //! Named `<index>-<term>.snap`, each as sixteen lower-case hexadecimal digits; `.snap.tmp` while it is being written,
-//! `.snap.broken` after damage was found. All integers are little-endian, all checksums CRC-32 (IEEE).
+//! `.snap.broken` once it is set aside. All integers are little-endian, all checksums CRC-32 (IEEE).
 //!
 //! | at | bytes | header |
 //! |---:|---:|---|

@@ -143,6 +143,8 @@ struct Catalog {
     files: BTreeSet<SnapshotId>,
     /// The files that `newest` has skipped for an unreadable block, and that were not read or replaced since.
     unreadable: BTreeSet<SnapshotId>,
+    /// The files that `newest` has ever skipped. The caller may have continued from an older state.
+    skipped: BTreeSet<SnapshotId>,
     /// The number of readers of each file that has any.
     pins: BTreeMap<SnapshotId, usize>,
     /// Snapshots being written or removed.
@@ -177,18 +179,8 @@ impl SnapshotStore {
     /// [`Error::Busy`] while another one of the same index and term is being written or purged; [`Error::Io`];
     /// [`Error::Poisoned`].
     pub fn create(&self, index: u64, term: u64) -> Result<SnapshotWriter, Error> {
-        let id = SnapshotId { index, term };
         self.directory.check_writable()?;
-        {
-            let mut state = self.directory.state.lock();
-            if state.poisoned {
-                return Err(Error::Poisoned);
-            }
-            if !state.busy.insert(id) {
-                return Err(Error::Busy { id });
-            }
-        }
-        SnapshotWriter::new(Claim { directory: self.directory.clone(), id })
+        SnapshotWriter::new(Claim::new(&self.directory, SnapshotId { index, term })?)
     }
 
     /// Opens a snapshot for reading, and keeps it from being purged until the reader is dropped.
@@ -219,8 +211,8 @@ impl SnapshotStore {
     /// and logged. Snapshots without a mark are skipped and stay.
     ///
     /// A snapshot with an [unreadable block](Damage::Unreadable) is logged and skipped, but keeps its name, because the
-    /// disk may recover. So only [`list`](Self::list) tells whether the store is empty. Without Raft, number the next
-    /// snapshot above all of that list, or the skipped one hides it when the disk recovers.
+    /// disk may recover. So only [`list`](Self::list) tells whether the store is empty. It is renamed only when you
+    /// commit a snapshot with the same number or a lower one, which it would otherwise hide after that recovery.
     ///
     /// If the result is an older snapshot, the caller has to check that the log still has the entries after it.
     ///
@@ -244,14 +236,14 @@ impl SnapshotStore {
                     log::error!(
                         "skipped a snapshot, which the next start tries again: {damage}; check the disk"
                     );
-                    self.directory.state.lock().unreadable.insert(id);
+                    self.directory.note_unreadable(id);
                 }
                 Err(damage @ Error::Corrupt { .. }) if self.directory.read_only => {
                     log::error!("skipped a damaged snapshot: {damage}; check the disk");
                 }
                 Err(damage @ Error::Corrupt { .. }) => {
                     log::error!("set a damaged snapshot aside: {damage}; check the disk");
-                    self.set_aside(id)?;
+                    self.directory.set_aside(id)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -270,7 +262,8 @@ impl SnapshotStore {
     pub fn purge(&self, keep_from: u64) -> Result<usize, Error> {
         self.directory.check_writable()?;
         let old: Vec<SnapshotId> = {
-            let Catalog { files, unreadable, pins, busy, .. } = &mut *self.directory.state.lock();
+            let Catalog { files, unreadable, skipped, pins, busy, .. } =
+                &mut *self.directory.state.lock();
             // A file after `keep_from` may have no mark, so it cannot stand in for a skipped one.
             let last = if unreadable.is_empty() { u64::MAX } else { keep_from };
             let newest_usable =
@@ -282,6 +275,7 @@ impl SnapshotStore {
             // From here on these snapshots can be neither opened nor created.
             files.retain(|id| !old.contains(id));
             unreadable.retain(|id| files.contains(id));
+            skipped.retain(|id| !old.contains(id));
             busy.extend(&old);
             old
         };
@@ -321,14 +315,6 @@ impl SnapshotStore {
         }
         verified
     }
-
-    fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
-        self.directory.state.lock().files.remove(&id);
-        let (from, to) =
-            (self.directory.path(id, Kind::Whole), self.directory.path(id, Kind::Broken));
-        self.directory.vfs.rename(&from, &to).map_err(Error::io("set aside", &from))?;
-        self.directory.sync_dir()
-    }
 }
 
 impl SnapshotDir {
@@ -339,6 +325,26 @@ impl SnapshotDir {
     fn check_writable(&self) -> Result<(), Error> {
         let refused = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
         if self.read_only { Err(Error::io("write to", &self.dir)(refused)) } else { Ok(()) }
+    }
+
+    fn note_unreadable(&self, id: SnapshotId) {
+        let mut state = self.state.lock();
+        state.unreadable.insert(id);
+        state.skipped.insert(id);
+    }
+
+    fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
+        self.state.lock().files.remove(&id);
+        let (from, to) = (self.path(id, Kind::Whole), self.path(id, Kind::Broken));
+        match self.vfs.rename(&from, &to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // an operator has moved it
+            renamed => renamed.map_err(Error::io("set aside", &from))?,
+        }
+        self.sync_dir()?;
+        let mut state = self.state.lock();
+        state.unreadable.remove(&id);
+        state.skipped.remove(&id);
+        Ok(())
     }
 
     /// After a failed sync the names are not known to be durable, and a later sync might wrongly succeed (O13).
@@ -361,6 +367,17 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    fn new(directory: &Arc<SnapshotDir>, id: SnapshotId) -> Result<Self, Error> {
+        let mut state = directory.state.lock();
+        if state.poisoned {
+            return Err(Error::Poisoned);
+        }
+        if !state.busy.insert(id) {
+            return Err(Error::Busy { id });
+        }
+        Ok(Self { directory: Arc::clone(directory), id })
+    }
+
     pub(super) fn id(&self) -> SnapshotId {
         self.id
     }
@@ -382,6 +399,21 @@ impl Claim {
         if self.directory.state.lock().poisoned { Err(Error::Poisoned) } else { Ok(()) }
     }
 
+    /// Sets aside the skipped snapshots with this number or a higher one. The caller has continued from an older state,
+    /// so this snapshot would overwrite one of them, or be hidden by it when the disk recovers (W16).
+    pub(super) fn supersede_skipped(&self) -> Result<(), Error> {
+        let skipped = Vec::from_iter(self.directory.state.lock().skipped.range(self.id..).copied());
+        for id in skipped {
+            let _other = (id != self.id).then(|| Self::new(&self.directory, id)).transpose()?;
+            // Another commit may have come first.
+            if self.directory.state.lock().skipped.contains(&id) {
+                log::error!("set the skipped snapshot {id} aside, since {} is saved", self.id);
+                self.directory.set_aside(id)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Renames the complete, synced file to its final name.
     pub(super) fn rename(&self, temporary: &Path) -> Result<(), Error> {
         let path = self.directory.path(self.id, Kind::Whole);
@@ -398,9 +430,7 @@ impl Claim {
             }
             return Err(error);
         }
-        let mut state = self.directory.state.lock();
-        state.files.insert(self.id);
-        state.unreadable.remove(&self.id);
+        self.directory.state.lock().files.insert(self.id);
         Ok(())
     }
 }

@@ -109,10 +109,14 @@ impl SnapshotWriter {
     /// Makes the snapshot durable under its name, and replaces one of the same index and term. After `Ok` it survives
     /// power loss, and its mark may be appended to the log.
     ///
+    /// If [`newest`](super::SnapshotStore::newest) has skipped unreadable snapshots with this number or a higher one,
+    /// they are first renamed to end in `.broken`.
+    ///
     /// # Errors
     /// [`Error::Io`] if writing, syncing or renaming failed; there is no new file then. If the last step failed, the
     /// sync of the directory, the store is poisoned, and the complete file may exist after a restart. A lack of file
-    /// descriptors does not poison it. [`Error::Poisoned`] after an earlier error.
+    /// descriptors does not poison it. [`Error::Poisoned`] after an earlier error. [`Error::Busy`] while another
+    /// writer replaces such a skipped snapshot.
     pub fn commit(mut self) -> Result<SnapshotFile, Error> {
         self.claim.check()?;
         self.write_chunk()?;
@@ -120,6 +124,7 @@ impl SnapshotWriter {
         let footer = self.key.footer(self.offset, self.len, crc);
         self.append(&footer)?;
         self.sync()?;
+        self.claim.supersede_skipped()?;
         self.claim.rename(&self.temporary)?;
         self.file = None; // nothing is left to clean up from here on
         self.claim.publish()?;

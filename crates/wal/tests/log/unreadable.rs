@@ -228,6 +228,58 @@ fn a_snapshot_without_a_mark_does_not_stand_in_for_a_skipped_one() {
     assert_eq!(store.purge(12).expect("purges"), 2);
 }
 
+/// A program without Raft continues from the snapshot that it was given.
+#[test]
+fn a_skipped_snapshot_neither_hides_a_later_save_nor_is_overwritten() {
+    let meanwhile: [fn(&SimDisk, &snapshot::SnapshotStore, &str); 4] = [
+        |_, _, _| {},
+        |disk, store, skipped| {
+            heal(disk, skipped);
+            assert_eq!(newest(store), Some(10));
+        },
+        |disk, store, _| {
+            let writer = store.create(6, 1).expect("creates");
+            disk.fail_nth(Op::Rename, 1, Fault::Io);
+            writer.commit().expect_err("the skipped snapshot still has its name");
+            store.purge(5).expect("purges");
+        },
+        |_, store, _| {
+            let _abandoned = store.create(10, 1).expect("creates");
+            let refused = store.create(6, 1).expect("creates").commit();
+            assert!(matches!(refused, Err(snapshot::Error::Busy { .. })), "{refused:?}");
+        },
+    ];
+    for (meanwhile, next) in meanwhile.into_iter().flat_map(|step| [(step, 7), (step, 10)]) {
+        let disk = SimDisk::new();
+        let store = snapshots(&disk);
+        let [_, skipped] = [5, 10].map(|index| save(&store, index, 20_000));
+        let bytes = disk.contents(&skipped);
+        assert!(disk.make_unreadable(&skipped, 10_000));
+        assert_eq!(newest(&store), Some(5));
+        meanwhile(&disk, &store, &skipped);
+        save(&store, next, 10);
+
+        let disk = disk.reboot(Unsynced::Lost);
+        if disk.contents(&skipped).is_some() {
+            heal(&disk, &skipped);
+        }
+        assert_eq!(newest(&snapshots(&disk)), Some(next), "W16: an acknowledged save is hidden");
+        assert!(disk.contents(format!("{skipped}.broken")) == bytes, "W16: it is overwritten");
+    }
+}
+
+#[test]
+fn a_lower_save_succeeds_after_the_skipped_snapshot_was_removed_by_hand() {
+    let disk = SimDisk::new();
+    let store = snapshots(&disk);
+    let skipped = save(&store, 10, 20_000);
+    assert!(disk.make_unreadable(&skipped, 10_000));
+    assert_eq!(newest(&store), None);
+    disk.remove(skipped.as_ref()).expect("removes");
+    save(&store, 1, 10);
+    assert_eq!(Vec::from_iter(store.list().iter().map(|id| id.index)), [1]);
+}
+
 /// A wrapper that has only the required methods.
 #[derive(Debug)]
 struct Wrapper(Box<dyn File>);
