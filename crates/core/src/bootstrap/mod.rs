@@ -179,6 +179,8 @@ pub struct Recovered {
     pub(crate) joined_levels: Levels,
     /// Whether the snapshot is a head without content.
     pub(crate) is_bare: bool,
+    /// The index of the log's newest snapshot mark. It is above `snapshot` if that mark's file could not be used.
+    pub(crate) marked_index: u64,
     /// The learner limit that is stored in the log's metadata; `None` if there is none yet.
     kept_max_learners: Option<u64>,
     rescue_proof: Option<RescueProof>,

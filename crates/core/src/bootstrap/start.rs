@@ -209,6 +209,7 @@ pub(super) fn recover(
         ids,
         summary,
         is_bare,
+        marked_index: state.snapshot.as_ref().map_or(0, |mark| mark.index),
         rescue_proof: rescue_proof(&state.metadata),
         ..fresh(metadata.clone())
     })
@@ -335,6 +336,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         nonce: random_id(),
         joined_levels: Levels::ZERO,
         is_bare: false,
+        marked_index: 0,
         kept_max_learners: None,
         rescue_proof: None,
         seal: None,

@@ -9,8 +9,8 @@ use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    Apply, ApplyQueue, Config, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, NodeHandle,
-    ReadError, Role, SnapshotView, StartError, Step,
+    Apply, ApplyQueue, Config, LogStore, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError,
+    NodeHandle, ReadError, Role, SnapshotView, StartError, Step,
 };
 
 use crate::support::read_through::ReadThrough;
@@ -253,6 +253,46 @@ fn disk_with_long_log() -> (MemStore, MemSnapshots) {
     seen.take_to(&mut lone, LINES as u64 + 2);
     assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
     stop(lone)
+}
+
+/// The log on disk refuses a mark below its newest one, and a failed write ends the node.
+#[test]
+fn no_snapshot_is_taken_below_the_mark_of_a_lost_one() {
+    /// Its channel is closed and empty only if the view was dropped unused.
+    struct Probe(mpsc::Sender<()>);
+    impl SnapshotView for Probe {
+        fn write_to(&mut self, _: &mut dyn std::io::Write) -> std::io::Result<()> {
+            self.0.send(()).map_err(std::io::Error::other)
+        }
+    }
+    let mut lone = start(config(), disk_with_long_log(), 0);
+    Seen::default().take_to(&mut lone, LINES as u64 + 2);
+    lone.queue.snapshot(Box::new(Lines(Vec::new())));
+    wait_for("the snapshot", || (lone.node.status().snapshot_index > 0).then_some(()));
+    let disk = stop(lone);
+    let mark = disk.0.state().expect("it reads").snapshot.expect("marked").id();
+    disk.1.lose(mark);
+
+    let mut again = start(config().max_apply_bytes(50_000), disk, 0);
+    let (mut seen, mut ignored) = (Seen::default(), 0);
+    seen.take(again.queue.recv().expect("it runs"));
+    while again.queue.applied() < mark.index {
+        let (probe, written) = mpsc::channel();
+        again.queue.snapshot(Box::new(Probe(probe)));
+        assert_eq!(
+            written.try_recv(),
+            Err(mpsc::TryRecvError::Disconnected),
+            "it is being written"
+        );
+        ignored += 1;
+        seen.take(again.queue.recv().expect("it runs"));
+    }
+    assert!(ignored > 2, "the replay had only {ignored} steps");
+    again.queue.snapshot(Box::new(Lines(seen.lines)));
+    wait_for("the replacement", || {
+        (again.node.status().snapshot_index >= mark.index).then_some(())
+    });
+    stop(again);
 }
 
 /// Back-pressure: a member that starts with a long log hands over no more than the bound, and goes on when there is

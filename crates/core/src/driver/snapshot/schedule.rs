@@ -60,6 +60,8 @@ pub struct SnapshotSchedule {
     has_spare_content: bool,
     /// The commit index at the start. The length of the log causes no snapshot before that is applied.
     replay_end: u64,
+    /// The log's newest mark at the start. The log refuses a lower one, which would end the node.
+    marked_index: u64,
     /// The index of the last snapshot that was begun, and the bytes of the entries since.
     snapshot_index: u64,
     bytes_since_snapshot: u64,
@@ -83,6 +85,7 @@ impl SnapshotSchedule {
             requested: BTreeSet::new(),
             has_spare_content: false,
             replay_end: recovered.hard_state.commit,
+            marked_index: recovered.marked_index,
             snapshot_index: recovered.applied(),
             bytes_since_snapshot: 0,
             writing: false,
@@ -176,10 +179,10 @@ impl SnapshotSchedule {
         !self.is_for_follower && !self.is_requested(self.snapshot_index)
     }
 
-    /// Whether the last snapshot has ended, and the state is that of the last entry.
+    /// Whether the last snapshot has ended, and the state is that of the last entry and not below the log's mark.
     #[must_use]
     pub fn may_begin(&self, applier: &Applier) -> bool {
-        applier.may_take_view() && !self.writing
+        applier.may_take_view() && !self.writing && applier.index() >= self.marked_index
     }
 
     /// Whether a follower waits for content that is still to be written. Heads without content wait meanwhile, or they
