@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use oarlock_core::bootstrap::{BootError, is_initialised};
+use oarlock_core::bootstrap::{BootError, is_initialised, newest_stored};
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_logstore::{SnapshotFiles, SnapshotStore, WalOptions, WalStore, WalStoreError};
 use oarlock_membership::Cluster;
@@ -175,11 +175,13 @@ impl Disk {
         Ok(())
     }
 
-    /// The members in the newest snapshot that can be read.
+    /// The members in the newest intact snapshot, or else in the head of the newest one.
     pub(super) fn members_in_snapshot(&self) -> Option<Cluster> {
         let options = snapshot::Options::new().vfs(Arc::clone(&self.vfs)).read_only(true);
         let files = SnapshotFiles::open_with(self.dir.join("snap"), options).ok()?;
-        let (head, _) = open_snapshot(&files, files.newest(&|_| true).ok()??).ok()?;
+        let intact = files.newest(&|_| true).ok()?;
+        let id = intact.or_else(|| newest_stored(&files).ok()?)?;
+        let (head, _) = open_snapshot(&files, id).ok()?;
         Some(head.cluster)
     }
 
@@ -230,8 +232,11 @@ impl DataDir {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::io::Write;
 
+    use oarlock_logstore::SnapshotMark;
     use oarlock_wal::RealVfs;
+    use oarlock_wire::{SnapshotHead, Window};
 
     use super::*;
 
@@ -247,5 +252,27 @@ mod tests {
         let exist = ["set-aside/wal", "set-aside/snap", "other", "snap", "repairing"]
             .map(|name| path(name).exists());
         assert_eq!(exist, [true, true, true, false, false]);
+    }
+
+    /// Without them, a member that has lost its log could join again under its old id.
+    #[test]
+    fn the_members_are_known_although_the_content_of_the_snapshot_is_damaged() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let cluster = Cluster::from_initial("t", &[("a", ["http://a:1"])]).expect("a valid list");
+        let voters = Vec::from_iter(cluster.members().map(|member| member.id));
+        let mark = SnapshotMark { index: 1, term: 1, conf_state: (voters, vec![]).into() };
+        let head = SnapshotHead { mark, cluster, window: Window::new(), births: [].into() };
+        let files = SnapshotFiles::open(tmp.path().join("snap")).expect("it opens");
+        let mut sink = files.create(head.id()).expect("there is room");
+        head.write_to(&mut *sink).expect("there is room");
+        sink.write_all(&vec![1; 1 << 20]).expect("there is room");
+        sink.commit().expect("there is room");
+        let path = tmp.path().join(format!("snap/{:016x}-{:016x}.snap", 1, 1));
+        let mut bytes = fs::read(&path).expect("written");
+        bytes[900_000] ^= 1;
+        fs::write(&path, bytes).expect("written");
+
+        let found = Disk::new(Arc::new(RealVfs), tmp.path()).members_in_snapshot();
+        assert_eq!(found.map(|cluster| cluster.id()), Some(head.cluster.id()));
     }
 }
