@@ -3,7 +3,7 @@
 use std::{
     fs::DirBuilder,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -129,14 +129,25 @@ pub(super) fn check_layout(config: &Config) -> Result<(), Failure> {
     wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
 }
 
-/// Refuses a file or a dangling link, because no directory can be created there.
+/// Refuses a file or a dangling link, because no directory can be created there or below it.
 fn check_data_dir(dir: &Path) -> Result<(), Failure> {
-    if dir.symlink_metadata().is_err() || dir.is_dir() {
-        return Ok(());
-    }
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    Err(Failure::new(Kind::Usage, format_args!("--data-dir {} is not a directory", dir.display()))
-        .at(dir, None)
+    let dir: PathBuf = dir.components().collect(); // without a slash at the end
+    let existing = dir.ancestors().find(|place| place.symlink_metadata().is_ok());
+    // A link whose target may not be entered is left to the advice on permissions.
+    let is_denied = |place: &Path| {
+        place.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    };
+    let Some(obstacle) = existing.filter(|place| !place.is_dir() && !is_denied(place)) else {
+        return Ok(());
+    };
+    let below = match obstacle == dir {
+        true => String::new(),
+        false => format!(" lies below {}, which", obstacle.display()),
+    };
+    let error = format!("--data-dir {}{below} is not a directory", dir.display());
+    Err(Failure::new(Kind::Usage, error)
+        .at(obstacle, None)
         .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
 }
 

@@ -381,6 +381,20 @@ fn a_restore_names_a_compressed_file_takes_a_new_volume_and_warns_of_the_quota()
     });
 }
 
+#[test]
+fn a_restore_warns_that_it_does_not_read_the_variable_of_the_data_dir() {
+    scenario("restore with a variable", |scratch| {
+        for (flags, is_warned) in [(&[][..], true), (&["--data-dir", "other"], false)] {
+            let mut command = Command::new(server_binary()?);
+            command.current_dir(scratch.path()).env("ETCD_DATA_DIR", "data");
+            let output = command.args(["snapshot", "restore", "backup"]).args(flags).output()?;
+            let log = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(log.contains("give --data-dir to restore to data"), is_warned, "{log}");
+        }
+        Ok(())
+    });
+}
+
 /// A killed restore leaves no files, a directory that is refused as unfinished, or a complete member.
 #[test]
 fn a_restore_that_is_killed_is_never_taken_for_a_member_without_data() {

@@ -111,7 +111,7 @@ fn help_and_version_exit_0() {
 #[test]
 fn a_data_dir_that_is_none_exits_64() {
     scenario("no directory", |scratch| {
-        let flags = flags(scratch, "m1")?;
+        let mut flags = flags(scratch, "m1")?;
         let not_mounted = scratch.path().join("not-mounted");
         std::os::unix::fs::symlink(not_mounted, &flags.data_dir)?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
@@ -122,6 +122,11 @@ fn a_data_dir_that_is_none_exits_64() {
         std::fs::write(&flags.data_dir, "a file")?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
         assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");
+
+        let obstacle = format!("below {}, which is not a directory", flags.data_dir.display());
+        flags.data_dir.push("further/down");
+        let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
+        assert!(code == EX_USAGE && last["error"].to_string().contains(&obstacle), "{last}");
         Ok(())
     });
 }

@@ -50,6 +50,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
         .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
     let own = cluster.member_by_name(&config.name);
     let id = own.ok_or_else(|| Failure::new(Kind::Internal, "a listed member is not in it"))?.id;
+    warn_of_variable(flags, &config);
     warn_of_owner(&config.data_dir);
     let target = Target::check(&config.data_dir)?;
     wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
@@ -128,6 +129,20 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
     let config = Config::new(&serve)?;
     config.check_initial()?;
     Ok(config)
+}
+
+/// Subcommands read no variables, like `etcdutl`. A server with the same environment would miss the restored data.
+fn warn_of_variable(flags: &RestoreFlags, config: &Config) {
+    let variable = std::env::var_os("ETCD_DATA_DIR").map(PathBuf::from);
+    if let Some(dir) = variable.filter(|dir| dir != Path::new("") && *dir != config.data_dir)
+        && flags.data_dir.is_none()
+    {
+        log::warn!(
+            "a restore does not read ETCD_DATA_DIR, and writes to {}; give --data-dir to restore to {}",
+            config.data_dir.display(),
+            dir.display()
+        );
+    }
 }
 
 fn check_flags(flags: &RestoreFlags) -> Result<(), Failure> {
