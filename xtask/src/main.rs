@@ -51,7 +51,7 @@ usage: cargo xtask <task>
   test MODULE::      the tests of the workspace whose names contain this text, such as `deploy::`
   prove matrix       single features, raft-rs's prost codec, rustdoc, the generators and the example projects
   prove [part ...]   what takes longer: matrix planted features long schedules mistakes hosts states crashes upgrade
-                     disks programs requests etcd backups procedures patroni kubernetes prometheus delays
+                     disks programs requests soak etcd backups procedures patroni docker kubernetes prometheus delays
   prove delays [--rounds N] [--seed S] [-- FILTER ...]
                      the tests with threads, or those that a filter names, while their threads are delayed at random
   crash [options]    kill -9 a real server under load, count what was lost

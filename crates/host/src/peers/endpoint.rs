@@ -47,7 +47,8 @@ pub(crate) trait Owner: Send + Sync {
     fn is_gone(&self, member: u64) -> bool;
     /// The member's proof of commit, which covers its applied entries.
     fn proof(&self) -> Proof;
-    /// Whether the member has applied all its entries that the proof covers. If not, the member starts applying them.
+    /// Whether the member is in quarantine, or has applied all its entries that the proof covers. If not, it starts
+    /// applying them.
     fn catch_up(&self, proof: &Proof) -> bool;
 }
 
