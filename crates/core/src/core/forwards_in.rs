@@ -245,4 +245,22 @@ mod tests {
         assert_eq!([get(1, 7), get(3, 7), get(6, 7)], [Some(None), Some(None), Some(None)]);
         assert_eq!([get(4, 7), get(5, 7), get(1, 8)], [Some(Some(refusal)), None, None]);
     }
+
+    #[test]
+    fn only_the_newest_forwards_and_runs_are_remembered() {
+        let id = |number| ProposalId { origin: 2, incarnation: 1, sequence: 2 * number };
+        let is_known = |seen: &SeenForwards, number| {
+            let (kind, data) = (ForwardKind::Normal, bytes::Bytes::new());
+            seen.get(&Forward { id: id(number), kind, data, term: 7 }).is_some()
+        };
+        let known = |seen: &SeenForwards| Vec::from_iter((1..=100).filter(|n| is_known(seen, *n)));
+        let mut seen = SeenForwards::new(50);
+        for index in 1..=100 {
+            let accepted = ForwardReply::Accepted { id: id(index), index, term: 7 };
+            seen.remember(id(index), 7, Some(accepted));
+        }
+        assert_eq!(known(&seen), Vec::from_iter(51..=100));
+        seen.condense();
+        assert_eq!(known(&seen), Vec::from_iter(101 - MAX_RUNS as u64..=100));
+    }
 }
