@@ -1,7 +1,7 @@
 //! Peers that get new URLs, are removed and are added again while connections to them are being made.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -9,13 +9,15 @@ use std::time::Duration;
 use oarlock_transport::{Lane, Refusal, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 
+use crate::common::acceptor::SlowAcceptor;
+use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::{
-    ENVELOPE, FROM_DIALLER, Greeting, Key, PREFACE, REFUSAL, Raw, TO_DIALLER, WELCOME, frame,
-    purpose,
+    ALIVE, ENVELOPE, FROM_DIALLER, Greeting, Key, REFUSAL, Raw, TO_DIALLER, WELCOME, frame, purpose,
 };
 use crate::common::{
-    BOUND, CLUSTER, NOWHERE, Recorder, envelope, eventually, tcp_member, url, without_timeouts,
+    BOUND, CLUSTER, HOUR, NOWHERE, Recorder, envelope, eventually, tcp_member, url,
+    without_timeouts,
 };
 
 /// A member with long timeouts, so that only the change itself can end a connection.
@@ -24,42 +26,6 @@ fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
         .idle_timeout(Duration::from_secs(60));
     tcp_member(id, options)
-}
-
-/// A listener that sends the welcome of member 2 when the test tells it to.
-struct SlowAcceptor(TcpListener);
-
-impl SlowAcceptor {
-    fn new() -> Self {
-        Self(TcpListener::bind("127.0.0.1:0").expect("a port"))
-    }
-
-    fn url(&self) -> String {
-        format!("http://{}", self.0.local_addr().expect("bound"))
-    }
-
-    /// The next connection, after its hello was read.
-    fn next(&self) -> (TcpStream, Greeting) {
-        let (stream, _) = self.0.accept().expect("a lane");
-        let mut raw = Raw { stream, send: Key::GREETING, receive: Key::GREETING };
-        let (_, head) = raw.read_answer().expect("a hello");
-        (raw.stream, prost::Message::decode(&head[..]).expect("a greeting"))
-    }
-
-    fn welcome(mut stream: &TcpStream) {
-        let greeting = Greeting {
-            cluster: CLUSTER,
-            from: 2,
-            nonce: 5,
-            max_frame: 1 << 20,
-            max_payloads: 1,
-            purpose: purpose::MESSAGE,
-            ..Greeting::default()
-        };
-        let head = prost::Message::encode_to_vec(&greeting);
-        let welcome = frame(&mut Key::GREETING.clone(), WELCOME, &head, &[]);
-        stream.write_all(&[&PREFACE[..], &welcome].concat()).expect("it reads");
-    }
 }
 
 /// New URLs also end a connection attempt to an old URL. Otherwise the lane would stay there for ever.
@@ -277,4 +243,39 @@ fn the_handler_learns_of_a_peer_that_expects_another_member_here() {
     one.add_peer(3, &[url(&two)]).expect("a good url");
     first.wait_refused(3);
     assert_eq!(second.misdirected.lock().first(), Some(&(1, 3)));
+}
+
+#[test]
+fn new_urls_are_dialled_without_the_pause_after_a_failure() {
+    for change in [TcpTransport::add_peer, TcpTransport::update_peer] {
+        let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()).backoff(HOUR, HOUR));
+        let (closed, acceptor) = (ReservedPort::new(), SlowAcceptor::new());
+        one.add_peer(2, &[format!("http://{}", closed.address)]).expect("a good url");
+        eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+        first.wait_unreachable(2);
+        change(&one, 2, &[acceptor.url()]).expect("a good url");
+        let _lanes = [acceptor.next(), acceptor.next()];
+    }
+}
+
+/// The lane to a removed peer still sends its queue, so it still reads the peer's requests.
+#[test]
+fn a_removed_peer_is_not_heard_over_a_reverse_connection_that_it_requests() {
+    let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    let acceptor = SlowAcceptor::new();
+    one.add_peer(2, &[acceptor.url()]).expect("a good url");
+    let lanes = [acceptor.next(), acceptor.next()];
+    let (stream, hello) =
+        lanes.iter().find(|(_, hello)| hello.purpose == purpose::MESSAGE).expect("a message lane");
+    one.send(vec![envelope(2, Lane::Message, "last words")]);
+    one.remove_peer(2);
+    let request = [0x0a, 1, 5]; // field 1, packed: the reverse message lane
+    SlowAcceptor::welcome_and_send(stream, hello, ALIVE, &request);
+    if let Some((mut reverse, hello)) = acceptor.next_within(Duration::from_secs(1)) {
+        SlowAcceptor::welcome_and_send(&reverse, &hello, ENVELOPE, b"zombie");
+        // Both calls fail if the member has reset the connection.
+        let _ = reverse.shutdown(Shutdown::Write);
+        let _ = reverse.read_to_end(&mut Vec::new());
+    }
+    assert!(first.heads(Lane::Message).is_empty(), "a removed member was heard");
 }

@@ -7,13 +7,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_transport::{Envelope, Identity, Lane, TcpOptions, TcpTransport, Transport};
+use oarlock_transport::{
+    Envelope, Identity, Lane, QueueUsage, TcpOptions, TcpTransport, Transport,
+};
 use parking_lot::Mutex;
 
+use crate::common::acceptor::SlowAcceptor;
 use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
 use crate::common::{
-    CLUSTER, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url, without_timeouts,
+    CLUSTER, NOWHERE, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url,
+    without_timeouts,
 };
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
@@ -163,4 +167,45 @@ fn an_identity_has_at_most_sixteen_urls() {
             is_valid
         );
     }
+}
+
+/// An owner asks `try_add` which envelopes to hold back.
+#[test]
+fn the_usage_of_a_queue_predicts_which_envelopes_fit() {
+    let append = envelope(2, Lane::Append, vec![7; 50_000]);
+    let mut single = QueueUsage::new(1, usize::MAX);
+    assert!(single.try_add(&append) && single.bytes > 50_000, "{single:?}");
+    let three = 3 * single.bytes;
+    for (max_envelopes, max_bytes, fit) in [(2, three, 2), (9, three, 3), (9, three - 1, 2)] {
+        let options = TcpOptions::new().max_frame(64 << 10).queue(max_envelopes, max_bytes);
+        // Not started, so nothing leaves the queue.
+        let one =
+            TcpTransport::new(Identity::new(1, CLUSTER), Vec::new(), options).expect("usable");
+        one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+        let mut predicted = one.queue_usage(2, Lane::Append).expect("a known peer");
+        for sent in 0..4 {
+            assert_eq!(predicted.try_add(&append), sent < fit, "after {sent}: {predicted:?}");
+            one.send(vec![append.clone()]);
+            assert_eq!(one.queue_usage(2, Lane::Append), Some(predicted));
+        }
+    }
+}
+
+#[test]
+fn envelopes_that_a_pause_or_a_stop_drops_are_counted() {
+    let silent = SlowAcceptor::new();
+    let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    one.add_peer(2, &[silent.url()]).expect("a good url");
+    let send_two = || one.send(vec![envelope(2, Lane::Message, "lost"); 2]);
+    let dropped = || one.stats().peers[&2].dropped;
+    one.pause();
+    send_two();
+    assert_eq!(dropped(), 2, "while paused");
+    one.resume();
+    send_two();
+    assert_eq!(dropped(), 2, "these wait for the connection");
+    one.stop();
+    eventually("the count of the queued envelopes", || dropped() == 4);
+    send_two();
+    assert_eq!(dropped(), 6, "after the stop");
 }

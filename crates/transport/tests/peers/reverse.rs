@@ -1,7 +1,7 @@
 //! Members of which only one can dial the other, because of NAT, a firewall, or a changed port.
 
 use std::io::Read;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,15 +11,18 @@ use oarlock_transport::{
     Transport,
 };
 use prost::Message;
+use socket2::{Domain, SockRef, Socket, Type};
 
+use crate::common::acceptor::SlowAcceptor;
+use crate::common::content::random_bytes;
 use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::{
-    ALIVE, Greeting, PING, REFUSAL, Raw, RefusalRecord, WELCOME, code, purpose,
+    ALIVE, ENVELOPE, Greeting, PING, REFUSAL, Raw, RefusalRecord, WELCOME, code, purpose,
 };
 use crate::common::{
-    BOUND, CLUSTER, Event, NOWHERE, Recorder, envelope, eventually, member_at, outcome, tcp_member,
-    url, without_timeouts,
+    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, eventually, member_at, outcome,
+    returns, tcp_member, url, without_timeouts,
 };
 
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
@@ -346,4 +349,97 @@ fn the_write_timeout_ends_a_reverse_connection_that_is_not_read() {
         one.send(vec![envelope(2, Lane::Message, head.clone())]);
         one.active_since(2).is_none()
     });
+}
+
+/// Member 1, which sends to member 2 over a reverse message lane with small socket buffers. No timeout and no pause
+/// ends during a test.
+struct ReverseSender {
+    one: Arc<TcpTransport>,
+    handler: Arc<Recorder>,
+    /// The closed port at which member 2 was dialled.
+    port: ReservedPort,
+    /// Stays closed, for peers that must be unreachable.
+    closed: ReservedPort,
+}
+
+impl ReverseSender {
+    /// Also returns member 2's end of the lane.
+    fn new() -> (Self, Raw) {
+        const BUFFER: usize = 4 << 10;
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        SockRef::from(&listener).set_send_buffer_size(BUFFER).expect("set"); // accepted sockets inherit it
+        let options = without_timeouts(TcpOptions::new()).backoff(HOUR, HOUR);
+        let one = TcpTransport::new(Identity::new(1, CLUSTER), vec![listener], options);
+        let (one, handler) = (Arc::new(one.expect("usable")), Recorder::new());
+        one.start(handler.clone()).expect("started");
+        let port = ReservedPort::new();
+        one.add_peer(2, &[format!("http://{}", port.address)]).expect("a good url");
+        eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+        let mut lane = None;
+        eventually("a reverse connection", || {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+            socket.set_recv_buffer_size(BUFFER).expect("set");
+            socket.connect(&one.local_addrs()[0].into()).expect("it listens");
+            let raw = Raw::over(TcpStream::from(socket));
+            lane = raw.shake_hands(&hello(purpose::REVERSE_MESSAGE, true));
+            lane.is_some()
+        });
+        eventually("its use", || one.active_since(2).is_some());
+        (
+            Self { one, handler, port, closed: ReservedPort::new() },
+            lane.expect("just waited for it"),
+        )
+    }
+
+    /// How often member 2 was reported unreachable. Pending reports arrive before that of a new peer with a higher id.
+    fn reports(&self, new_peer: u64) -> usize {
+        let urls = [format!("http://{}", self.closed.address)];
+        self.one.add_peer(new_peer, &urls).expect("a good url");
+        self.handler.wait_unreachable(new_peer);
+        self.handler.events().iter().filter(|event| **event == Event::Unreachable(2)).count()
+    }
+}
+
+/// The caller of `send` writes a small envelope itself. Only on a reverse connection can a test shrink the buffer.
+#[test]
+fn an_envelope_that_the_socket_takes_in_part_blocks_no_caller_and_arrives_whole() {
+    let (sender, mut lane) = ReverseSender::new();
+    // The rest of an envelope is sent both when nothing follows, and before an envelope that follows.
+    for lens in [&[30_000][..], &[30_001], &[30_002], &[30_003, 10]] {
+        let one = Arc::clone(&sender.one);
+        returns("the send", move || {
+            for len in lens {
+                one.send(vec![envelope(2, Lane::Message, random_bytes(*len))]);
+            }
+        });
+        for len in lens {
+            assert!(lane.next() == (ENVELOPE, random_bytes(*len)), "{len} bytes have changed");
+        }
+    }
+}
+
+#[test]
+fn after_a_reverse_connection_breaks_the_peer_is_reported_and_dialled_at_once() {
+    let (sender, lane) = ReverseSender::new();
+    let before = sender.reports(3);
+    // The attempt stays in its handshake, so only the break can cause a report.
+    let acceptor = SlowAcceptor::on(TcpListener::bind(sender.port.address).expect("reserved"));
+    drop(lane);
+    let _attempt = acceptor.next();
+    assert!(sender.reports(4) > before, "the break was not reported");
+}
+
+#[test]
+fn a_dialled_connection_replaces_a_reverse_one_without_an_interruption() {
+    let (sender, mut lane) = ReverseSender::new();
+    let (one, acceptor) = (&sender.one, SlowAcceptor::new());
+    one.update_peer(2, &[acceptor.url()]).expect("known");
+    let dialled = [acceptor.next().0, acceptor.next().0];
+    let (reports, since) = (sender.reports(3), one.active_since(2));
+    for stream in &dialled {
+        SlowAcceptor::welcome(stream);
+    }
+    assert_eq!(lane.stream.read(&mut [0]).expect("the member closes the reverse connection"), 0);
+    eventually("both ordinary lanes", || one.stats().peers[&2].connects == 3);
+    assert_eq!((sender.reports(4), one.active_since(2)), (reports, since));
 }

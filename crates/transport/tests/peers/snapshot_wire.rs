@@ -4,14 +4,16 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use oarlock_transport::{SnapshotSendError, TcpOptions, TcpTransport, Transport};
+use oarlock_transport::{Refusal, SnapshotSendError, TcpOptions, TcpTransport, Transport};
 
 use crate::common::content::{MIB, UNKNOWN_LEN, begin_snapshot};
 use crate::common::raw::{
     Greeting, Key, PING, Raw, SNAPSHOT_ACCEPTED, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_RECEIVED,
     SNAPSHOT_RESUME, SNAPSHOT_START, code, frame, purpose,
 };
-use crate::common::{CLUSTER, tcp_member, with_growing_timeout};
+use crate::common::{
+    CLUSTER, Event, HOUR, eventually, tcp_member, with_growing_timeout, without_timeouts,
+};
 
 const TRANSFER_ID: u64 = 0x0102_0304_0506_0708;
 /// The usual input for checking a CRC-32, which is cbf43926.
@@ -66,8 +68,7 @@ fn greeting(from: u64, to: u64, resumes_snapshots: bool) -> Greeting {
 
 /// Sends the first part of the content as member 1, and waits for its acknowledgement.
 fn send_first_part(receiver: &TcpTransport) -> Raw {
-    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(1, 2, true));
-    raw.send(SNAPSHOT_START, b"meta", &[&start_payload()]);
+    let mut raw = send_start(receiver, 1);
     assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, 0u64.to_be_bytes().into()));
     raw.send(SNAPSHOT_CHUNK, b"", &[&CONTENT[..BREAK_AT]]);
     assert_eq!(raw.next(), (SNAPSHOT_RECEIVED, OFFSET.into()));
@@ -227,4 +228,59 @@ fn a_blocked_write_is_given_up_when_the_keepalives_stop() {
     let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
     let _unread = Raw::accept(&listener, &greeting(2, 1, false));
     assert!(matches!(outcome.get(), Err(SnapshotSendError::Lost(_))));
+}
+
+/// Begins a snapshot that can be resumed.
+fn send_start(receiver: &TcpTransport, from: u64) -> Raw {
+    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2, true));
+    raw.send(SNAPSHOT_START, b"meta", &[&start_payload()]);
+    raw
+}
+
+/// A handler outlives its connection. Without the limit, a process that claims many ids could start many threads.
+#[test]
+fn no_more_snapshot_handlers_run_than_connections_are_admitted() {
+    let (receiver, inbox) = tcp_member(2, without_timeouts(options()).max_admitted(1));
+    let _blocks_the_handler = inbox.before_snapshot.lock();
+    let first = send_start(&receiver, 1);
+    inbox.wait_snapshot_begun();
+    drop(first);
+    eventually("the end of its connection", || receiver.stats().admitted == 0);
+    assert_eq!(send_start(&receiver, 3).refusal().code, code::BUSY);
+}
+
+/// A sender must not fill the receiver's disk beyond the length that the handler has agreed to.
+#[test]
+fn a_chunk_beyond_the_declared_length_is_refused_and_never_read() {
+    let (receiver, inbox) = tcp_member(2, without_timeouts(options()));
+    let mut raw = send_first_part(&receiver);
+    raw.send(SNAPSHOT_CHUNK, b"", &[&CONTENT[BREAK_AT - 1..]]);
+    assert_eq!(raw.refusal().code, code::PROTOCOL);
+    inbox.wait("a read error before the last chunk", |events| {
+        let is_broken =
+            |event: &Event| matches!(event, Event::BrokenSnapshot { read: ..=BREAK_AT, .. });
+        events.iter().any(is_broken)
+    });
+}
+
+#[test]
+fn a_paused_member_receives_no_snapshot() {
+    let (receiver, inbox) = tcp_member(2, without_timeouts(options()));
+    receiver.pause();
+    assert_eq!(send_start(&receiver, 1).refusal().code, code::BUSY);
+    assert_eq!(inbox.snapshots_begun(), 0);
+}
+
+#[test]
+fn a_damaged_chunk_and_a_refused_snapshot_are_counted_by_their_labels() {
+    let (receiver, inbox) = tcp_member(2, without_timeouts(options()).snapshot_grace(HOUR));
+    let full = || Refusal::rejected("full");
+    *inbox.after_snapshot.lock() = Box::new(move || Err(full()));
+    let mut raw = send_first_part(&receiver);
+    let mut chunk = frame(&mut raw.send, SNAPSHOT_CHUNK, b"", &[&CONTENT[BREAK_AT..]]);
+    *chunk.last_mut().expect("bytes") ^= 1;
+    raw.write(&chunk);
+    eventually("the count of the fault", || receiver.stats().faults.get("checksum") == Some(&1));
+    assert_eq!(resume_with(&receiver, &CONTENT[BREAK_AT..]).refusal().code, code::REJECTED);
+    assert_eq!(receiver.stats().refused.get(full().label()), Some(&1));
 }

@@ -13,6 +13,7 @@ use oarlock_transport::{
     TcpTransport, Transport, query_members, query_with,
 };
 
+use crate::common::acceptor::SlowAcceptor;
 use crate::common::content::{MIB, begin_random, random_bytes};
 use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
@@ -319,6 +320,48 @@ fn changed_certificates_count_from_the_next_connection_on() {
     second.wait_refused(1);
     ca.issue("two", &Request::new([host(2)]));
     deliver_on_both_lanes(&one, 2, &second, "now it is right");
+}
+
+/// Member 1 only dials, and member 2 only accepts. The certificate of one of them is for another host at first.
+fn connects_after_renewal(renewed: u64) {
+    let ca = TestCa::new();
+    let pause = Duration::from_millis(500); // the files are read once a second
+    let start = |id: u64| {
+        let certified = if id == renewed { host(3) } else { host(1) };
+        let tls = load(ca.issue(&id.to_string(), &Request::new([certified])));
+        let identity = Identity::new(id, CLUSTER).urls([format!("https://{}:1", host(1))]);
+        let options = options().backoff(pause, pause).tls(tls);
+        let transport = TcpTransport::bind(identity, (host(1), 0), options).expect("a free port");
+        transport.start(Recorder::new()).expect("started");
+        transport
+    };
+    let (one, two) = (start(1), start(2));
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    eventually("a failed attempt", || one.stats().peers[&2].connect_failures > 0);
+    assert!(one.active_since(2).is_none());
+    ca.issue(&renewed.to_string(), &Request::new([host(1)]));
+    eventually("a connection", || one.active_since(2).is_some());
+}
+
+#[test]
+fn a_member_that_only_dials_reads_its_changed_certificate() {
+    connects_after_renewal(1);
+}
+
+#[test]
+fn a_member_that_only_accepts_reads_its_changed_certificate() {
+    connects_after_renewal(2);
+}
+
+#[test]
+fn the_handshake_timeout_ends_a_silent_connection_on_either_side() {
+    let (ca, silent) = (TestCa::new(), SlowAcceptor::new());
+    let (one, _) = member(1, ca.options(host(1)).handshake_timeout(Duration::from_millis(100)));
+    let mut accepted = Raw::connect(one.local_addrs()[0]);
+    one.add_peer(2, &[silent.url().replace("http", "https")]).expect("a good url");
+    // On a busy machine the first attempts may expire before they wait for an answer.
+    eventually("several failed attempts", || one.stats().peers[&2].connect_failures >= 6);
+    accepted.stream.read_to_end(&mut Vec::new()).expect("the member closes the connection");
 }
 
 /// Silent connections and unfinished handshakes keep neither a member out nor a stop waiting.

@@ -1,5 +1,6 @@
 //! A handler that records its calls, and functions that wait for conditions instead of sleeping.
 
+pub(crate) mod acceptor;
 pub(crate) mod content;
 pub(crate) mod port;
 pub(crate) mod proxy;

@@ -141,7 +141,10 @@ pub(crate) struct Raw {
 
 impl Raw {
     pub(crate) fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("it listens");
+        Self::over(TcpStream::connect(address).expect("it listens"))
+    }
+
+    pub(crate) fn over(stream: TcpStream) -> Self {
         stream.set_read_timeout(Some(super::BOUND)).expect("a timeout");
         stream.set_write_timeout(Some(super::BOUND)).expect("a timeout");
         Self { stream, send: Key::GREETING, receive: Key::GREETING }
@@ -150,20 +153,31 @@ impl Raw {
     /// Connects, and sends the preface and a hello.
     pub(crate) fn greet(address: SocketAddr, hello: &Greeting) -> Self {
         let mut raw = Self::connect(address);
-        raw.write(&PREFACE);
-        raw.write(&frame(&mut Key::GREETING.clone(), HELLO, &hello.encode_to_vec(), &[]));
+        raw.send_hello(hello);
         raw
+    }
+
+    fn send_hello(&mut self, hello: &Greeting) {
+        self.write(&PREFACE);
+        self.write(&frame(&mut Key::GREETING.clone(), HELLO, &hello.encode_to_vec(), &[]));
     }
 
     /// Makes a complete handshake.
     pub(crate) fn admitted(address: SocketAddr, hello: &Greeting) -> Self {
-        let mut raw = Self::greet(address, hello);
-        let (kind, head) = raw.read_answer().expect("an answer");
-        assert_eq!(kind, WELCOME);
+        Self::connect(address).shake_hands(hello).expect("a welcome")
+    }
+
+    /// Makes a complete handshake on a new connection. `None` if it is refused.
+    pub(crate) fn shake_hands(mut self, hello: &Greeting) -> Option<Self> {
+        self.send_hello(hello);
+        let (kind, head) = self.read_answer().expect("an answer");
+        if kind != WELCOME {
+            return None;
+        }
         let welcome = Greeting::decode(&head[..]).expect("a greeting");
-        raw.send = Key::of(FROM_DIALLER, hello.nonce, welcome.nonce);
-        raw.receive = Key::of(TO_DIALLER, hello.nonce, welcome.nonce);
-        raw
+        self.send = Key::of(FROM_DIALLER, hello.nonce, welcome.nonce);
+        self.receive = Key::of(TO_DIALLER, hello.nonce, welcome.nonce);
+        Some(self)
     }
 
     /// Accepts connections until one has the purpose of `welcome`, and completes its handshake.
