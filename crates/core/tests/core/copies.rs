@@ -8,6 +8,7 @@ use oarlock_wire::history::stamp;
 use oarlock_wire::{HelloExtension, Window};
 use raft::eraftpb::{Message, MessageType};
 
+use crate::forward_checks::command_of;
 use crate::support::member;
 use crate::support::sim::{Sim, elected};
 
@@ -146,6 +147,18 @@ fn a_commit_beyond_the_log_of_the_leader_is_proof() {
         write(&mut sim, 1, later);
         assert_eq!(diverged(&mut sim), [3], "M20");
     }
+}
+
+#[test]
+fn a_leader_appends_no_forward_of_a_member_that_has_diverged() {
+    let (mut sim, _) = parted("123");
+    restart(&mut sim, 3);
+    let (forward, bounds) = (command_of(&sim, 3), sim.core(1).log_bounds());
+    sim.core(1).handle_forward(3, forward);
+    sim.work(1);
+    assert_eq!(sim.core(1).log_bounds(), bounds, "M20");
+    sim.run_heartbeats();
+    assert_eq!(diverged(&mut sim), [3]);
 }
 
 #[test]

@@ -27,13 +27,19 @@ impl Follower {
         follower
     }
 
-    /// Moves new forwards to the queue, delivers all other messages, and returns the number of the former.
-    fn settle(&mut self) -> usize {
+    /// Moves new forwards to the queue, and returns their number.
+    fn hold_forwards(&mut self) -> usize {
         let (forwards, others): (VecDeque<_>, _) =
             self.sim.net.drain(..).partition(|(.., packet)| matches!(packet, Packet::Forward(_)));
         self.sim.net = others;
         let count = forwards.len();
         self.queued.extend(forwards);
+        count
+    }
+
+    /// As [`hold_forwards`](Self::hold_forwards), and delivers all other messages.
+    fn settle(&mut self) -> usize {
+        let count = self.hold_forwards();
         self.sim.settle();
         count
     }
@@ -55,6 +61,20 @@ impl Follower {
         self.settle();
         self.sim.net.push_back(self.queued.remove(0));
         self.sim.settle();
+    }
+
+    /// Hands the leadership to member 3. Only the forwards that follow are in the queue afterwards.
+    fn change_leader(&mut self) {
+        self.sim.core(1).handle_transfer(3).expect("a voter");
+        self.sim.cut = vec![2];
+        self.sim.settle();
+        self.sim.cut.clear();
+        self.queued.clear();
+        self.sim.tick(3);
+        for _ in 0..10 {
+            self.sim.deliver_and_write();
+            self.hold_forwards();
+        }
     }
 
     /// The ticks until a new forward is repeated.
@@ -114,6 +134,26 @@ fn a_new_leader_ends_the_backoff() {
     let mut follower = Follower::after_an_outage(Duration::ZERO);
     follower.sim.elect(3);
     assert_eq!(follower.timeout(), 5);
+}
+
+/// After 40 ticks, the follower knows no leader, and a repeat is overdue.
+#[test]
+fn a_new_leader_gets_a_lost_forward_once_and_has_a_whole_timeout_to_answer() {
+    for ticks in [4, 40] {
+        let mut follower = Follower::new();
+        follower.sim.propose(2, "lost");
+        for _ in 0..ticks {
+            follower.sim.tick(2);
+        }
+        follower.sim.net.clear();
+        follower.change_leader();
+        let (term, queued) = (follower.sim.core(3).vitals().term, &follower.queued);
+        assert!(
+            matches!(&queued[..], [(2, 3, Packet::Forward(forward))] if forward.term == term),
+            "after {ticks} ticks: {queued:?}"
+        );
+        assert_eq!(follower.repeats(5), [5], "after {ticks} ticks");
+    }
 }
 
 /// A full queue is reported like a broken connection, so the report itself must repeat nothing.

@@ -245,6 +245,19 @@ fn what_was_lost_on_the_way_does_not_hold_up_the_rest() {
     assert_eq!(lines.len() as u64, MAX_FORWARDS + 1, "what was lost is sent again");
 }
 
+#[test]
+fn forwards_that_a_former_leader_never_answered_leave_room_for_the_next() {
+    let mut sim = elected(3);
+    for n in 0..MAX_FORWARDS {
+        sim.propose(2, &format!("{n}"));
+    }
+    sim.net.clear();
+    sim.propose(2, "waits for room");
+    sim.elect(3);
+    sim.run_heartbeats();
+    assert_eq!(sim.lines(2).len() as u64, MAX_FORWARDS + 1);
+}
+
 /// Lets an election timeout pass for the leader and member 2, without faults.
 fn wait_for_an_answer(sim: &mut Sim) {
     for _ in 0..sim.config.election_timeout().as_millis() / 100 {

@@ -100,6 +100,23 @@ fn a_read_that_was_lost_is_asked_again_and_an_isolated_leader_confirms_none() {
     assert!(sim.reports(1).reads.is_empty(), "stale read");
 }
 
+/// Member 3 becomes the leader. raft-rs would drop its request until it has committed an entry of its term.
+#[test]
+fn a_lost_read_is_asked_of_a_new_leader_without_waiting_for_a_retry() {
+    for reader in [2, 3] {
+        let mut sim = elected(3);
+        sim.core(reader).handle_read(7);
+        sim.poll(reader);
+        sim.net.clear();
+        sim.cut = vec![2];
+        sim.elect(3);
+        sim.cut.clear();
+        sim.tick(3);
+        sim.settle();
+        assert!(matches!(sim.reports(reader).reads[..], [(7, _)]), "member {reader} still waits");
+    }
+}
+
 /// O24: a late response to the first round would otherwise confirm the second, and all reads before that.
 #[test]
 fn a_duplicated_read_request_begins_a_round_with_a_new_context() {

@@ -145,8 +145,8 @@ fn a_successor_that_still_applies_its_promotion_is_asked_again() {
     assert!(sim.reports(1).removed, "the successor was asked only once");
 }
 
-/// Member 2 is elected with its own removal in its log, and commits it. Member 4 is cut off, and lacks that entry.
-fn removed_as_leader() -> Sim {
+/// Member 2 is about to be elected with its own removal in its log. Member 4 is cut off, and lacks that entry.
+fn transferring_to_a_leaving_member() -> Sim {
     let mut sim = elected(4);
     sim.cut.push(4);
     sim.change(1, ChangeEntry::new(Change::Remove(2)));
@@ -154,12 +154,31 @@ fn removed_as_leader() -> Sim {
     sim.net.retain(|(from, ..)| *from == 2); // without the answer of member 3, the entry is not committed
     assert_eq!(sim.core(1).last_words(), [], "it leads");
     sim.core(1).handle_transfer(2).expect("member 2 is active");
+    sim
+}
+
+/// Member 2 has been elected, and has applied its own removal.
+fn removed_as_leader() -> Sim {
+    let mut sim = transferring_to_a_leaving_member();
     sim.settle();
     assert!(sim.reports(2).removed && sim.core(2).vitals().role == Role::Leader);
     sim
 }
 
-/// O19. raft-rs itself would panic when the next write is reported as durable.
+/// O19. raft-rs itself would panic when the write is reported as durable.
+#[test]
+fn a_write_may_finish_after_its_leader_has_applied_its_own_removal() {
+    let mut sim = transferring_to_a_leaving_member();
+    for _ in 0..10 {
+        sim.deliver_and_write();
+    }
+    sim.propose(2, "in flight");
+    while sim.apply(2) {}
+    assert!(sim.reports(2).removed && sim.core(2).vitals().role == Role::Leader);
+    assert!(sim.persist(2), "no write was in flight");
+}
+
+/// O19.
 #[test]
 fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
     let mut sim = removed_as_leader();

@@ -80,6 +80,29 @@ fn others_work(sim: &mut Sim) {
     }
 }
 
+/// O17. A delayed append reaches member 3 just before the snapshot.
+#[test]
+fn an_install_waits_for_a_write_in_flight() {
+    let mut sim = elected(3);
+    sim.propose(1, "delayed");
+    let (.., delayed) = sim.net.iter().find(|(_, to, _)| *to == 3).cloned().expect("an append");
+    let mut sim = falls_behind(sim);
+    sim.cut.clear();
+    let snapshot = (0..20).find_map(|_| {
+        sim.tick(1);
+        sim.deliver_and_write();
+        sim.net.iter().find(|(.., packet)| matches!(packet, Packet::Snapshot(..))).cloned()
+    });
+    let (.., snapshot) = snapshot.expect("a snapshot");
+    sim.net.clear();
+    sim.deliver(1, 3, delayed);
+    assert_eq!(sim.node(3).writes.len(), 1, "the entry");
+    assert!(sim.receive(1, 3, snapshot), "it was asked for");
+    assert_eq!(sim.node(3).writes.len(), 1, "the install has begun (O17)");
+    sim.settle();
+    assert_eq!(sim.lines(3), sim.lines(1));
+}
+
 /// O17: no tick while a snapshot is on its way into the log.
 #[test]
 fn ticks_pause_while_a_snapshot_is_installed() {
