@@ -14,7 +14,7 @@ use oarlock_raftnode::{
 };
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{HOUR, PATIENCE, TestCluster, config, member, wait_for};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
@@ -420,11 +420,15 @@ fn a_loop_that_leaves_its_work_or_fails_ends_the_node() {
     let gone = |error: &NodeError| matches!(error, NodeError::ApplyLoopGone);
     let failed = |error: &NodeError| matches!(error, NodeError::Apply { .. });
     #[rustfmt::skip]
-    let cases: [(&str, Leave, Expected); 4] = [
+    let cases: [(&str, Leave, Expected); 5] = [
         ("drops the queue", |queue| drop(queue), gone),
         ("pulls the next before this one is done", |mut queue| {
             assert!(queue.recv().is_some());
             assert!(queue.recv().is_none());
+        }, gone),
+        ("does so with a timeout", |mut queue| {
+            assert!(queue.recv().is_some());
+            assert!(queue.recv_timeout(Duration::ZERO).is_none());
         }, gone),
         ("says done and has left a step", |mut queue| {
             queue.recv().expect("it runs").done();
@@ -443,6 +447,19 @@ fn a_loop_that_leaves_its_work_or_fails_ends_the_node() {
         let end = node.until_end().wait().expect("it ends");
         assert!(end.error().is_some_and(expected), "{name}: {end:?}");
     }
+}
+
+/// O46: the node gives up on the loop only after a part of its `stop_timeout`.
+#[test]
+fn a_stop_waits_until_the_loop_has_dropped_its_queue() {
+    let Lone { node, mut queue, .. } = start(config().stop_timeout(HOUR), disk(), 0);
+    let (end, mut seen) = (node.request_shutdown(Duration::ZERO), Seen::default());
+    while let Some(apply) = queue.recv() {
+        seen.take(apply);
+    }
+    let end = end.wait_timeout(Duration::from_millis(100)).expect_err("the loop still runs");
+    drop(queue);
+    assert!(matches!(end.wait_timeout(PATIENCE), Ok(Ok(NodeEnd::Stopped))));
 }
 
 /// A restore with which a loop begins is watched like any other, though the node has handed over nothing yet.

@@ -17,6 +17,7 @@ mod comparison;
 mod contracts;
 mod deferred;
 mod descriptors;
+mod endings;
 mod examples;
 mod fetch;
 mod full_disk;
