@@ -1,7 +1,7 @@
 //! Peers that get new URLs, are removed and are added again while connections to them are being made.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::common::raw::{
     ALIVE, ENVELOPE, FROM_DIALLER, Greeting, Key, REFUSAL, Raw, TO_DIALLER, WELCOME, frame, purpose,
 };
 use crate::common::{
-    BOUND, CLUSTER, HOUR, NOWHERE, Recorder, envelope, eventually, tcp_member, url,
-    without_timeouts,
+    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, eventually, tcp_member, url,
+    with_growing_timeout, without_timeouts,
 };
 
 /// A member with long timeouts, so that only the change itself can end a connection.
@@ -278,4 +278,33 @@ fn a_removed_peer_is_not_heard_over_a_reverse_connection_that_it_requests() {
         let _ = reverse.read_to_end(&mut Vec::new());
     }
     assert!(first.heads(Lane::Message).is_empty(), "a removed member was heard");
+}
+
+/// A peer that refuses a connection reads no more from it.
+#[test]
+fn a_member_learns_of_its_removal_although_its_write_fails() {
+    const LEN: usize = 16 << 20; // more than the sockets hold
+    let welcome = Greeting {
+        purpose: purpose::MESSAGE,
+        cluster: CLUSTER,
+        from: 2,
+        to: 1,
+        max_frame: 2 * LEN as u64,
+        ..Greeting::default()
+    };
+    with_growing_timeout(Duration::from_millis(80), |timeout| {
+        let (one, first) =
+            tcp_member(1, without_timeouts(TcpOptions::new()).write_timeout(timeout));
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound");
+        one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
+        let mut lane = Raw::accept(&listener, &welcome);
+        one.send(vec![envelope(2, Lane::Message, vec![0; LEN])]);
+        lane.stream.read_exact(&mut [0]).expect("the write begins");
+        let refusal = frame(&mut lane.send, REFUSAL, &Refusal::Removed.encode(), &[]);
+        let _ = lane.stream.write_all(&refusal); // may fail if the timeout was too short
+        let _next = Raw::accept(&listener, &welcome);
+        let is_told = first.events().contains(&Event::Refused(2, Refusal::Removed));
+        if is_told { Ok(()) } else { Err("the handler was not told".into()) }
+    });
 }

@@ -210,6 +210,15 @@ fn broken_frames_are_refused_by_type() {
     broken("malformed", 1, &|raw| raw.send(unknown_kind, b"", &[]));
     broken("malformed", 2, &|raw| raw.send(HELLO, b"", &[]));
     broken("malformed", 3, &|raw| raw.send(SNAPSHOT_CHUNK, b"", &[b"x"]));
+    for (faults, reserved) in (4..).zip(9..12) {
+        broken("malformed", faults, &|raw| {
+            // An envelope for another group, with a good checksum.
+            let mut bytes = frame(&mut raw.send.clone(), ENVELOPE, b"head", &[]);
+            bytes[reserved] = 1;
+            let crc = raw.send.crc(&bytes[4..]);
+            raw.write(&[&crc, &bytes[4..]].concat());
+        });
+    }
     broken("truncated", 1, &|raw| {
         let bytes = frame(&mut raw.send, ENVELOPE, b"head", &[b"payload"]);
         raw.write(&bytes[..25]);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_transport::{
-    Envelope, Identity, Lane, QueueUsage, TcpOptions, TcpTransport, Transport,
+    Envelope, Identity, Lane, QueueUsage, SnapshotEnvelope, TcpOptions, TcpTransport, Transport,
 };
 use parking_lot::Mutex;
 
@@ -16,8 +16,8 @@ use crate::common::acceptor::SlowAcceptor;
 use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
 use crate::common::{
-    CLUSTER, NOWHERE, Recorder, STRANGER, envelope, eventually, stopped, tcp_member, url,
-    without_timeouts,
+    CLUSTER, Event, HOUR, NOWHERE, Recorder, STRANGER, assert_threads_end, envelope, eventually,
+    outcome, stopped, tcp_member, url, without_timeouts,
 };
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
@@ -208,4 +208,52 @@ fn envelopes_that_a_pause_or_a_stop_drops_are_counted() {
     eventually("the count of the queued envelopes", || dropped() == 4);
     send_two();
     assert_eq!(dropped(), 6, "after the stop");
+}
+
+#[test]
+fn the_largest_hello_and_the_largest_head_of_a_snapshot_arrive() {
+    let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()));
+    let (two, second) = tcp_member(2, without_timeouts(TcpOptions::new()));
+    let (hello, head) = (Bytes::from(vec![1; 4 << 10]), Bytes::from(vec![2; 1 << 20]));
+    *first.hello.lock() = Some(hello.clone());
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    let (done, outcome) = outcome();
+    one.send_snapshot(SnapshotEnvelope::new(2, head.clone(), 0), Box::new(std::io::empty()), done);
+    outcome.get().expect("accepted");
+    let events = second.events();
+    let has_hello = |event: &Event| matches!(event, Event::Admitted(peer) if peer.hello == hello);
+    assert!(events.iter().any(has_hello), "the hello is not intact");
+    let snapshot = Event::Snapshot { from: 1, head, content: Vec::new() };
+    assert!(events.contains(&snapshot), "the head is not intact");
+}
+
+/// A busy machine may miss the half second of a stop, so one success proves the rule.
+#[test]
+fn a_stop_sends_what_was_waiting_for_the_connection() {
+    eventually("the delivery of the last words", || {
+        let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
+        let (two, second) = tcp_member(2, without_timeouts(TcpOptions::new()));
+        let handshakes = second.admit.lock();
+        one.add_peer(2, &[url(&two)]).expect("a good url");
+        one.send(vec![envelope(2, Lane::Message, "last words")]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| one.stop());
+            eventually("the stop, which drops new envelopes", || {
+                one.send(vec![envelope(2, Lane::Append, "too late")]);
+                one.stats().peers[&2].dropped > 0
+            });
+            std::thread::sleep(Duration::from_millis(100)); // the stop must not give up meanwhile
+            drop(handshakes);
+        });
+        second.heads(Lane::Message) == ["last words"]
+    });
+}
+
+#[test]
+fn a_stop_ends_the_pause_between_two_attempts() {
+    let (one, first) = tcp_member(1, TcpOptions::new().backoff(HOUR, HOUR));
+    let closed = ReservedPort::new();
+    one.add_peer(2, &[format!("http://{}", closed.address)]).expect("a good url");
+    eventually("both attempts", || one.stats().peers[&2].connect_failures >= 2);
+    assert_threads_end(stopped(one), &first);
 }

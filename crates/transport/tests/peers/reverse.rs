@@ -1,6 +1,6 @@
 //! Members of which only one can dial the other, because of NAT, a firewall, or a changed port.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,8 @@ use crate::common::content::random_bytes;
 use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::{
-    ALIVE, ENVELOPE, Greeting, PING, REFUSAL, Raw, RefusalRecord, WELCOME, code, purpose,
+    ALIVE, ENVELOPE, Greeting, Key, PING, PREFACE, REFUSAL, Raw, RefusalRecord, WELCOME, code,
+    frame, purpose,
 };
 use crate::common::{
     BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, eventually, member_at, outcome,
@@ -442,4 +443,28 @@ fn a_dialled_connection_replaces_a_reverse_one_without_an_interruption() {
     assert_eq!(lane.stream.read(&mut [0]).expect("the member closes the reverse connection"), 0);
     eventually("both ordinary lanes", || one.stats().peers[&2].connects == 3);
     assert_eq!((sender.reports(4), one.active_since(2)), (reports, since));
+}
+
+#[test]
+fn each_requested_connection_is_dialled_and_its_refusal_is_only_counted() {
+    let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()).backoff(HOUR, HOUR));
+    let acceptor = SlowAcceptor::new();
+    one.add_peer(2, &[acceptor.url()]).expect("a good url");
+    let lanes = [acceptor.next(), acceptor.next()];
+    let (stream, hello) =
+        lanes.iter().find(|(_, hello)| hello.purpose == purpose::MESSAGE).expect("a message lane");
+    let requests = [0x0a, 3, 5, 6, 7]; // field 1, packed: all reverse purposes
+    SlowAcceptor::welcome_and_send(stream, hello, ALIVE, &requests);
+    let mut dialled = purpose::REVERSE.map(|_| acceptor.next());
+    dialled.sort_by_key(|(_, hello)| hello.purpose);
+    assert_eq!(dialled.each_ref().map(|(_, hello)| hello.purpose), purpose::REVERSE);
+
+    let removed = RefusalRecord { code: code::REMOVED, ..RefusalRecord::default() };
+    let refusal = frame(&mut Key::GREETING.clone(), REFUSAL, &removed.encode_to_vec(), &[]);
+    for (stream, _) in &mut dialled {
+        stream.write_all(&[&PREFACE[..], &refusal].concat()).expect("it reads");
+    }
+    eventually("the refusals", || one.stats().peers[&2].refused_us.get("removed") == Some(&3));
+    let told = |event: &Event| matches!(event, Event::Refused(..));
+    assert!(!first.events().iter().any(told), "the owner was told: {:?}", first.events());
 }

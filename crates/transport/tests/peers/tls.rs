@@ -19,7 +19,7 @@ use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
 use crate::common::{
-    BOUND, CLUSTER, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
+    BOUND, CLUSTER, HOUR, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
     without_timeouts,
 };
 
@@ -460,4 +460,31 @@ fn a_member_whose_own_chain_fails_the_limits_does_not_start() {
         matches!(error, TcpError::OwnCertificate(TlsError::Refused { path, .. }) if path == cert)
     );
     start(files().ignore_ca_limits(true)).expect("as before");
+}
+
+#[test]
+fn a_member_that_is_added_during_the_handshake_of_an_impostor_keeps_its_place() {
+    let (ca, real) = (TestCa::new(), SlowAcceptor::new());
+    let (one, first) = member(1, without_timeouts(ca.options(host(1))));
+    let one = Arc::new(one);
+    // The impostor's certificate has passed its first check when the handler is asked.
+    let (owner, urls) = (Arc::downgrade(&one), [real.url().replace("http", "https")]);
+    *first.admit.lock() = Box::new(move |_| {
+        if let Some(one) = owner.upgrade() {
+            one.add_peer(2, &urls).expect("a good url");
+        }
+        Ok(())
+    });
+    let identity = Identity::new(2, CLUSTER).urls([format!("https://{}:1", host(3))]);
+    let options = without_timeouts(ca.options(host(3))).backoff(HOUR, HOUR);
+    let impostor = TcpTransport::new(identity, Vec::new(), options).expect("usable");
+    let told = Recorder::new();
+    impostor.start(told.clone()).expect("started");
+    impostor.add_peer(1, &[url(&one)]).expect("a good url");
+    eventually("the refusal of both lanes", || {
+        let stats = &impostor.stats().peers[&1];
+        assert_eq!(stats.connects, 0, "the impostor was admitted");
+        stats.connect_failures == 2
+    });
+    assert!(matches!(told.wait_refused(1), Refusal::WrongCertificate { .. }));
 }

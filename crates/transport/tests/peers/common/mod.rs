@@ -60,6 +60,8 @@ pub(crate) struct Recorder {
     pub(crate) before_snapshot: Mutex<ReceiveSnapshot>,
     pub(crate) after_snapshot: Mutex<ReceiveSnapshot>,
     pub(crate) members: Mutex<Option<Bytes>>,
+    /// Replaces the usual hello, which names the peer.
+    pub(crate) hello: Mutex<Option<Bytes>>,
     /// The calls of `misdirected`: the peer, and the member that it expected.
     pub(crate) misdirected: Mutex<Vec<(u64, u64)>>,
 }
@@ -75,6 +77,7 @@ impl Recorder {
             before_snapshot: Mutex::new(Box::new(|| Ok(()))),
             after_snapshot: Mutex::new(Box::new(|| Ok(()))),
             members: Mutex::default(),
+            hello: Mutex::default(),
             misdirected: Mutex::default(),
         })
     }
@@ -170,7 +173,7 @@ impl Handler for Recorder {
     }
 
     fn hello(&self, peer: u64) -> Bytes {
-        Bytes::from(format!("hello {peer}"))
+        self.hello.lock().clone().unwrap_or_else(|| format!("hello {peer}").into())
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {

@@ -105,7 +105,7 @@ impl Key {
         Self(crc32fast::hash(&bytes), 0)
     }
 
-    fn crc(&mut self, bytes: &[u8]) -> [u8; 4] {
+    pub(crate) fn crc(&mut self, bytes: &[u8]) -> [u8; 4] {
         let mut hasher =
             crc32fast::Hasher::new_with_initial(self.0 ^ self.1.wrapping_mul(0x9e37_79b1));
         self.1 += 1;
