@@ -32,7 +32,8 @@ const VALUE_BYTES: usize = 2000;
 const BOUND: Duration = Duration::from_secs(60);
 
 /// These let the bounded tables and the log fill early, and keep a busy machine from causing elections.
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 7] = [
+    "--log-level=info,oarlock_server::allocator=trace",
     "--snapshot-count=2000",
     "--experimental-snapshot-catchup-entries=200",
     "--auth-token-ttl=30",
@@ -49,7 +50,7 @@ const RESOURCES: [(&str, usize); 5] =
 
 type Sample = [usize; RESOURCES.len()];
 
-/// Runs the soak, and reports its measurements to `say`. It needs Linux's `/proc`.
+/// Runs the soak, and reports its measurements to `say`. It needs Linux with glibc.
 ///
 /// # Errors
 /// If a resource has grown, a call has failed, or the control's leak was not found.
@@ -64,12 +65,16 @@ pub fn soak(scratch: &Scratch, options: SoakOptions, say: &mut dyn FnMut(&str)) 
     let mut samples = [const { Vec::new() }; MEMBERS];
     for round in 1..=rounds {
         run_clients(&cluster, sessions, is_control)?;
+        let client = cluster.members[round % MEMBERS].impatient_client(BOUND)?;
         add_and_remove_learner(scratch, &cluster)?;
+        // A new leader extends all leases, so on a fast machine they would pile up.
+        eventually("the expiry of the round's leases", BOUND, || {
+            (client.count("lock/").ok()? == 0).then_some(())
+        })?;
         retry("a leadership transfer", BOUND, || {
             let next = cluster.client(round % MEMBERS)?.status()?.id;
             Ok(cluster.client(cluster.leader(BOUND)?)?.move_leader(next)?)
         })?;
-        let client = cluster.members[round % MEMBERS].impatient_client(BOUND)?;
         client.compact(client.put("round", "")?)?;
         for (member, samples) in cluster.members.iter_mut().zip(&mut samples) {
             samples.push(measure(member)?);
@@ -82,9 +87,6 @@ pub fn soak(scratch: &Scratch, options: SoakOptions, say: &mut dyn FnMut(&str)) 
         let is_found = leaks.iter().filter(|name| **name == HEAP).count() == MEMBERS;
         return ensure(is_found, || "the control's leak is missed".into());
     }
-    eventually("the expiry of the last leases", BOUND, || {
-        (cluster.client(0).ok()?.count("lock/").ok()? == 0).then_some(())
-    })?;
     ensure(leaks.is_empty(), || format!("these leak: {leaks:?}"))
 }
 
@@ -92,19 +94,31 @@ fn run_clients(cluster: &Cluster, sessions: usize, keeps_leases: bool) -> Outcom
     thread::scope(|scope| {
         let clients: [_; CLIENTS] = std::array::from_fn(|number| {
             let member = &cluster.members[number % MEMBERS];
-            scope.spawn(move || (0..sessions).try_for_each(|_| session(member, keeps_leases)))
+            let ending = move |turn| match (keeps_leases, turn) {
+                (true, _) => Ending::Never,
+                (false, 0) => Ending::Expiry,
+                (false, _) => Ending::Revocation,
+            };
+            scope.spawn(move || (0..sessions).try_for_each(|turn| session(member, ending(turn))))
         });
         clients.into_iter().try_for_each(|client| client.join().expect("a client does not panic"))
     })
 }
 
-fn session(member: &Member, keeps_leases: bool) -> Outcome {
+/// How the leases of a session end.
+#[derive(Clone, Copy, PartialEq)]
+enum Ending {
+    Expiry,
+    Revocation,
+    Never,
+}
+
+fn session(member: &Member, ending: Ending) -> Outcome {
     let client = member.impatient_client(BOUND)?;
     client.get("round")?; // logs in
     let mut watches = client.watch_stream()?;
     for number in 0..LEASES_PER_SESSION {
-        let expires = number == 0 && !keeps_leases;
-        let (lease, _) = client.lease_grant(if expires { 10 } else { 86_400 })?;
+        let (lease, _) = client.lease_grant(if ending == Ending::Expiry { 10 } else { 86_400 })?;
         let key = format!("key/{lease:x}");
         let create = pb::WatchCreateRequest { key: key.clone().into(), ..Default::default() };
         let watch_id = watches.ask(pb::WatchAsk::Create(create))?.watch_id;
@@ -122,10 +136,10 @@ fn session(member: &Member, keeps_leases: bool) -> Outcome {
         let name = if number == 1 { "lock/contended".into() } else { format!("lock/{lease:x}") };
         let lock = client.lock(&name, lease)?;
         // The other locks end with their lease.
-        if keeps_leases || number == 1 {
+        if ending == Ending::Never || number == 1 {
             client.unlock(lock)?;
         }
-        if !keeps_leases && !expires {
+        if ending == Ending::Revocation {
             client.lease_revoke(lease)?;
         }
     }
@@ -158,15 +172,22 @@ fn add_and_remove_learner(scratch: &Scratch, cluster: &Cluster) -> Outcome {
 fn measure(member: &mut Member) -> Outcome<Sample> {
     let process = format!("/proc/{}", member.process()?.id());
     let metrics = http_get(member.flags.client_port, "/metrics")?.body;
-    let status = fs::read_to_string(format!("{process}/status"))?;
-    let heap = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
     Ok([
-        heap.unwrap_or_default().trim().parse()?,
+        allocated_bytes(member)? >> 10,
         fs::read_dir(format!("{process}/fd"))?.count(),
         fs::read_dir(format!("{process}/task"))?.count(),
         count_files(&member.flags.data_dir)?,
         metrics.lines().filter(|line| !line.starts_with('#')).count(),
     ])
+}
+
+/// The allocator's next count, which it logs each second. Resident memory would include free blocks.
+fn allocated_bytes(member: &Member) -> Outcome<usize> {
+    let known = member.log_text().len();
+    eventually("the allocator's count", BOUND, || {
+        let log = member.log_text();
+        log.get(known..)?.split_once("bytes of heap, in use: ")?.1.split_once('\n')?.0.parse().ok()
+    })
 }
 
 fn count_files(path: &Path) -> io::Result<usize> {

@@ -163,8 +163,8 @@ fn random_requests(root: &Path, steps: &mut Steps) {
 }
 
 fn leaks(root: &Path, steps: &mut Steps) {
-    if !Path::new("/proc/self/status").exists() {
-        return steps.skip("/proc", "soak");
+    if !cfg!(target_env = "gnu") || !Path::new("/proc/self/status").exists() {
+        return steps.skip("Linux with glibc", "soak");
     }
     let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--", "soak"];
     for (name, control) in [("soak", None), ("soak, a control that leaks", Some("--control"))] {

@@ -166,6 +166,7 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
             (IN_USE.load(Ordering::Relaxed), expected_state_bytes().cast_signed());
         // Without the system's figure, the heap is taken to stay at its peak.
         heap = heap_bytes().unwrap_or(heap.max(in_use));
+        log::trace!(target: "oarlock_server::allocator", "of {heap} bytes of heap, in use: {in_use}");
         // New values may fill the holes that the trim had to leave.
         least_free = least_free.min((heap - in_use).max(0));
         let freed = heap - in_use - least_free;
