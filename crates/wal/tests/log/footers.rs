@@ -112,7 +112,7 @@ fn a_footer_that_does_not_read_back_costs_nothing() {
             let magic = bytes.len() - TRAILER + 8;
             let reported = number == 1 && !(magic..magic + 8).contains(&at);
             let found = &log.recovery().damaged_footers;
-            assert_eq!(found.first() == Some(&SegmentId(1)), reported, "{context}: {found:?}");
+            assert_eq!(found, reported.then_some(SegmentId(1)).as_slice(), "{context}");
             log.close().expect("closes, and writes it anew");
             assert_eq!(disk.contents(segment(number)).expect("a segment")[table..], bytes[table..]);
         }
