@@ -173,7 +173,8 @@ fn newest(store: &snapshot::SnapshotStore) -> Option<u64> {
 fn heal(disk: &SimDisk, path: &str) {
     let bytes = disk.contents(path).expect("W16: the snapshot has lost its name");
     disk.remove(path.as_ref()).expect("removes");
-    disk.create_new(path.as_ref()).and_then(|file| file.write_all_at(&bytes, 0)).expect("writes");
+    let file = disk.create_new(path.as_ref()).expect("creates");
+    file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).expect("writes");
 }
 
 #[test]
