@@ -14,7 +14,7 @@ use oarlock_raftnode::{
 };
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{HOUR, PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{HOUR, PATIENCE, TestCluster, config, member, returns, wait_for};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
@@ -556,4 +556,17 @@ fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     all.take(anew.queue.recv().expect("how it begins"));
     assert_eq!((all.restored, all.lines), (3, vec!["one".to_string()]));
     stop(anew);
+}
+
+/// A snapshot or another backup may be due as well. Without ticks, the node hands over nothing else.
+#[test]
+fn the_next_apply_comes_at_once_after_a_view_went_to_a_backup() {
+    let Lone { node, mut queue, .. } = start(config().heartbeat_interval(HOUR / 10), disk(), 0);
+    let (backup, mut seen) = (node.backup(HOUR), Seen::default());
+    while !queue.snapshot_due(0) {
+        seen.take(queue.recv().expect("it runs"));
+    }
+    queue.snapshot(Box::new(Lines(Vec::new())));
+    assert!(backup.wait().is_ok());
+    returns("the next apply", move || seen.take(queue.recv().expect("it runs")));
 }
