@@ -193,7 +193,7 @@ impl TcpOptions {
 
     /// How many connections from admitted peers may be open. Each member that sends to this one needs two, and one more
     /// for a snapshot. Defaults to 1024. The limit is needed because ids are not proven without TLS. More are refused
-    /// as [`Busy`](crate::Refusal::Busy).
+    /// as [`Busy`](crate::Refusal::Busy). The same limit holds for the handlers of snapshots that run at once.
     #[must_use]
     pub fn max_admitted(mut self, count: usize) -> Self {
         self.max_admitted = count.max(1);
