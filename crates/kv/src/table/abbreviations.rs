@@ -7,7 +7,7 @@ use crate::table::name::Name;
 /// For each name of a sorted list, the eight bytes after the prefix that all names share.
 ///
 /// A cache miss on a name takes longer than the rest of a search, so a name is read only if these bytes are equal.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Abbreviations {
     prefix: Name,
     /// The eight bytes as big-endian numbers, which sort like the names.
@@ -64,11 +64,6 @@ impl Abbreviations {
     /// Removes the name at the position `at`.
     pub(crate) fn remove(&mut self, at: usize) {
         self.parts.remove(at);
-    }
-
-    /// Frees the memory beyond that for `capacity` names.
-    pub(crate) fn shrink_to(&mut self, capacity: usize) {
-        self.parts.shrink_to(capacity);
     }
 
     #[cfg(test)]

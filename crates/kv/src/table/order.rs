@@ -190,9 +190,9 @@ impl KeyIndex {
             self.abbreviations.remove(position.block);
         } else if block.ids.len() < block.ids.capacity() / 4 {
             // Blocks are never merged, so a few surviving keys would keep the memory of a full block.
-            let capacity = 2 * block.ids.len();
-            block.ids.shrink_to(capacity);
-            block.abbreviations.shrink_to(capacity);
+            // They are copied, because shrinking in place would leave a hole that is too small for the next block.
+            block.ids = block.ids.clone();
+            block.abbreviations = block.abbreviations.clone();
         }
     }
 
