@@ -30,6 +30,8 @@ const LEASES_PER_SESSION: usize = 14;
 /// The index of the log's active segment grows until the segment is full. These values fill one in about a quarter.
 const VALUE_BYTES: usize = 2000;
 const BOUND: Duration = Duration::from_secs(60);
+/// An idle member frees compacted history once a second, and no metric shows that it has.
+const PURGE_TIME: Duration = Duration::from_millis(1200);
 
 /// These let the bounded tables and the log fill early, and keep a busy machine from causing elections.
 const FLAGS: [&str; 7] = [
@@ -76,6 +78,7 @@ pub fn soak(scratch: &Scratch, options: SoakOptions, say: &mut dyn FnMut(&str)) 
             Ok(cluster.client(cluster.leader(BOUND)?)?.move_leader(next)?)
         })?;
         client.compact(client.put("round", "")?)?;
+        thread::sleep(PURGE_TIME);
         for (member, samples) in cluster.members.iter_mut().zip(&mut samples) {
             samples.push(measure(member)?);
         }
