@@ -203,6 +203,7 @@ fn found_at_snapshot(
         hard_state,
         first_index: INDEX + 1,
         last_index: INDEX,
+        marked_index: INDEX,
         ..fresh(metadata)
     })
 }
