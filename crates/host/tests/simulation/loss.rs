@@ -137,7 +137,7 @@ impl World {
                     self.remove_new_member(id, *group, lost);
                 }
             }
-            unmet = Some(format!("host {id} does not drain the lost host: {error:?}"));
+            unmet = Some(format!("host {id} does not drain the lost host (H10): {error:?}"));
         }
         let has_lost_member = |group: &u64| {
             let leader = self.leader(*group);
