@@ -325,7 +325,8 @@ pub trait SnapshotView: Send {
     /// Writes the whole state.
     ///
     /// # Errors
-    /// The errors of `to`. The snapshot is then discarded, and another one is taken later.
+    /// The errors of `to`, or any error once a [`restore`](StateMachine::restore) has replaced the viewed state. The
+    /// snapshot is then discarded, and another one is taken later.
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()>;
 
     /// A fault that [`write_to`](Self::write_to) found in the state itself, such as a value that does not survive a

@@ -89,6 +89,8 @@ impl<P: Process> Node<P> {
         mut view: Option<Box<dyn SnapshotView>>,
         cx: &mut Context<'_, P>,
     ) -> Result<(), Error> {
+        // A restore has replaced the state, so its view may fail.
+        let is_superseded = self.core.snapshot_index() > head.mark.index;
         let announcement = match write_snapshot(
             self.id,
             &*self.snapshots,
@@ -97,7 +99,7 @@ impl<P: Process> Node<P> {
             &Arc::default(),
             &false.into(),
         ) {
-            Err(_) if P::excuses_snapshot(cx) => {
+            Err(_) if is_superseded || P::excuses_snapshot(cx) => {
                 self.tell_apply(SnapshotNotice::Failed);
                 return Ok(());
             }

@@ -273,6 +273,7 @@ mod tests {
     use oarlock_wal::testing::{Fault as DiskFault, Op};
 
     use super::*;
+    use crate::harness::Task;
     use crate::sim::workload::history::Unchecked;
 
     #[derive(Clone, Default)]
@@ -302,14 +303,70 @@ mod tests {
         }
     }
 
+    /// A view that shared its storage with a state that has changed.
+    struct Gone;
+
+    impl SnapshotView for Gone {
+        fn write_to(&mut self, _: &mut dyn io::Write) -> io::Result<()> {
+            Err(io::Error::other("the viewed state is gone"))
+        }
+    }
+
+    fn setup() -> Setup<Count> {
+        let command: Rc<dyn Fn(u64) -> Bytes> = Rc::new(|n| n.to_string().into());
+        Setup::new(Count::default, move || {
+            Box::new(Unchecked { command: Rc::clone(&command), calls: 0 })
+        })
+    }
+
+    fn advance(world: &mut World<'_, Count>, awaited: &str) {
+        let goes_on = world.step(600_000).unwrap_or_else(|wrong| panic!("{wrong}"));
+        assert!(goes_on, "the run has ended before {awaited}");
+    }
+
+    /// Runs until member 1 is about to write a snapshot. Returns its index, and that write with a view that fails.
+    fn take_failing_write(world: &mut World<'_, Count>) -> (u64, SimEvent) {
+        let is_write = |(_, what): (u64, &SimEvent)| {
+            matches!(what, SimEvent::RunTask((1, _), Task::WriteFile(..)))
+        };
+        while !world.queue.peek().is_some_and(is_write) {
+            advance(world, "a snapshot");
+        }
+        let Some((_, SimEvent::RunTask(pid, Task::WriteFile(head, _)))) = world.queue.pop() else {
+            panic!("it was first in the queue");
+        };
+        (head.mark.index, SimEvent::RunTask(pid, Task::WriteFile(head, Some(Box::new(Gone)))))
+    }
+
+    #[test]
+    fn a_view_may_fail_only_after_a_restore() {
+        let setup = setup();
+        let case = "--seed 1 --members 3 --faults partition,snapshots";
+        let start = || {
+            let mut world = World::new(&setup, case.parse().expect("a case"), 0);
+            world.found().expect("the founders agree");
+            world
+        };
+        let mut world = start();
+        let (_, write) = take_failing_write(&mut world);
+        world.dispatch(write);
+        let wrong = world.step(600_000).expect_err("nothing has replaced the state");
+        assert!(wrong.contains("a snapshot: the viewed state is gone"), "{wrong}");
+
+        let mut world = start();
+        let (index, write) = take_failing_write(&mut world);
+        while world.cluster.node(1).is_some_and(|node| node.core.snapshot_index() <= index) {
+            advance(&mut world, "a restore");
+        }
+        world.dispatch(write);
+        assert!(take_failing_write(&mut world).0 > index, "the member takes snapshots again");
+    }
+
     /// The leader's disk syncs, which commits an entry; the leader says so, and then its disk fails. The others know of
     /// a commit, and the witness has to know it, too.
     #[test]
     fn a_leader_whose_disk_fails_after_a_commit_is_seen_until_its_end() {
-        let command: Rc<dyn Fn(u64) -> Bytes> = Rc::new(|n| n.to_string().into());
-        let setup = Setup::new(Count::default, move || {
-            Box::new(Unchecked { command: Rc::clone(&command), calls: 0 })
-        });
+        let setup = setup();
         let case = "--seed 1 --members 3 --faults slow-disk".parse().expect("a case");
         let mut world = World::new(&setup, case, 0);
         world.found().expect("the founders agree");
@@ -325,8 +382,7 @@ mod tests {
                 member.host.disk.fail_nth(Op::Write, 1, DiskFault::Io);
             }
             let before = world.cluster.witness.committed();
-            let goes_on = world.step(600_000).unwrap_or_else(|wrong| panic!("{wrong}"));
-            assert!(goes_on, "no leader's disk failed after a commit");
+            advance(&mut world, "a leader's disk failed after a commit");
             let has_ended = leader.is_some_and(|id| world.pid_of(id).is_none());
             last_commits += u32::from(has_ended && world.cluster.witness.committed() > before);
         }

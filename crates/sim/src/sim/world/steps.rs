@@ -3,6 +3,7 @@
 use std::mem::{replace, take};
 use std::ops::Range;
 
+use oarlock_core::util::chain::Chain;
 use oarlock_core::{Fetch, Role, StateMachine};
 
 use super::World;
@@ -62,7 +63,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         let is_bug = matches!(error, Error::Violation(_) | Error::Wire(_) | Error::Apply { .. });
         if is_bug || !member.host.may_fail(member.loss) {
-            return self.cluster.witness.violation(format!("{id}: {error}"));
+            return self.cluster.witness.violation(format!("{id}: {}", Chain(error)));
         }
         self.env.trace.log(id, || format!("ends: {error}"));
         member.host.is_refused |= member.loss == Some(Loss::Rot); // the next process would read the same bytes
