@@ -40,13 +40,24 @@ pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
             && let Some(parent) = dir.ancestors().find(|place| place.exists())
             && let Some((_, owner)) = foreign_file(parent, 0)
         {
+            let is_absent = dir.try_exists().is_ok_and(|exists| !exists);
             let (parent, dir) = (parent.display(), dir.display());
-            return failure
-                .context(format_args!("{parent} is owned by user {owner}, but oarlock runs as user {user}"))
-                .help(format!(
+            let help = if is_absent {
+                format!(
                     "create {dir} so that user {user} can write to it, or choose another directory. In a container, \
                      mount a directory of that user: run `chown {user} DIR` on the host"
-                ));
+                )
+            } else {
+                format!(
+                    "{dir} may hold a member's data: start the member as user {owner}, or let user {user} enter \
+                     {parent} and write to the data. For a container's volume, run `chown -R {user} DIR` on the host"
+                )
+            };
+            return failure
+                .context(format_args!(
+                    "{parent} is owned by user {owner}, but oarlock runs as user {user}"
+                ))
+                .help(help);
         }
     }
     failure

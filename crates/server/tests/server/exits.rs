@@ -123,10 +123,15 @@ fn a_data_dir_that_is_none_exits_64() {
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
         assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");
 
-        let obstacle = format!("below {}, which is not a directory", flags.data_dir.display());
-        flags.data_dir.push("further/down");
-        let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert!(code == EX_USAGE && last["error"].to_string().contains(&obstacle), "{last}");
+        let file = flags.data_dir.display().to_string();
+        for (suffix, expected) in [
+            ("/", format!("--data-dir {file} is not a directory")),
+            ("/further/down", format!("below {file}, which is not a directory")),
+        ] {
+            flags.data_dir = format!("{file}{suffix}").into();
+            let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
+            assert!(code == EX_USAGE && last["error"].to_string().contains(&expected), "{last}");
+        }
         Ok(())
     });
 }

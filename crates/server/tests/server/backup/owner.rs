@@ -74,3 +74,67 @@ fn a_volume_of_root_is_named_with_its_whole_path_and_the_advice_works() {
         start()?.wait_for_log("ready to serve", BOUND)
     });
 }
+
+/// Such a link looks like a dangling one, but the advice to mount its target would not help.
+#[test]
+fn a_link_into_a_closed_directory_is_refused_for_its_permissions() {
+    if !rustix::process::geteuid().is_root() {
+        return oarlock_tests::skip("root");
+    }
+    scenario("closed link", |scratch| {
+        let volume = tempfile::tempdir()?;
+        let (binary, closed) = (volume.path().join("oarlock"), volume.path().join("closed"));
+        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let (flags, target) = (Flags::new(volume.path(), "m1")?, closed.join("data"));
+        fs::create_dir_all(&target)?;
+        std::os::unix::fs::symlink(&target, &flags.data_dir)?;
+        for dir in [volume.path(), &target] {
+            chown(dir, Some(USER), None)?;
+        }
+        fs::set_permissions(&closed, fs::Permissions::from_mode(0o700))?;
+        let log = scratch.path().join("m1.log");
+        let start = || Process::spawn("m1", flags.command(&binary).uid(USER).gid(USER), &log);
+
+        let mut refused = start()?;
+        let (status, said) = (refused.wait(BOUND)?, refused.log_text());
+        assert!(status.code() == Some(EX_IOERR) && said.contains("Permission denied"), "{said}");
+        chown(&closed, Some(USER), None)?;
+        start()?.wait_for_log("ready to serve", BOUND)
+    });
+}
+
+/// As in a container whose `user` was changed. Another directory would start an empty store.
+#[test]
+fn a_volume_that_cannot_be_entered_is_not_taken_for_an_empty_one() {
+    if !rustix::process::geteuid().is_root() {
+        return oarlock_tests::skip("root");
+    }
+    scenario("closed volume", |scratch| {
+        let outer = tempfile::tempdir()?;
+        fs::set_permissions(outer.path(), fs::Permissions::from_mode(0o755))?;
+        let (binary, volume) = (outer.path().join("oarlock"), outer.path().join("volume"));
+        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        fs::create_dir(&volume)?;
+        fs::set_permissions(&volume, fs::Permissions::from_mode(0o700))?;
+        let (flags, log) = (Flags::new(&volume, "m1")?, scratch.path().join("m1.log"));
+        let start = |user| Process::spawn("m1", flags.command(&binary).uid(user).gid(user), &log);
+        let client = || oarlock_tests::Client::new(&flags.client_url(), BOUND);
+        let mut first = start(0)?;
+        first.wait_for_log("ready to serve", BOUND)?;
+        client()?.put("boat", "oarlock")?;
+        first.kill();
+
+        let mut refused = start(USER)?;
+        assert_eq!(refused.wait(BOUND)?.code(), Some(EX_IOERR));
+        let said = refused.log_text();
+        assert!(said.contains("may hold a member's data") && !said.contains("choose"), "{said}");
+        assert!(said.contains(&format!("chown -R {USER} DIR")), "{said}");
+        assert!(
+            Command::new("chown").args(["-R", &USER.to_string()]).arg(&volume).status()?.success()
+        );
+        let mut member = start(USER)?;
+        member.wait_for_log("ready to serve", BOUND)?;
+        assert!(client()?.get("boat")?.is_some());
+        Ok(())
+    });
+}
