@@ -172,6 +172,7 @@ impl Deployment {
             during_backup = before..=revision()?;
             Ok(())
         })?;
+        self.project.run("cp backup-*.db backup.db")?;
         self.project.run(&self.project.manual("--entrypoint oarlock-restore")?)?;
         self.project.run(UP)?;
         let restored = revision()?;

@@ -65,6 +65,14 @@ impl Deployment {
             assert!(!refused.status.success(), "an empty backup is restored");
             assert_eq!(files(&replica.volume)?, old, "a failed restore has moved the data");
 
+            // A container without `--data-dir` would go on with its own directory.
+            let [usual, other] = ["data", "default.oarlock"].map(|name| replica.volume.join(name));
+            std::fs::rename(&usual, &other)?;
+            let refused = self.restore_volume(replica, backup)?;
+            let said = String::from_utf8_lossy(&refused.stderr);
+            assert!(!refused.status.success() && said.contains("default.oarlock"), "{refused:?}");
+            std::fs::rename(&other, &usual)?;
+
             let restored = self.restore_volume(replica, backup)?;
             assert!(restored.status.success(), "{restored:?}");
             let mut kept = files(&replica.volume)?;
