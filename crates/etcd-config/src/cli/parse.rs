@@ -144,7 +144,7 @@ pub fn parse(
         let help = if args.iter().any(|word| word == "-h") { "-h" } else { "--help" };
         alone = matches(&[&args[0], CHECK_CONFIG, help].map(str::to_owned));
     }
-    let alone = alone.map_err(CliError::Clap)?;
+    let alone = alone.map_err(|error| CliError::Clap(with_tool_variable(error, &env)))?;
     let mut warnings = Vec::new();
     match alone.subcommand_name() {
         None => {
@@ -195,6 +195,19 @@ fn invalid_variable(command: &Command, settings: &[Setting]) -> Option<clap::Err
         error.insert(ContextKind::InvalidArg, ContextValue::String(variable.clone()));
         Some(error)
     })
+}
+
+/// Names the `ETCDCTL_` variable in place of a tool's flag, if the invalid value is that variable's.
+fn with_tool_variable(mut error: clap::Error, env: &[(String, String)]) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string);
+    let (arg, invalid) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
+    let flag = arg.as_deref().and_then(|arg| arg.strip_prefix("--")?.split([' ', '[', '=']).next());
+    let (Some(flag), Some(invalid)) = (flag, invalid) else { return error };
+    let variable = format!("ETCDCTL_{}", flag.to_ascii_uppercase().replace('-', "_"));
+    if env.iter().any(|(name, value)| *name == variable && *value == invalid) {
+        error.insert(ContextKind::InvalidArg, ContextValue::String(variable));
+    }
+    error
 }
 
 fn usage(message: impl std::fmt::Display) -> CliError {

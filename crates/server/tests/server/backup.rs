@@ -381,6 +381,27 @@ fn a_restore_names_a_compressed_file_takes_a_new_volume_and_warns_of_the_quota()
     });
 }
 
+/// A pipe without a writer holds the restore up before it has read a byte.
+#[test]
+fn no_member_starts_while_a_backup_is_read_and_a_pipe_is_refused() {
+    scenario("restore from a pipe", |scratch| {
+        let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
+        let (pipe, dir) = (scratch.path().join("pipe"), member.flags.data_dir.clone());
+        assert!(Command::new("mkfifo").arg(&pipe).status()?.success());
+        let mut command = Command::new(server_binary()?);
+        command.env_clear().args(["snapshot", "restore", text(&pipe), "--data-dir", text(&dir)]);
+        let mut restore = Process::spawn("restore", &mut command, &pipe.with_extension("log"))?;
+        eventually("the mark", BOUND, || dir.join("restore.unfinished").exists().then_some(()))?;
+        assert_eq!(member.spawn()?.wait(BOUND)?.code(), Some(EX_DATAERR));
+
+        let _writer = fs::File::options().write(true).open(&pipe)?;
+        let (status, said) = (restore.wait(BOUND)?, restore.log_text());
+        assert!(status.code() == Some(EX_USAGE) && said.contains("not a regular file"), "{said}");
+        assert!(!dir.exists(), "a refused restore has left its directory");
+        Ok(())
+    });
+}
+
 #[test]
 fn a_restore_warns_that_it_does_not_read_the_variable_of_the_data_dir() {
     scenario("restore with a variable", |scratch| {

@@ -114,6 +114,8 @@ fn an_error_names_the_variable_that_a_value_came_from() {
             ("check-config", "ETCD_INITIAL_CLUSTER_STATE", "old"),
             ("check-config", "ETCD_LISTEN_PEER_URLS", "nowhere"),
             ("check-config", "ETCD_LOG_LEVEL", "loud"),
+            ("snapshot status file", "ETCDCTL_WRITE_OUT", "fields"),
+            ("snapshot save backup.db", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "maybe"),
             ("check-config", "ETCD_AUTH_TOKEN", "jwt,sign-method=RS256,priv-key=file"),
             (
                 "--listen-peer-urls http://127.0.0.1:0 --listen-client-urls http://127.0.0.1:0 \

@@ -55,8 +55,14 @@ impl BackupFile {
                 .help(help)
         };
         let file = File::open(path).map_err(failed)?;
-        if file.metadata().map_err(failed)?.is_dir() {
+        let metadata = file.metadata().map_err(failed)?;
+        if metadata.is_dir() {
             return Err(failed(io::ErrorKind::IsADirectory.into()));
+        }
+        if !metadata.is_file() {
+            let error = format!("{} is not a regular file", path.display());
+            let help = "write the backup to a file, and give that file";
+            return Err(Failure::new(Kind::Usage, error).at(path, None).help(help));
         }
         let mut magic = [0; 6];
         let is_read = file.read_exact_at(&mut magic, 0).is_ok();

@@ -55,11 +55,12 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let target = Target::check(&config.data_dir)?;
     wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
 
-    let store = read(flags)?;
-    let levels = levels(flags.max_levels, &store)?;
+    // Reading takes long, and a member must not start empty after it was interrupted.
+    target.begin()?;
+    let store = read(flags).inspect_err(|_| target.remove())?;
+    let levels = levels(flags.max_levels, &store).inspect_err(|_| target.remove())?;
     let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
     warn_of_quota(flags, &config, used_bytes(&store));
-    target.begin()?;
     let founded = found(&config, id, &cluster.founded_at(levels), store);
     let cluster_id = match founded {
         Ok(cluster_id) => cluster_id,
@@ -277,7 +278,8 @@ pub(crate) fn unfinished(data_dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let error = format!("the restore of a backup into {} has not finished", data_dir.display());
-    let help = "move the directory aside, and run `oarlock snapshot restore` again";
+    let help = "move the directory aside, and run `oarlock snapshot restore` again. If that restore had a --wal-dir, \
+        move that aside too";
     Err(Failure::new(Kind::Damaged, error).at(note, None).help(help))
 }
 
