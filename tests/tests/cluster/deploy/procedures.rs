@@ -61,17 +61,20 @@ impl Deployment {
         self.replicas.iter_mut().try_for_each(Replica::stop)?;
         for replica in &self.replicas {
             let old = files(&replica.volume)?;
-            let refused = self.restore_volume(replica, Path::new("/dev/null"))?;
-            assert!(!refused.status.success(), "an empty backup is restored");
-            assert_eq!(files(&replica.volume)?, old, "a failed restore has moved the data");
-
+            let refuse = |input: &Path, cause: &str| -> Outcome {
+                let refused = self.restore_volume(replica, input)?;
+                let said = String::from_utf8_lossy(&refused.stderr);
+                assert!(!refused.status.success() && said.contains(cause), "{refused:?}");
+                assert_eq!(files(&replica.volume)?, old, "a failed restore has moved the data");
+                Ok(())
+            };
+            refuse(Path::new("/dev/null"), "standard input is empty")?;
+            refuse(Path::new(RESTORE), "not an etcd backup")?;
             // A container without `--data-dir` would go on with its own directory.
-            let [usual, other] = ["data", "default.oarlock"].map(|name| replica.volume.join(name));
-            std::fs::rename(&usual, &other)?;
-            let refused = self.restore_volume(replica, backup)?;
-            let said = String::from_utf8_lossy(&refused.stderr);
-            assert!(!refused.status.success() && said.contains("default.oarlock"), "{refused:?}");
-            std::fs::rename(&other, &usual)?;
+            let other = replica.volume.join("default.oarlock");
+            std::fs::create_dir(&other)?;
+            refuse(backup, "default.oarlock")?;
+            std::fs::rename(&other, other.with_extension("oarlock.old"))?;
 
             let restored = self.restore_volume(replica, backup)?;
             assert!(restored.status.success(), "{restored:?}");
