@@ -6,6 +6,13 @@ use super::*;
 
 const USER: u32 = 65532;
 
+/// Copies the server into `dir`, because the other user may be unable to reach the checkout.
+fn copy_server(dir: &Path) -> Outcome<PathBuf> {
+    let binary = dir.join("oarlock");
+    assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+    Ok(binary)
+}
+
 #[test]
 fn a_restore_by_root_is_named_and_the_advice_works() {
     if !rustix::process::geteuid().is_root() {
@@ -17,10 +24,8 @@ fn a_restore_by_root_is_named_and_the_advice_works() {
         let backup = scratch.path().join("backup.db");
         prints(&["save", text(&backup), "--endpoints", &cluster.endpoints()])?;
 
-        // The other user may be unable to reach the checkout.
         let volume = tempfile::tempdir()?;
-        let binary = volume.path().join("oarlock");
-        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let binary = copy_server(volume.path())?;
         chown(volume.path(), Some(USER), None)?;
         for (name, is_prepared) in [("absent", false), ("prepared", true)] {
             let mut flags = Flags::new(volume.path(), name)?;
@@ -59,8 +64,7 @@ fn a_volume_of_root_is_named_with_its_whole_path_and_the_advice_works() {
         let volume = tempfile::tempdir()?;
         let volume = &volume.path().canonicalize()?;
         fs::set_permissions(volume, fs::Permissions::from_mode(0o755))?;
-        let binary = volume.join("oarlock");
-        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let binary = copy_server(volume)?;
         let mut command = Flags::new(Path::new(""), "m1")?.command(&binary);
         command.current_dir(volume).uid(USER).gid(USER);
         let mut start = || Process::spawn("m1", &mut command, &scratch.path().join("m1.log"));
@@ -83,8 +87,7 @@ fn a_link_into_a_closed_directory_is_refused_for_its_permissions() {
     }
     scenario("closed link", |scratch| {
         let volume = tempfile::tempdir()?;
-        let (binary, closed) = (volume.path().join("oarlock"), volume.path().join("closed"));
-        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let (binary, closed) = (copy_server(volume.path())?, volume.path().join("closed"));
         let (flags, target) = (Flags::new(volume.path(), "m1")?, closed.join("data"));
         fs::create_dir_all(&target)?;
         std::os::unix::fs::symlink(&target, &flags.data_dir)?;
@@ -112,8 +115,7 @@ fn a_volume_that_cannot_be_entered_is_not_taken_for_an_empty_one() {
     scenario("closed volume", |scratch| {
         let outer = tempfile::tempdir()?;
         fs::set_permissions(outer.path(), fs::Permissions::from_mode(0o755))?;
-        let (binary, volume) = (outer.path().join("oarlock"), outer.path().join("volume"));
-        assert!(Command::new("cp").arg(server_binary()?).arg(&binary).status()?.success());
+        let (binary, volume) = (copy_server(outer.path())?, outer.path().join("volume"));
         fs::create_dir(&volume)?;
         fs::set_permissions(&volume, fs::Permissions::from_mode(0o700))?;
         let (flags, log) = (Flags::new(&volume, "m1")?, scratch.path().join("m1.log"));
