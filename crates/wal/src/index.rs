@@ -28,6 +28,8 @@ pub(crate) struct Index {
     terms: VecDeque<(u64, u64)>,
     /// The entry before the first.
     base: EntryId,
+    /// Whether a replay has not learned the term of `base`. That term is then 0, which is also a valid term.
+    lacks_base_term: bool,
 }
 
 impl Index {
@@ -46,6 +48,10 @@ impl Index {
 
     pub(crate) fn base(&self) -> EntryId {
         self.base
+    }
+
+    pub(crate) fn lacks_base_term(&self) -> bool {
+        self.lacks_base_term
     }
 
     pub(crate) fn contains(&self, index: u64) -> bool {
@@ -125,6 +131,7 @@ impl Index {
     /// Removes every entry. The next entry is the one after `base`.
     pub(crate) fn reset(&mut self, base: EntryId) {
         self.base = base;
+        self.lacks_base_term = false;
         self.terms.clear();
         for run in &mut self.runs {
             run.clear(base.index + 1);
@@ -136,6 +143,7 @@ impl Index {
     pub(crate) fn truncate(&mut self, index: u64) {
         if index <= self.base.index {
             self.reset(EntryId { term: 0, index: index.saturating_sub(1) });
+            self.lacks_base_term = true;
             return;
         }
         for run in self.runs.iter_mut().rev().take_while(|run| run.next() > index) {
@@ -170,6 +178,7 @@ impl Index {
 
     pub(crate) fn set_base_term(&mut self, term: u64) {
         self.base.term = term;
+        self.lacks_base_term = false;
     }
 
     /// Removes the first entry, which becomes the base.
@@ -180,7 +189,8 @@ impl Index {
         for run in self.runs.iter_mut().take(emptied + 1) {
             run.shift();
         }
-        self.base = EntryId { term, index: first };
+        self.base.index = first;
+        self.set_base_term(term);
         self.drop_terms();
     }
 

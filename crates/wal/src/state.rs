@@ -159,7 +159,7 @@ impl State {
             return Err(Contradiction);
         }
         self.index.truncate(last.index + 1);
-        if self.index.base() == EntryId::new(last.index, 0) {
+        if self.index.lacks_base_term() && self.index.base().index == last.index {
             self.index.set_base_term(last.term);
         }
         if self.index.last_id() == last { Ok(()) } else { Err(Contradiction) }
@@ -241,10 +241,10 @@ impl State {
         if base.index > covered.index {
             return false;
         }
-        if base.term == 0 && base.index > 0 {
+        if self.index.lacks_base_term() {
             if base.index == covered.index {
                 self.index.set_base_term(covered.term);
-            } else {
+            } else if base.index > 0 {
                 self.index.shift();
             }
         }

@@ -61,6 +61,62 @@ fn the_oldest_segment_may_truncate_entries_of_a_released_one() {
     }
 }
 
+#[test]
+fn a_truncation_of_released_entries_may_end_at_a_snapshot_of_index_zero() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    append(&log, &Batch::install(SnapshotMark::new(0, 4, "")));
+    append(&log, &Batch::of(&full_segment(1, 4)));
+    append(&log, &Batch::of(&full_segment(11, 4)));
+    let _ = log.truncate(1).expect("truncates");
+    append(&log, &Batch::of(&small_entries(1..=3, 5)));
+    append(&log, &Batch::compact(SnapshotMark::new(2, 5, "")));
+    assert_eq!(log.release(2).expect("releases").segments, 1);
+    log.close().expect("closes");
+    assert_eq!(all_entries(&reopen(&disk).expect("opens")), small_entries(1..=3, 5));
+}
+
+/// A footer lacks the term that a truncation names, so the first entry provides the term before the second.
+#[test]
+fn a_footer_that_truncates_a_released_segment_costs_only_a_released_entry() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    append(&log, &Batch::of(&full_segment(1, 1)));
+    append(&log, &Batch::of(&full_segment(11, 2)));
+    let _ = log.truncate(6).expect("truncates");
+    append(&log, &Batch::of(&small_entries(6..=9, 3)));
+    append(&log, &Batch::of(&full_segment(10, 3)));
+    append(&log, &Batch::compact(SnapshotMark::new(9, 3, "")));
+    assert_eq!(log.release(6).expect("releases").segments, 0, "entry 6 is needed");
+    assert_eq!(log.release(7).expect("releases").segments, 1);
+    let needed = log.entries(7..20, u64::MAX).expect("reads");
+    log.close().expect("closes");
+    for (verify, first, term_before) in [(false, 7, 3), (true, 6, 1)] {
+        let log = options(&disk.fork()).verify(verify).open(DIR).expect("opens");
+        assert_eq!((log.first_index(), log.term(first - 1).ok()), (first, Some(term_before)));
+        assert_eq!(log.entries(7..20, u64::MAX).expect("reads"), needed);
+    }
+}
+
+/// A program without Raft may give every entry the term 0.
+#[test]
+fn an_entry_of_term_zero_stays_until_it_is_released() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    for first in [1, 11, 21] {
+        append(&log, &Batch::of(&full_segment(first, 0)));
+    }
+    append(&log, &Batch::compact(SnapshotMark::new(25, 0, "")));
+    assert_eq!(log.release(11).expect("releases").segments, 1);
+    let needed = log.entries(11..31, u64::MAX).expect("reads");
+    log.close().expect("closes");
+    for verify in [false, true] {
+        let log = options(&disk.fork()).verify(verify).open(DIR).expect("opens");
+        assert_eq!(log.first_index(), 11, "W6: an entry that was not released is gone");
+        assert_eq!(all_entries(&log), needed);
+    }
+}
+
 /// Visits 1,000 entries, and calls `change` at the first. Returns the terms that it saw, and how the read ended.
 fn visit_during(change: impl Fn(&Wal)) -> (Vec<u64>, Result<(), Error>) {
     let (_disk, log) = log_of(1100);
