@@ -28,7 +28,7 @@ pub(crate) struct Index {
     terms: VecDeque<(u64, u64)>,
     /// The entry before the first.
     base: EntryId,
-    /// Whether a replay has not learned the term of `base`. That term is then 0, which is also a valid term.
+    /// Whether the term of `base` is unknown, as opposed to a real term 0. It has a meaning only during a replay.
     lacks_base_term: bool,
 }
 
