@@ -8,7 +8,7 @@ use crate::{RELEASES, crash, matrix, planted, projects, sh, states, upgrade};
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The name that selects a part, and the function that runs it.
 type Part = (&'static str, fn(&Path, &mut Steps));
@@ -37,6 +37,9 @@ const PARTS: &[Part] = &[
     ("kubernetes", control_plane),
     ("prometheus", alert_rules),
 ];
+
+/// Cases of each property test; the tests try at most 1000.
+const PROPERTY_CASES: &str = "10000";
 
 /// Schedules under which cores are compared with raft-rs; the tests try 16.
 const SCHEDULES: &str = "2000";
@@ -122,7 +125,14 @@ fn other_features(root: &Path, steps: &mut Steps) {
 fn long_forms(root: &Path, steps: &mut Steps) {
     let mut cargo = sh::cargo(root);
     cargo.args(["test", "--no-fail-fast", "--workspace", "--tests"]);
-    steps.run("long forms", cargo.env("OARLOCK_LONG", "1").env(FULL, "1"));
+    let seed = fresh_seed().to_string();
+    cargo.env("PROPTEST_RNG_SEED", &seed).env("PROPTEST_CASES", PROPERTY_CASES);
+    let name = format!("long forms, PROPTEST_RNG_SEED={seed} PROPTEST_CASES={PROPERTY_CASES}");
+    steps.run(&name, cargo.env("OARLOCK_LONG", "1").env(FULL, "1"));
+}
+
+fn fresh_seed() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn delayed_threads(root: &Path, steps: &mut Steps) {

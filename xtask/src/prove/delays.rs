@@ -9,7 +9,6 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const NAME: &str = "delayed threads";
 const USAGE: &str = "usage: cargo xtask prove delays [--rounds N] [--seed S] [-- FILTER ...]";
@@ -45,8 +44,7 @@ pub(super) struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Self { rounds: 3, seed, filters: Vec::new() }
+        Self { rounds: 3, seed: super::fresh_seed(), filters: Vec::new() }
     }
 }
 
