@@ -174,12 +174,11 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
                 }
                 Op::Retain { segments } => {
                     let size = segments * SEGMENT_SIZE;
+                    let excess = log.size().saturating_sub(size);
+                    let before = log.release_point(excess).min(covered + 1);
                     log.release_to_size(size).expect("releases what is covered");
-                    prop_assert!(log.first_index() <= first.max(covered + 1));
-                    // After reopening, the first entry may only provide the term before the next one, so one entry
-                    // fewer counts.
-                    let wanted = (log.first_index() + 1).min(covered + 1);
-                    model.released = model.released.max(wanted);
+                    prop_assert!(log.first_index() <= first.max(before));
+                    model.released = model.released.max(before);
                     since = vec![model];
                 }
                 Op::Prepare => drop(log.prepare().expect("prepares")),

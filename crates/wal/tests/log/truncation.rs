@@ -117,6 +117,17 @@ fn an_entry_of_term_zero_stays_until_it_is_released() {
     }
 }
 
+#[test]
+fn an_entry_after_an_installed_snapshot_of_term_zero_stays() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    append(&log, &Batch::install(SnapshotMark::new(5, 0, "")));
+    append(&log, &Batch::of(&small_entries(6..=9, 1)));
+    append(&log, &Batch::compact(SnapshotMark::new(8, 1, "")));
+    log.close().expect("closes");
+    assert_eq!(all_entries(&reopen(&disk).expect("opens")), small_entries(6..=9, 1));
+}
+
 /// Visits 1,000 entries, and calls `change` at the first. Returns the terms that it saw, and how the read ended.
 fn visit_during(change: impl Fn(&Wal)) -> (Vec<u64>, Result<(), Error>) {
     let (_disk, log) = log_of(1100);
