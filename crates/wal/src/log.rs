@@ -326,8 +326,9 @@ impl Wal {
     }
 
     /// Removes the oldest segments that hold only entries before `before`. It removes whole files, so some entries
-    /// before `before` may stay. Before that, it syncs the records that replace those segments: the newest snapshot
-    /// mark and the next segment's checkpoint. A crash in between leaves segments that the next release removes.
+    /// before `before` may stay; a reopened log may lack the first of them. It first syncs the records that replace
+    /// those segments: the newest snapshot mark and the next segment's checkpoint. A crash in between leaves segments
+    /// that the next release removes.
     ///
     /// While a [`Maintainer`](crate::Maintainer) runs, this call removes only the first 256 MiB of files, so that its
     /// duration does not grow with the log. The other segments leave the log at once, and the maintainer removes their

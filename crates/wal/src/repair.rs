@@ -169,7 +169,7 @@ pub struct DropFront {
     pub removed: Vec<SegmentId>,
     /// The snapshot that covers them.
     pub snapshot: EntryId,
-    /// The entries that stay.
+    /// The entries that stay. If the snapshot covers the first of them, the repaired log may begin with the second.
     pub kept: RangeInclusive<u64>,
     /// The hard state, which stays as it is.
     pub hard_state: HardState,
