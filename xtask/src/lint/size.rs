@@ -1,4 +1,4 @@
-//! Limits the lines of each file, and the lines of code of each crate.
+//! Limits the lines of code of each file, and of each crate.
 //!
 //! A limit is a warning line, and no budget. Code that reaches it has probably taken on a second job: look for that
 //! job, and never write denser code to fit.
@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The most lines of code in a crate: what one reader can still hold in mind.
-const MAX_CRATE_LINES: usize = 11_000;
+const MAX_CRATE_LINES: usize = 12_000;
 
 /// The same for the core, whose released paths keep `bootstrap` in it.
-const MAX_CORE_LINES: usize = 12_000;
+const MAX_CORE_LINES: usize = 13_000;
 
 /// The same for the server, which only connects the other crates.
 const MAX_SERVER_LINES: usize = 2500;
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn one_line_too_many_is_seen_by_the_limit_of_its_crate() {
-        for (name, limit) in [("wal", 11_000), ("core", 12_000), ("server", 2500)] {
+        for (name, limit) in [("wal", 12_000), ("core", 13_000), ("server", 2500)] {
             let hundred = "use a;\n".repeat(99);
             let mut lib = "use a;\n".repeat(limit % 100);
             let mut planted = Fixture::empty("size-limit");

@@ -5,7 +5,7 @@ use crate::sh;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The most lines of a source file. A longer file has more than one job.
+/// The most lines of code in a source file. A longer file has more than one job.
 const MAX_LINES: usize = 700;
 
 /// The most characters in a line. rustfmt wraps code, but neither comments nor strings.
@@ -32,20 +32,26 @@ const PRIVATE_PATHS: &[&str] = &[
 /// The files that every published crate needs, because crates.io shows a crate without its workspace.
 const REQUIRED_FILES: &[&str] = &["README.md", "LICENSE-APACHE", "LICENSE-MIT"];
 
-/// No source file has more than [`MAX_LINES`] lines, unless it is generated.
+/// No source file has more than [`MAX_LINES`] lines of code, unless it is generated. Blank lines and comments do not
+/// count, so that the limit does not reward leaving them out.
 pub(super) fn long_files(root: &Path) -> Report {
     each_source(root, |file, text| {
-        let lines = text.lines().count();
+        let lines = text.lines().filter(|line| is_code(line)).count();
         (lines > MAX_LINES && !is_generated(text))
             .then(|| {
                 format!(
-                    "{}: {lines} lines; {MAX_LINES} is the most: cut it by phase",
+                    "{}: {lines} lines of code; {MAX_LINES} is the most: cut it by phase",
                     file.display()
                 )
             })
             .into_iter()
             .collect()
     })
+}
+
+fn is_code(line: &str) -> bool {
+    let text = line.trim_start();
+    !text.is_empty() && !text.starts_with("//")
 }
 
 /// No line of a source file has more than [`MAX_COLUMNS`] characters, unless the file is generated. URLs cannot be
@@ -188,13 +194,20 @@ mod tests {
 
     #[test]
     fn a_long_file_is_seen_and_a_generated_one_let_be() {
-        let long = "// line\n".repeat(MAX_LINES + 1);
+        let long = "use a;\n".repeat(MAX_LINES + 1);
         let planted = Fixture::empty("size")
             .with("a.rs", &long)
             .with("b.rs", &format!("// @generated\n{long}"));
         let faults = long_files(planted.root()).faults;
         assert_eq!(faults.len(), 1, "{faults:?}");
         assert!(faults[0].starts_with("a.rs: 701 lines"));
+    }
+
+    #[test]
+    fn blank_lines_and_comments_do_not_make_a_file_long() {
+        let airy = "/// Docs.\nuse a; // why\n\n    // Why.\n".repeat(MAX_LINES);
+        let planted = Fixture::empty("size-airy").with("a.rs", &airy);
+        assert_eq!(long_files(planted.root()).faults, Vec::<String>::new());
     }
 
     #[test]
