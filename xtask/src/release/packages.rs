@@ -3,7 +3,7 @@
 use crate::sh;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Deserialize)]
 struct Metadata {
@@ -17,6 +17,9 @@ pub(super) struct Package {
     pub(super) version: String,
     /// The registries that may get the package: `None` for all, empty for `publish = false`.
     publish: Option<Vec<String>>,
+    manifest_path: PathBuf,
+    /// Relative to the manifest.
+    readme: Option<PathBuf>,
     targets: Vec<Target>,
     dependencies: Vec<Dependency>,
 }
@@ -65,6 +68,11 @@ fn dependencies_first(mut left: Vec<Package>) -> Result<Vec<Package>, String> {
 }
 
 impl Package {
+    /// The page that the registry shows for the package.
+    pub(super) fn readme(&self) -> Option<PathBuf> {
+        Some(self.manifest_path.with_file_name(self.readme.as_ref()?))
+    }
+
     /// Whether `other` has to be published first. Cargo drops a dev-dependency that has no version from the tarball.
     fn needs(&self, other: &Self) -> bool {
         self.dependencies.iter().any(|Dependency { name, req, kind }| {

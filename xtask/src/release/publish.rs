@@ -11,6 +11,7 @@ mod tests;
 
 use super::packages::{self, Package};
 use crate::sh;
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -27,6 +28,9 @@ const MARGIN: Duration = Duration::from_secs(5);
 
 /// The longest wait before a retry. crates.io accepts a new crate every ten minutes.
 const MAX_WAIT: Duration = Duration::from_secs(3600);
+
+/// The start of the line in each crate's README that tells its reader to use a clone.
+const CLONE_LINE: &str = "Until it is on crates.io";
 
 /// The time, which tests simulate.
 pub(super) trait Clock {
@@ -74,7 +78,9 @@ pub(super) fn workspace(
     clock: &dyn Clock,
 ) -> Result<(), String> {
     let packages = packages::published(root)?;
+    check_readmes(&packages)?;
     check_tag(root, &packages)?;
+
     for (package, number) in packages.iter().zip(1..) {
         let Package { name, version, .. } = package;
         println!("step: {name} {version}, {number} of {}", packages.len());
@@ -86,6 +92,21 @@ pub(super) fn workspace(
         })?;
     }
     println!("every crate is published");
+    Ok(())
+}
+
+/// Refuses a README that still tells its reader to use a clone, because crates.io would show that for good.
+fn check_readmes(packages: &[Package]) -> Result<(), String> {
+    for readme in packages.iter().filter_map(Package::readme) {
+        let text = fs::read_to_string(&readme).map_err(sh::io_error(&readme))?;
+        if text.contains(CLONE_LINE) {
+            return Err(format!(
+                "{} still says \"{CLONE_LINE}\". Remove that line from every README, as docs/releasing.md shows, \
+                 and tag the new commit.",
+                readme.display()
+            ));
+        }
+    }
     Ok(())
 }
 

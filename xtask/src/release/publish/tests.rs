@@ -105,6 +105,26 @@ fn a_release_stops_at_a_failure_and_resumes_there_in_the_order_of_dependencies()
 }
 
 #[test]
+fn a_readme_that_says_to_use_a_clone_stops_the_release_before_any_upload() {
+    let release = Release::of_three("publish-readme");
+    let readme = release.sources.root().join("crates/apex/README.md");
+    let publish_with = |text: &str| {
+        fs::write(&readme, text).expect("a directory of the test");
+        release.commit();
+        release.git(&["tag", "--no-sign", "--force", "v0.1.0"]);
+        release.publish()
+    };
+
+    let error =
+        publish_with(&format!("# apex\n\n{CLONE_LINE}, take a clone.\n")).expect_err("the line");
+    assert!(error.contains("crates/apex/README.md still says"), "{error}");
+    assert_eq!(release.uploads(), [""; 0]);
+
+    publish_with("# apex\n").expect("the line is gone");
+    assert_eq!(release.uploads(), ["check 200", "base 200", "apex 200"]);
+}
+
+#[test]
 fn a_rate_limit_is_waited_out_until_the_time_that_the_registry_names() {
     let release = Release::of_three("publish-limit");
     release.registry.state().faults.extend([
