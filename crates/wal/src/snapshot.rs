@@ -64,6 +64,7 @@
 //!
 //! # What is promised
 //! * A checksum covers every byte, and is verified before the byte is returned.
+//! * One `write` or `read` moves its whole buffer. After an error, no later call passes the file off as complete.
 //! * Reader and writer each hold at most one 64 KiB chunk in memory, whatever lengths the file contains.
 //! * While a [`SnapshotReader`] lives, its file is not purged.
 //! * Files that the store did not write are reported and never touched.

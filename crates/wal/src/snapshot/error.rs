@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::SnapshotId;
+use crate::error::copy_io_error;
 
 /// Why a snapshot could not be written, found or read.
 #[derive(thiserror::Error)]
@@ -114,6 +115,24 @@ pub enum Damage {
 impl Error {
     pub(super) fn io(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { op, path: path.to_owned(), source }
+    }
+
+    /// Whether the call that has failed must not be tried again.
+    pub(super) fn is_lasting(&self) -> bool {
+        use io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
+        let Self::Io { source, .. } = self else { return true };
+        !matches!(source.kind(), Interrupted | WouldBlock | TimedOut)
+    }
+
+    /// A copy of the error of a read, for a later call.
+    pub(super) fn repeat(&self) -> Self {
+        match self {
+            Self::Io { op, path, source } => Self::io(op, path)(copy_io_error(source)),
+            Self::Corrupt { path, offset, damage } => {
+                Self::Corrupt { path: path.clone(), offset: *offset, damage: *damage }
+            }
+            _ => Self::Poisoned,
+        }
     }
 }
 

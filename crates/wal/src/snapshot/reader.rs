@@ -1,6 +1,6 @@
 //! Reads snapshot files, and verifies every byte before giving it out.
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, IoSliceMut, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -13,6 +13,9 @@ use crate::vfs::{Access, BlockReader, File, Outcome, Vfs};
 /// Streams the content of a snapshot file. Each chunk is verified before its first byte is returned, and the last one
 /// only after the whole content was compared with the footer. Errors of `Read` have kind `InvalidData` and an [`Error`]
 /// inside.
+///
+/// One `read` fills its whole buffer, unless the content ends. After an error, every later read and
+/// [`verify`](Self::verify) fail in the same way. Only `Interrupted`, `WouldBlock` and `TimedOut` can be tried again.
 ///
 /// Get one from [`SnapshotStore::open_file`](super::SnapshotStore::open_file), and read to the end, or call
 /// [`verify`](Self::verify), before you rely on the content. The file is not purged while the reader lives.
@@ -32,6 +35,8 @@ pub struct SnapshotReader {
     chunk: Vec<u8>,
     /// The offset of the first unread byte in `chunk`.
     consumed: usize,
+    /// The first error that cannot be tried again.
+    failure: Option<Error>,
     _pin: Option<Pin>,
 }
 
@@ -73,6 +78,7 @@ impl SnapshotReader {
             crc: crc32fast::Hasher::new(),
             chunk: Vec::new(),
             consumed: 0,
+            failure: None,
             _pin: None,
         })
     }
@@ -182,7 +188,22 @@ impl SnapshotReader {
         Ok(data_crc)
     }
 
+    /// A failed `read` has lost the bytes that it had copied, so the reader must not continue after it (W17).
     fn next_chunk(&mut self) -> Result<(), Error> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.repeat());
+        }
+
+        let loaded = self.load_chunk();
+        if let Err(error) = &loaded
+            && error.is_lasting()
+        {
+            self.failure = Some(error.repeat());
+        }
+        loaded
+    }
+
+    fn load_chunk(&mut self) -> Result<(), Error> {
         // Takes the chunk out of `self`, so that a failure half-way leaves nothing to give out.
         let mut chunk = std::mem::take(&mut self.chunk);
         self.consumed = 0;
@@ -239,10 +260,26 @@ impl BufRead for SnapshotReader {
 
 impl Read for SnapshotReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let available = self.fill_buf()?;
-        let n = available.len().min(buf.len());
-        buf[..n].copy_from_slice(&available[..n]);
-        self.consume(n);
-        Ok(n)
+        self.read_vectored(&mut [IoSliceMut::new(buf)])
+    }
+
+    fn read_vectored(&mut self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
+        let mut filled = 0;
+        for buf in bufs {
+            let mut rest = &mut buf[..];
+            while !rest.is_empty() {
+                let count = match self.fill_buf().and_then(|mut available| available.read(rest)) {
+                    Ok(0) => return Ok(filled),
+                    Ok(count) => count,
+                    // The next call tries again, and must not skip the bytes that this one has copied.
+                    Err(_) if filled > 0 && self.failure.is_none() => return Ok(filled),
+                    Err(error) => return Err(error),
+                };
+                self.consume(count);
+                filled += count;
+                rest = &mut rest[count..];
+            }
+        }
+        Ok(filled)
     }
 }

@@ -30,7 +30,8 @@ impl SnapshotFile {
 /// Writes the content of a new snapshot through [`io::Write`]. [`commit`](Self::commit) keeps the snapshot; a writer
 /// that is dropped before that leaves no file.
 ///
-/// `flush` does nothing: chunks are written when they are full. After an error the writer is poisoned.
+/// One `write` takes its whole buffer, or fails. `flush` does nothing: chunks are written when they are full. After an
+/// error the writer is poisoned, so `commit` fails also if that error was ignored.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     /// `None` after an error, and after the commit.
@@ -222,13 +223,22 @@ impl io::Write for SnapshotWriter {
         if self.file.is_none() {
             return Err(Error::Poisoned.into());
         }
-        if self.chunk.len() == CHUNK_HEAD + CHUNK {
-            self.write_chunk()?;
+
+        let mut rest = buf;
+        while !rest.is_empty() {
+            if self.chunk.len() == CHUNK_HEAD + CHUNK {
+                self.write_chunk()?;
+            }
+            let count = rest.len().min(CHUNK_HEAD + CHUNK - self.chunk.len());
+            self.chunk.extend_from_slice(&rest[..count]);
+            self.len += count as u64;
+            rest = &rest[count..];
         }
-        let n = buf.len().min(CHUNK_HEAD + CHUNK - self.chunk.len());
-        self.chunk.extend_from_slice(&buf[..n]);
-        self.len += n as u64;
-        Ok(n)
+        Ok(buf.len())
+    }
+
+    fn write_vectored(&mut self, bufs: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        bufs.iter().map(|buf| self.write(buf)).sum()
     }
 
     fn flush(&mut self) -> io::Result<()> {

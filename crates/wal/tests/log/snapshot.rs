@@ -1,7 +1,7 @@
 //! Snapshot files: a committed file is whole, a damaged one is refused, and a file that is being read stays.
 
 use std::fs;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, IoSlice, IoSliceMut, Read, Write};
 use std::path::{Path, PathBuf};
 
 use oarlock_wal::RealVfs;
@@ -85,6 +85,26 @@ fn content_of_any_length_comes_back_and_is_the_same_file_after_a_transfer() {
                 == fs::read(remote.dir.join(NAME)).expect("reads")
         );
     }
+}
+
+#[test]
+fn one_write_or_read_moves_its_whole_buffer() {
+    let local = fixture();
+    let content = content(5 * CHUNK);
+    let (head, tail) = content.split_at(2 * CHUNK + 1);
+    let mut writer = local.store.create(INDEX, TERM).expect("free");
+    assert_eq!(writer.write(head).expect("writes"), head.len(), "W17: a write is cut");
+    let pieces = Vec::from_iter(tail.chunks(CHUNK + 1).map(IoSlice::new));
+    assert_eq!(writer.write_vectored(&pieces).expect("writes"), tail.len());
+    writer.commit().expect("commits");
+
+    let mut reader = local.store.open_file(INDEX, TERM).expect("is there");
+    let mut buffer = vec![0; 7 * CHUNK];
+    let (front, back) = buffer.split_at_mut(head.len());
+    assert_eq!(reader.read(front).expect("reads"), head.len(), "W17: a read is cut");
+    let mut pieces = Vec::from_iter(back.chunks_mut(CHUNK + 1).map(IoSliceMut::new));
+    assert_eq!(reader.read_vectored(&mut pieces).expect("reads"), tail.len());
+    assert!(buffer.starts_with(&content));
 }
 
 /// The bytes that version 1 wrote, and every later version reads.

@@ -186,6 +186,22 @@ fn a_writer_is_poisoned_by_its_first_failure() {
 }
 
 #[test]
+fn a_reader_repeats_its_first_failure() {
+    let disk = SimDisk::new();
+    let store = open(&disk).expect("no fault yet");
+    put(&store, INDEX, &content(1)).expect("no fault yet");
+    let mut reader = store.open_file(INDEX, TERM).expect("no fault yet");
+    let mut buffer = content(0);
+    disk.fail_from(Op::Read, 2, Fault::Io);
+    let first = reader.read(&mut buffer).expect_err("W17: a failure looks like the end");
+
+    disk.heal();
+    let second = reader.read(&mut buffer).expect_err("W17: the reader goes on after a gap");
+    assert_eq!((second.kind(), second.to_string()), (first.kind(), first.to_string()));
+    assert!(matches!(reader.verify(), Err(Error::Io { .. })));
+}
+
+#[test]
 fn a_full_disk_is_reported_as_such_and_space_is_given_back() {
     let disk = SimDisk::new();
     let store = open(&disk).expect("no fault");
