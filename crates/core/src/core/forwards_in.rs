@@ -98,7 +98,8 @@ impl Core {
             return;
         }
         let queued = Queued { from, bound: true, forward };
-        let refusal = self.forward_refusal(&queued).err();
+        let checked = self.forward_refusal(&queued);
+        let refusal = checked.and_then(|()| self.reserve_for_transfer(&queued.forward)).err();
         let refused = match refusal {
             Some(reason) => Some((queued, reason)),
             None => {
@@ -117,7 +118,11 @@ impl Core {
         let Queued { from, forward, .. } = queued;
         let invalid = || ProposeError::NotMember;
         self.is_for_this_term(queued)?; // first, because other refusals are remembered for the term
-        self.may_append()?;
+        match self.may_append() {
+            // A refusal would be final for this term, so the proposal waits for the end of the transfer (O53).
+            Ok(()) | Err(ProposeError::Transferring) => {}
+            Err(error) => return Err(error),
+        }
         if forward.id.origin != *from || self.cluster.member(*from).is_none() {
             return Err(ProposeError::NotMember);
         }

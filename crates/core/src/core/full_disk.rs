@@ -33,6 +33,11 @@ impl FullDisk {
         matches!((payload, self.frees_space), (Some(Payload::Application { data, .. }), Some(frees)) if frees(&data))
     }
 
+    fn refuses(&self, queued: &Queued) -> bool {
+        let payload = Payload::decode(&queued.forward.data).ok();
+        matches!(payload, Some(Payload::Application { .. })) && !self.is_let_through(payload)
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.space != Space::Enough
     }
@@ -76,13 +81,12 @@ impl Core {
         if !self.full_disk.is_full() {
             return;
         }
-        let is_command = |it: &Queued| {
-            let payload = Payload::decode(&it.forward.data).ok();
-            matches!(payload, Some(Payload::Application { .. }))
-                && !self.full_disk.is_let_through(payload)
-        };
+        // A forwarded command goes back to its proposer if another member takes over, so it needs no space here (O53).
+        let is_leaving = self.is_transferring() || self.leads_in().is_none();
         let (commands, others): (Vec<_>, Vec<_>) =
-            self.proposals.waiting.drain(..).partition(is_command);
+            self.proposals.waiting.drain(..).partition(|queued| {
+                (queued.from == 0 || !is_leaving) && self.full_disk.refuses(queued)
+            });
         self.proposals.waiting.extend(others);
         if !commands.is_empty() && self.leads_in().is_some() {
             self.full_disk.search_ticks = self.raw.raft.election_timeout();

@@ -277,7 +277,7 @@ impl Core {
             ticks: ticks::Ticks::new(seed),
             support: support::Support::default(),
             activity: activity::Activity::default(),
-            transfer: transfer::Transfer::default(),
+            transfer: transfer::Transfer::new(config),
             stall: disk_stall::DiskStall::default(),
             apply_stall: apply_stall::ApplyStall::default(),
             full_disk: full_disk::FullDisk::new(config),

@@ -273,7 +273,8 @@ impl Core {
         if std::mem::take(&mut self.proposals.has_bound) {
             // Proposals that were forwarded while this node led are refused at once, so that their senders can try the
             // new leader.
-            self.refuse_bound(&ProposeError::NotLeader { asked: id, leader });
+            let error = ProposeError::NotLeader { asked: id, leader };
+            self.refuse_matching(&error, |queued| queued.bound);
         }
         let p = &mut self.proposals;
         if leader == 0 || p.deposed == (leader, term) {
@@ -298,8 +299,10 @@ impl Core {
     fn refuse_if_unable(&mut self) -> bool {
         match self.may_append() {
             Ok(()) => return false,
-            // This node's own proposals can wait: either the transfer fails, or they are forwarded to the new leader.
-            Err(error @ ProposeError::Transferring) => self.refuse_bound(&error),
+            // The others can wait: either the transfer fails, or their proposers forward them to the new leader.
+            Err(error @ ProposeError::Transferring) => {
+                self.refuse_matching(&error, |queued| queued.bound && queued.from == 0);
+            }
             Err(error) => self.refuse_waiting(&error),
         }
         true
@@ -418,19 +421,14 @@ impl Core {
         }
     }
 
-    /// Refuses the waiting proposals that are bound to a term. The others can wait for the next leader.
-    fn refuse_bound(&mut self, error: &ProposeError) {
+    /// Refuses some of the waiting proposals, and keeps the order of the others.
+    fn refuse_matching(&mut self, error: &ProposeError, is_refused: fn(&Queued) -> bool) {
         let p = &mut self.proposals;
-        // The change that caused the transfer waits for the transfer to end.
-        let waits =
-            p.transfer_for.filter(|_| *error == ProposeError::Transferring).map(|(id, _)| id);
         let mut refused = Vec::new();
         for queue in [&mut p.waiting, &mut p.changes] {
-            let (bound, free): (Vec<_>, Vec<_>) = queue
-                .drain(..)
-                .partition(|queued| queued.bound && Some(queued.forward.id) != waits);
-            queue.extend(free);
-            refused.extend(bound);
+            let (matching, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(is_refused);
+            queue.extend(others);
+            refused.extend(matching);
         }
         for queued in refused {
             self.refuse(&queued, error.clone());

@@ -3,13 +3,16 @@
 //! A leader appends no proposals during a transfer, and raft-rs gives up after an election timeout. Two rules keep
 //! further requests from prolonging that pause: a new target gets only the time that is left, and a member that has
 //! been silent throughout a failed transfer is no target until it answers.
+//!
+//! Proposals wait in the leader's queue meanwhile, including those that followers forward.
 
+use oarlock_wire::Forward;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use super::priority::is_answer;
-use crate::TransferError;
+use crate::{Busy, Config, ProposeError, TransferError};
 
 /// The members that have not answered during this leader's transfers. raft-rs's `recent_active` cannot tell: a member
 /// keeps that flag until the next check-quorum, and for ever if check-quorum is off.
@@ -21,15 +24,23 @@ pub(super) struct Transfer {
     unheard: Vec<u64>,
     /// The members that have not answered since the last failed transfer began.
     missed: Vec<u64>,
+    /// The size of the forwarded proposals that wait for the present transfer.
+    forwarded_bytes: u64,
+    max_forwarded_bytes: u64,
 }
 
 impl Transfer {
-    fn begin(&mut self, term: u64, peers: Vec<u64>) {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { max_forwarded_bytes: config.max_uncommitted_bytes, ..Self::default() }
+    }
+
+    fn begin(&mut self, term: u64, peers: Vec<u64>, forwarded_bytes: u64) {
         if self.term != term {
             self.missed.clear();
         }
         self.term = term;
         self.unheard = peers;
+        self.forwarded_bytes = forwarded_bytes;
     }
 
     pub(super) fn note_answer(&mut self, message: &Message) {
@@ -88,9 +99,27 @@ impl Core {
             self.raw.raft.election_elapsed = passed_ticks;
         } else {
             let peers = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
-            self.transfer.begin(raft.term, peers.collect());
+            let forwards = self.proposals.waiting.iter().filter(|queued| queued.from != 0);
+            let forwarded_bytes = forwards.map(|queued| queued.forward.data.len() as u64).sum();
+            self.transfer.begin(raft.term, peers.collect(), forwarded_bytes);
             self.raw.transfer_leader(to);
         }
+    }
+
+    /// During a transfer, counts a forwarded proposal against the limit of uncommitted entries, which also admits a
+    /// single larger one. Followers whose callers give up would otherwise send more and more.
+    pub(super) fn reserve_for_transfer(&mut self, forward: &Forward) -> Result<(), ProposeError> {
+        if !self.is_transferring() {
+            return Ok(());
+        }
+
+        let transfer = &mut self.transfer;
+        let bytes = transfer.forwarded_bytes + forward.data.len() as u64;
+        if transfer.forwarded_bytes > 0 && bytes > transfer.max_forwarded_bytes {
+            return Err(ProposeError::Busy(Busy::Uncommitted));
+        }
+        transfer.forwarded_bytes = bytes;
+        Ok(())
     }
 
     /// Whether a member has been silent throughout a failed transfer, and ever since. Support counts as an answer,

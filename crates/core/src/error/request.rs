@@ -46,7 +46,8 @@ pub enum ProposeError {
         /// The limit; 0 if the leader refused, because its limit is lower than this node's.
         max: usize,
     },
-    /// Leadership is being transferred. Try again in a moment.
+    /// Leadership is being transferred. Try again in a moment. Only a proposal for one term gets this refusal, or one
+    /// that was forwarded to a leader of an earlier release. The others wait for the end of the transfer.
     #[error("leadership is being transferred")]
     Transferring,
     /// Another conf change is not committed yet, and only one can be in progress. Try again when it is applied.

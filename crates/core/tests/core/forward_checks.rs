@@ -59,19 +59,19 @@ fn the_leader_applies_its_own_size_limit_to_forwards() {
 /// O29: the caller may have been told that the proposal failed.
 #[test]
 fn a_refused_forward_is_refused_again_when_the_reason_has_passed() {
-    let mut sim = elected(3);
+    let mut sim = Sim::new_with(3, 1, |config| config.max_waiting_proposals(1));
+    sim.elect(1);
     let forward = command_of(&sim, 2);
-    let refused = Some(refusal(&forward, ForwardRefusal::Transferring));
-    sim.core(1).handle_transfer(3).expect("a voter");
-    assert_eq!(answer(&mut sim, 2, &forward), refused);
+    let refused = Some(refusal(&forward, ForwardRefusal::Busy));
     sim.cut = vec![3];
+    sim.core(1).handle_transfer(3).expect("a voter");
+    sim.propose(1, "fills the queue");
+    assert_eq!(answer(&mut sim, 2, &forward), refused);
     for _ in 0..3 {
         sim.run_heartbeats();
     }
-    sim.propose(1, "the transfer has timed out");
-    sim.settle();
     assert_eq!(answer(&mut sim, 2, &forward), refused);
-    assert_eq!(sim.lines(1), ["the transfer has timed out"]);
+    assert_eq!(sim.lines(1), ["fills the queue"]);
 }
 
 /// O29: if the late copy replaced the leader's record, an appended proposal would be refused.

@@ -1,7 +1,7 @@
-//! Transfers of the leadership to dead members stop writes for one election timeout, however often they are requested
-//! (O53).
+//! Transfers of the leadership delay writes, and refuse none. Those to dead members stop writes for one election
+//! timeout, however often they are requested (O53).
 
-use oarlock_core::{StepError, TransferError};
+use oarlock_core::{Busy, Config, ProposeError, StepError, TransferError};
 use oarlock_membership::ChangeRequest;
 use raft::eraftpb::{Message, MessageType};
 
@@ -167,4 +167,103 @@ fn a_member_that_leads_again_within_a_tick_forgets_who_was_silent() {
     sim.elect(2);
     sim.elect(1);
     assert_eq!(sim.core(1).handle_transfer(3), Ok(()), "it is judged by an earlier term");
+}
+
+/// Member 1 transfers its leadership to member 3, which is cut off.
+fn transferring(configure: fn(Config) -> Config) -> Sim {
+    let mut sim = Sim::new_with(3, 1, configure);
+    sim.elect(1);
+    sim.settle();
+    sim.cut = vec![3];
+    sim.core(1).handle_transfer(3).expect("a voter");
+    sim
+}
+
+/// Lets time pass on the leader and on member 2, which repeats its forwards after five ticks.
+fn tick_both(sim: &mut Sim, ticks: usize) {
+    for _ in 0..ticks {
+        sim.tick(2);
+        tick_leader(sim, 1);
+    }
+}
+
+#[test]
+fn a_followers_proposals_wait_for_the_next_leader() {
+    for ticks in [0, ELECTION_TICKS - 2] {
+        let mut sim = transferring(|config| config);
+        sim.propose(2, "a");
+        sim.propose(2, "b");
+        let change = sim.change(2, ChangeRequest::demote(1));
+        sim.settle();
+        tick_both(&mut sim, ticks);
+        assert_eq!(sim.reports(2).refused, [], "a forward is refused (O53)");
+
+        sim.cut.clear();
+        tick_leader(&mut sim, 1);
+        assert_eq!(sim.leader(), Some(3));
+        sim.run_heartbeats();
+        assert_eq!(sim.lines(2), ["a", "b"], "after {ticks} ticks");
+        assert!(matches!(sim.reports(2).changed[..], [(id, Ok(()))] if id == change));
+    }
+}
+
+#[test]
+fn a_followers_proposal_is_appended_once_when_the_transfer_times_out() {
+    let mut sim = transferring(|config| config);
+    let (_, last_index) = sim.core(1).log_bounds();
+    sim.propose(2, "a");
+    tick_both(&mut sim, ELECTION_TICKS - 1);
+    assert_eq!(sim.reports(2).refused, [], "a forward is refused (O53)");
+    assert_eq!(sim.reports(2).forwards, 2);
+    assert_eq!(sim.core(1).log_bounds().1, last_index);
+
+    tick_both(&mut sim, 1);
+    assert_eq!(sim.lines(2), ["a"]);
+    assert_eq!(sim.core(1).log_bounds().1, last_index + 1);
+}
+
+#[test]
+fn a_followers_proposal_survives_a_leader_that_steps_down_or_crashes_during_a_transfer() {
+    let endings: [fn(&mut Sim); 2] =
+        [|sim| sim.core(1).advance_ticks(2 * ELECTION_TICKS as u32), |sim| sim.crash(1, 0)];
+    for end in endings {
+        let mut sim = transferring(|config| config);
+        sim.propose(2, "a");
+        sim.settle();
+        end(&mut sim);
+        sim.settle();
+        assert_eq!(sim.leader(), None);
+
+        sim.elect(2);
+        sim.run_heartbeats();
+        assert_eq!(sim.lines(2), ["a"], "{:?}", sim.reports(2).refused);
+    }
+}
+
+/// The follower's own limits are the same, but the harness does not apply them.
+#[test]
+fn the_forwards_that_wait_for_a_transfer_are_bounded_in_number_and_size() {
+    let limits: [fn(Config) -> Config; 2] = [
+        |config| config.max_waiting_proposals(2),
+        |config| config.max_size_per_msg(2500).max_uncommitted_bytes(2500),
+    ];
+    for limit in limits {
+        let mut sim = transferring(limit);
+        let line = "x".repeat(1000);
+        for round in 1..=2 {
+            sim.propose(2, &line);
+            sim.propose(2, &line);
+            let excess = sim.propose(2, &line);
+            sim.settle();
+            let refused = &sim.reports(2).refused[round - 1..];
+            assert_eq!(refused, [(excess, ProposeError::Busy(Busy::Leader))], "no bound (O53)");
+
+            tick_leader(&mut sim, ELECTION_TICKS);
+            assert_eq!(sim.lines(2).len(), 2 * round);
+            sim.cut.clear();
+            tick_leader(&mut sim, 1);
+            sim.cut = vec![3];
+            sim.core(1).handle_transfer(3).expect("it has answered");
+        }
+    }
 }

@@ -139,6 +139,18 @@ fn a_host_with_a_full_disk_transfers_its_leaderships_and_catches_up_once_it_has_
 }
 
 #[test]
+fn a_full_leader_refuses_no_forward_while_it_transfers_its_leadership() {
+    let mut disks = Disks::new();
+    let leader = disks.0.leader(&HOSTS, 1).expect("it has one");
+    let full = host_of(leader.id());
+    let other = full % 3 + 1;
+    disks.limit(full, Some(0));
+    disks.fill(other, 1);
+    let _transfer = leader.transfer_leader(disks.node(other % 3 + 1, 1).id());
+    assert_eq!(disks.write(other, 1), Ok(()), "(O53)");
+}
+
+#[test]
 fn a_group_whose_write_found_no_space_restarts_by_itself() {
     let mut disks = Disks::new();
     disks.0.found(3, &[1]);

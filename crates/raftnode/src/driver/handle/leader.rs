@@ -118,8 +118,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Transfers leadership to `to`. Resolves when this node sees `to` as the leader. Call it on the leader.
     ///
-    /// Writes pause during the transfer, for at most an election timeout. A call during another transfer replaces its
-    /// target, and does not prolong the pause.
+    /// Writes at all members pause during the transfer, for at most an election timeout. A call during another transfer
+    /// replaces its target, and does not prolong the pause.
     #[doc(alias("MoveLeader", "TransferLeadership"))]
     pub fn transfer_leader(&self, to: u64) -> Pending<(), TransferError> {
         self.transfer(Some(to))
