@@ -17,8 +17,8 @@ use super::shared::TransportState;
 use crate::codec::{FrameError, FrameLimits, Kind, Purpose, body_len};
 use crate::{Envelope, Lane, Refusal};
 
-/// How often an idle lane checks whether the other side has closed the connection. A restart of the peer is noticed
-/// this soon.
+/// How often an idle lane, or one whose write is blocked, checks whether the other side has closed the connection. A
+/// restart of the peer is noticed this soon.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The shortest pause between two polls for replies. Replies are rare, and a poll costs system calls.
@@ -46,6 +46,37 @@ enum LinkEnd {
 impl From<io::Error> for LinkEnd {
     fn from(error: io::Error) -> Self {
         Self::Lost(error.into())
+    }
+}
+
+/// Watches the keepalives that come back on a lane's connection.
+struct Liveness<'a> {
+    shared: &'a Arc<TransportState>,
+    peer: &'a Arc<Peer>,
+    link: &'a mut Link,
+    last_reply: Instant,
+}
+
+impl Liveness<'_> {
+    /// Reads the replies, and fails if there has been none for the idle timeout.
+    fn check(&mut self) -> Result<(), LinkEnd> {
+        if let Some(requests) = poll_replies(self.link)? {
+            self.last_reply = Instant::now();
+            reverse::open(self.shared, self.peer, &requests);
+        }
+        if self.last_reply.elapsed() > self.shared.options.idle_timeout {
+            return Err(LinkEnd::Lost(FrameError::Timeout));
+        }
+        Ok(())
+    }
+
+    /// Decides whether a write goes on that has made no progress for `stalled`. The write timeout alone would notice a
+    /// dead peer late, because the socket's buffer takes bytes for some time, which counts as progress (O54).
+    fn check_blocked_write(&mut self, stalled: Duration) -> Result<(), LinkEnd> {
+        if stalled >= self.shared.options.write_timeout {
+            return Err(LinkEnd::Lost(FrameError::Timeout));
+        }
+        self.check()
     }
 }
 
@@ -186,24 +217,21 @@ fn send_queue(
     link: &mut Link,
 ) -> LinkEnd {
     let mailbox: &Mailbox = peer.lane(lane);
+    let keepalive = shared.options.keepalive();
+    let longest_block = IDLE_POLL_INTERVAL.min(shared.options.write_timeout);
+    if let Err(error) = link.stream.set_write_timeout(longest_block) {
+        return error.into();
+    }
+
     let _open = mailbox.open(Output::new(link));
-    let (keepalive, idle) = (shared.options.keepalive(), shared.options.idle_timeout);
-    let mut last_reply = Instant::now();
+    let mut liveness = Liveness { shared, peer, link, last_reply: Instant::now() };
     let mut last_write = Instant::now();
     let mut last_poll = None;
     loop {
         if last_poll.is_none_or(|last_poll: Instant| last_poll.elapsed() >= MIN_POLL_INTERVAL) {
             last_poll = Some(Instant::now());
-            match poll_replies(link) {
-                Ok(Some(requests)) => {
-                    last_reply = Instant::now();
-                    reverse::open(shared, peer, &requests);
-                }
-                Ok(None) => {}
-                Err(end) => return end,
-            }
-            if last_reply.elapsed() > idle {
-                return LinkEnd::Lost(FrameError::Timeout);
+            if let Err(end) = liveness.check() {
+                return end;
             }
         }
         match mailbox.next((Instant::now() + IDLE_POLL_INTERVAL).min(last_write + keepalive)) {
@@ -212,23 +240,29 @@ fn send_queue(
             Next::Idle if last_write.elapsed() < keepalive => continue,
             Next::Idle => {}
         }
-        if let Err(error) = send(shared, peer, mailbox) {
-            return error.into();
+        if let Err(end) = send(shared, peer, mailbox, &mut liveness) {
+            return end;
         }
         last_write = Instant::now();
     }
 }
 
 /// Writes the next batch, or a keepalive if there is none.
-fn send(shared: &TransportState, peer: &Peer, mailbox: &Mailbox) -> io::Result<()> {
+fn send(
+    shared: &TransportState,
+    peer: &Peer,
+    mailbox: &Mailbox,
+    liveness: &mut Liveness<'_>,
+) -> Result<(), LinkEnd> {
+    let mut on_stall = |stalled| liveness.check_blocked_write(stalled);
     // Locked before the batch is taken from the queue: otherwise a caller could overtake it.
     let mut output = mailbox.output();
     let Some(output) = output.as_mut() else { return Ok(()) };
     let is_unsent = output.has_unsent();
-    output.finish()?;
+    output.finish(&mut on_stall)?;
     let mut batch = mailbox.take_batch();
     if batch.is_empty() {
-        return if is_unsent { Ok(()) } else { output.ping() };
+        return if is_unsent { Ok(()) } else { output.ping(on_stall) };
     }
     let limits = output.limits();
     batch.retain(|envelope| {
@@ -238,7 +272,7 @@ fn send(shared: &TransportState, peer: &Peer, mailbox: &Mailbox) -> io::Result<(
         }
         fits
     });
-    if let Err(error) = output.send(&batch) {
+    if let Err(error) = output.send(&batch, on_stall) {
         shared.counters.peer(peer.id, |stats| stats.dropped += batch.len() as u64);
         return Err(error);
     }

@@ -80,23 +80,19 @@ impl Read for TimedReader {
     }
 }
 
-/// Writes all slices. The socket's write timeout limits the time without progress.
-pub(super) fn write_all_vectored(stream: &Wire, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+/// Writes all bytes. The socket's write timeout limits the time without progress.
+pub(super) fn write_all(stream: &Wire, bytes: &[u8]) -> io::Result<()> {
+    let slices = &mut [IoSlice::new(bytes)];
     write_with_stall_check(stream, slices, |_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// As [`write_all_vectored`], for one slice.
-pub(super) fn write_all(stream: &Wire, bytes: &[u8]) -> io::Result<()> {
-    write_all_vectored(stream, &mut [IoSlice::new(bytes)])
-}
-
-/// As [`write_all_vectored`], but after each timeout it calls `stalled` with the time without progress, which decides
-/// whether to continue.
-pub(super) fn write_with_stall_check(
+/// Writes all slices. After each of the socket's write timeouts, it calls `stalled` with the time without progress,
+/// which decides whether to continue.
+pub(super) fn write_with_stall_check<E: From<io::Error>>(
     stream: &Wire,
     mut slices: &mut [IoSlice<'_>],
-    mut stalled: impl FnMut(Duration) -> io::Result<()>,
-) -> io::Result<()> {
+    mut stalled: impl FnMut(Duration) -> Result<(), E>,
+) -> Result<(), E> {
     let mut progress = Instant::now();
     let mut is_unsent = false;
     while is_unsent || !slices.is_empty() {
@@ -109,7 +105,7 @@ pub(super) fn write_with_stall_check(
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => stalled(progress.elapsed())?,
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())

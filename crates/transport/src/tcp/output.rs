@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::dial::Link;
-use super::net::{write_all, write_all_vectored, write_frame};
+use super::net::write_with_stall_check;
 use super::wire::Wire;
 use crate::Envelope;
 use crate::codec::{ChecksumKey, FrameLimits, Kind, append_frame, seal};
@@ -97,14 +97,24 @@ impl Output {
         self.burst.wrote(begun, Instant::now());
     }
 
-    /// Writes the unsent bytes. Waits as long as the socket's timeout allows.
-    pub(super) fn finish(&mut self) -> io::Result<()> {
+    /// Writes the unsent bytes. Waits as long as `stalled` allows: see [`write_with_stall_check`].
+    pub(super) fn finish<E: From<io::Error>>(
+        &mut self,
+        stalled: impl FnMut(Duration) -> Result<(), E>,
+    ) -> Result<(), E> {
         let unsent = std::mem::take(&mut self.unsent);
-        if unsent.is_empty() { Ok(()) } else { write_all(&self.stream, &unsent) }
+        if unsent.is_empty() {
+            return Ok(());
+        }
+        write_with_stall_check(&self.stream, &mut [IoSlice::new(&unsent)], stalled)
     }
 
     /// Writes envelopes, as [`finish`](Self::finish) does. Heads and payloads are not copied.
-    pub(super) fn send(&mut self, envelopes: &[Envelope]) -> io::Result<()> {
+    pub(super) fn send<E: From<io::Error>>(
+        &mut self,
+        envelopes: &[Envelope],
+        stalled: impl FnMut(Duration) -> Result<(), E>,
+    ) -> Result<(), E> {
         self.scratch.clear();
         let mut ends = Vec::with_capacity(envelopes.len());
         for Envelope { head, payloads, .. } in envelopes {
@@ -119,11 +129,16 @@ impl Output {
             let parts = std::iter::once(&envelope.head).chain(&envelope.payloads);
             slices.extend(parts.filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)));
         }
-        write_all_vectored(&self.stream, &mut slices)
+        write_with_stall_check(&self.stream, &mut slices, stalled)
     }
 
-    pub(super) fn ping(&mut self) -> io::Result<()> {
-        write_frame(&self.stream, &mut self.key, Kind::Ping, b"")
+    /// Writes a keepalive, as [`finish`](Self::finish) does.
+    pub(super) fn ping<E: From<io::Error>>(
+        &mut self,
+        stalled: impl FnMut(Duration) -> Result<(), E>,
+    ) -> Result<(), E> {
+        append_frame(&mut self.key, Kind::Ping, b"", &[], &mut self.unsent);
+        self.finish(stalled)
     }
 }
 

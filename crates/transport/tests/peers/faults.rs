@@ -199,6 +199,20 @@ fn silence_one_way_is_noticed_by_the_dialler_either_way() {
     }
 }
 
+#[test]
+fn a_blocked_write_ends_when_the_keepalives_stop() {
+    let pair = Pair::new(&options().write_timeout(HOUR));
+    pair.gets_through("before it");
+    let dropped = || pair.one.stats().peers[&2].dropped;
+    let before = dropped();
+    pair.proxy.swallow(&[Way::Back]);
+    pair.proxy.stall(Way::There);
+
+    let payloads = vec![Bytes::from(vec![1; 12 << 20])]; // more than the sockets hold
+    pair.one.send(vec![Envelope { payloads, ..envelope(2, Lane::Append, "bulk") }]);
+    eventually("giving up the dead connection (O54)", || dropped() > before);
+}
+
 /// A frame that takes longer than the idle timeout does not count as silence, on either side.
 #[test]
 fn a_slow_link_is_not_a_dead_one() {
