@@ -3,7 +3,8 @@
 //! The transport may lose a forward without a report: the leader's messages arrive before this node's own connection to
 //! it is up, or the leader's inbox is full. So a forward without an answer is sent again, to the same leader in the
 //! same term. The leader recognises the duplicate by its id, and repeats its answer, or answers later if it has none
-//! yet (O29). The forward may also just be queued on a slow link, so the repeats back off (O54).
+//! yet (O29). The forward may also just be queued on a slow link, so the repeats back off (O54). Only a
+//! forward that a broken connection may have lost is repeated at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,6 +20,10 @@ use crate::util::retry_timeout::RetryTimeout;
 /// they take up space in its inbox, which silently drops the excess, and in the lane to it.
 const MAX_AWAITED: usize = 512;
 
+/// The timeout allows for the transmission of the awaited forwards at this rate, in bytes per second. The round trips
+/// of small forwards say nothing about that of a large one.
+const MIN_RATE: f64 = (1 << 20) as f64;
+
 /// The length of a tick if the ticker is stopped, as in tests. It is so long that only ticks end a backoff.
 const MANUAL_TICK: Duration = Duration::from_secs(3600);
 
@@ -32,8 +37,14 @@ pub(super) struct Forwarded {
     asked: (u64, u64),
     /// When each forward was sent to that leader, in order. Some may have been answered since.
     awaited: VecDeque<(Duration, ProposalId)>,
-    /// How many of `sent` are awaited.
+    /// How many of `sent` are awaited, and the size of their data.
     unanswered: usize,
+    unanswered_bytes: usize,
+    /// How many copies were ever added to `awaited`.
+    copies: u64,
+    /// The value of `copies` at the last reported loss on the way to the leader, and at the last new connection.
+    copies_at_loss: u64,
+    copies_at_connection: u64,
     /// Forwards to that leader without an answer for too long. Some may have been answered since.
     overdue: VecDeque<ProposalId>,
     timeout: RetryTimeout,
@@ -68,6 +79,10 @@ impl Forwarded {
             asked: (0, 0),
             awaited: VecDeque::new(),
             unanswered: 0,
+            unanswered_bytes: 0,
+            copies: 0,
+            copies_at_loss: 0,
+            copies_at_connection: 0,
             overdue: VecDeque::new(),
             timeout: RetryTimeout::new(tick.saturating_mul(config.election_ticks.div_ceil(2))),
             last_answer: None,
@@ -107,6 +122,7 @@ impl Forwarded {
             self.awaited.clear();
             self.overdue.clear();
             self.unanswered = 0;
+            self.unanswered_bytes = 0;
             self.timeout.reset();
             self.last_answer = None;
             for sent in self.sent.values_mut() {
@@ -119,9 +135,9 @@ impl Forwarded {
     /// A forward is sent to the leader for the first time.
     pub(super) fn send(&mut self, forward: Forward, clock: Duration) {
         let (id, leader, first_sent) = (forward.id, self.asked.0, self.now);
+        self.await_answer(&forward, clock);
         let sent = PendingForward { leader, forward, repeated: false, awaited: true, first_sent };
         self.sent.insert(id, sent);
-        self.await_answer(id, clock);
     }
 
     /// The next forward that has to be sent to the leader again. It counts as sent.
@@ -130,21 +146,23 @@ impl Forwarded {
             if let Some(sent) = self.sent.get_mut(&id) {
                 (sent.repeated, sent.awaited) = (true, true);
                 let forward = sent.forward.clone();
-                self.await_answer(id, clock);
+                self.await_answer(&forward, clock);
                 return Some(forward);
             }
         }
         None
     }
 
-    fn await_answer(&mut self, id: ProposalId, clock: Duration) {
+    fn await_answer(&mut self, forward: &Forward, clock: Duration) {
         if self.unanswered == 0 {
             let idle = self.now - self.busy_at;
             self.timeout.note_idle(idle.max(clock.saturating_sub(self.busy_at_clock)));
         }
         (self.busy_at, self.busy_at_clock) = (self.now, clock);
-        self.awaited.push_back((self.now, id));
+        self.awaited.push_back((self.now, forward.id));
+        self.copies += 1;
         self.unanswered += 1;
+        self.unanswered_bytes += forward.data.len();
     }
 
     /// Called for each tick. A forward whose timeout has passed is presumed lost.
@@ -153,21 +171,52 @@ impl Forwarded {
         if self.unanswered > 0 {
             (self.busy_at, self.busy_at_clock) = (self.now, clock);
         }
+
+        let timeout = self.timeout.extended_by(self.transmission_time());
         let overdue_before = self.overdue.len();
         while let Some((at, id)) = self.awaited.front().copied() {
             let waited = self.now - self.timer_start(id, at);
-            if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.awaited) {
-                if waited < self.timeout.get() {
-                    break;
-                }
-                sent.awaited = false;
-                self.unanswered -= 1;
-                self.overdue.push_back(id);
+            if waited < timeout && self.sent.get(&id).is_some_and(|sent| sent.awaited) {
+                break;
             }
-            self.awaited.pop_front();
+            self.expire_oldest();
         }
         if self.overdue.len() > overdue_before {
             self.timeout.back_off();
+        }
+    }
+
+    /// The time that the awaited forwards may need on the link, rounded down to ticks.
+    fn transmission_time(&self) -> Duration {
+        let ticks = self.unanswered_bytes as f64 / MIN_RATE / self.tick.as_secs_f64();
+        self.tick.saturating_mul(ticks as u32)
+    }
+
+    /// Takes the oldest copy from `awaited`. Its forward is overdue, unless it has been answered.
+    fn expire_oldest(&mut self) {
+        let Some((_, id)) = self.awaited.pop_front() else { return };
+        let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.awaited) else { return };
+        sent.awaited = false;
+        self.unanswered -= 1;
+        self.unanswered_bytes -= sent.forward.data.len();
+        self.overdue.push_back(id);
+    }
+
+    /// The transport has lost messages to `peer`.
+    pub(super) fn note_loss(&mut self, peer: u64) {
+        if peer == self.asked.0 {
+            self.copies_at_loss = self.copies;
+            self.expire_lost();
+        }
+    }
+
+    /// Makes the forwards overdue that were followed by both a loss and a new connection. Different threads report the
+    /// two, so their order means nothing. Neither is enough alone: a full queue reports losses too, and each snapshot
+    /// has a connection. The backoff stays, because the new connection may be as narrow as the old one.
+    fn expire_lost(&mut self) {
+        let later_copies = self.copies - self.copies_at_loss.min(self.copies_at_connection);
+        while self.awaited.len() as u64 > later_copies {
+            self.expire_oldest();
         }
     }
 
@@ -204,7 +253,10 @@ impl Forwarded {
 
     pub(super) fn remove(&mut self, id: ProposalId) -> Option<PendingForward> {
         let sent = self.sent.remove(&id)?;
-        self.unanswered -= usize::from(sent.awaited);
+        if sent.awaited {
+            self.unanswered -= 1;
+            self.unanswered_bytes -= sent.forward.data.len();
+        }
         Some(sent)
     }
 
@@ -222,6 +274,15 @@ impl Forwarded {
 }
 
 impl Core {
+    /// There is a new connection with the leader. The forwards that the old one may have lost, according to
+    /// [`handle_unreachable`](Self::handle_unreachable), are sent again without waiting for their timeout.
+    #[doc(hidden)]
+    pub fn handle_leader_connection(&mut self) {
+        let forwarded = &mut self.proposals.forwarded;
+        forwarded.copies_at_connection = forwarded.copies;
+        forwarded.expire_lost();
+    }
+
     /// The timeout of forwards while some have no outcome, so that nodes that share a link can back off together.
     #[doc(hidden)]
     pub fn forward_timeout(&mut self) -> Option<&mut RetryTimeout> {

@@ -194,6 +194,7 @@ impl Core {
     pub fn handle_unreachable(&mut self, peer: u64) {
         if self.is_driven() {
             self.priorities.note_unreachable(peer);
+            self.proposals.forwarded.note_loss(peer);
             self.raw.report_unreachable(peer);
             self.forget_probe(peer);
             self.forget_if_lost(peer);

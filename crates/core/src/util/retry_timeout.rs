@@ -34,6 +34,11 @@ impl RetryTimeout {
         self.current
     }
 
+    /// The present timeout plus `extra`, up to 16 times the base.
+    pub(crate) fn extended_by(&self, extra: Duration) -> Duration {
+        self.current.saturating_add(extra).min(self.longest())
+    }
+
     /// Doubles the timeout, up to 16 times the base. Call it once for all requests that time out together.
     pub fn back_off(&mut self) {
         self.set(self.current.saturating_mul(2));

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use oarlock_core::Core;
+
 use crate::support::sim::{Packet, Sim, elected};
 
 /// Member 2 follows member 1. Its forwards stay in a queue until the test delivers or drops them.
@@ -172,6 +174,36 @@ fn forwards_that_a_broken_connection_lost_follow_the_first_answer() {
 }
 
 #[test]
+fn a_loss_and_a_new_connection_repeat_the_earlier_forwards_once_and_keep_the_backoff() {
+    let loss: fn(&mut Core) = |core| core.handle_unreachable(1);
+    let connection: fn(&mut Core) = Core::handle_leader_connection;
+    for [first, second] in [[loss, connection], [connection, loss]] {
+        let mut follower = Follower::new();
+        follower.sim.propose(2, "lost");
+        assert_eq!(follower.repeats(16), [5, 15]);
+        first(follower.sim.core(2));
+        follower.sim.propose(2, "queued");
+        assert_eq!(follower.settle(), 1, "one report repeats a forward (O54)");
+
+        for expected in [1, 0] {
+            second(follower.sim.core(2));
+            follower.sim.poll(2);
+            assert_eq!(follower.settle(), expected);
+        }
+        assert_eq!(follower.repeats(20), [20, 20], "the backoff has changed (O54)");
+    }
+}
+
+#[test]
+fn a_loss_on_the_way_to_another_member_repeats_no_forward() {
+    let mut follower = Follower::new();
+    follower.sim.propose(2, "queued");
+    follower.sim.core(2).handle_unreachable(3);
+    follower.sim.core(2).handle_leader_connection();
+    assert_eq!(follower.repeats(5), [5]);
+}
+
+#[test]
 fn forwards_that_a_full_inbox_dropped_are_repeated_while_later_ones_are_answered() {
     let mut follower = Follower::new();
     for line in ["taken", "dropped", "dropped too"] {
@@ -198,4 +230,22 @@ fn a_forward_is_not_repeated_while_those_before_it_are_being_answered() {
         follower.deliver();
     }
     assert_eq!(follower.repeats(5), [5]);
+}
+
+/// A tick is 100 ms.
+#[test]
+fn the_timeout_allows_a_second_for_each_mib_that_is_awaited() {
+    const MIB: usize = 1 << 20;
+    for (sizes, timeout) in [(&[MIB / 2][..], 10), (&[MIB; 3], 35), (&[3 * MIB; 3], 80)] {
+        let mut follower = Follower::new();
+        for size in sizes {
+            follower.sim.propose(2, &"x".repeat(*size));
+        }
+        assert_eq!(follower.repeats(timeout), vec![timeout; sizes.len()], "for {sizes:?} (O54)");
+    }
+
+    let mut follower = Follower::new();
+    follower.sim.propose(2, &"x".repeat(MIB));
+    follower.deliver();
+    assert_eq!(follower.timeout(), 5, "an answered forward counts");
 }

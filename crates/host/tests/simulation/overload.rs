@@ -306,3 +306,59 @@ fn the_groups_of_a_host_back_off_their_forwards_together() {
         "{failed} calls have failed, with {copies:.2} copies (O54)"
     );
 }
+
+/// Host 3 leads all groups, and the lane to it is stalled.
+fn stalled_forwards(groups: u64) -> NarrowLink {
+    let configure = |config: Config| config.request_timeout(STEP * PATIENCE);
+    let mut link = NarrowLink::new(groups, LARGE_QUEUE, configure);
+    link.transfer(1..=groups, 3);
+    link.lane(|lane| lane.rate = 1 << 20);
+    link.settle();
+    link.lane(|lane| lane.rate = 0);
+    link
+}
+
+/// The connection is replaced at once, or after a partition in which the followers forget their leaders.
+#[test]
+fn forwards_that_a_connection_has_lost_are_repeated_at_the_first_tick_after_the_next() {
+    const TICK: u32 = 4;
+    for outage in [0, 2 * SECOND as u32] {
+        let mut link = stalled_forwards(4);
+        let terms = Vec::from_iter(link.near.iter().map(|node| node.vitals().term));
+        let mut calls = Vec::new();
+        for node in link.near.iter().cycle().take(8) {
+            calls.push(node.propose(command(1000)));
+            link.fleet.steps(TICK);
+        }
+        link.fleet.steps(8 * SECOND as u32);
+
+        link.fleet.partition(&[1]);
+        link.fleet.network.break_connections(|pair| pair == (1, 3));
+        link.lane(|lane| (lane.rate, lane.payload_bytes) = (1 << 20, 0));
+        link.fleet.steps(outage);
+        link.fleet.partition(&[]);
+        link.fleet.until("all know a leader", |_| link.near.iter().all(|node| node.leader() != 0));
+        link.fleet.steps(TICK + 2); // the dial and the lane take a step each
+
+        let waiting = calls.iter().filter(|call| !call.is_ready()).count();
+        assert_eq!(waiting, 0, "lost forwards wait out the backoff (O54)");
+        assert!(calls.into_iter().all(|call| call.wait().is_ok()));
+        assert!(link.near.iter().map(|node| node.vitals().term).eq(terms));
+        assert_eq!(link.lane(|lane| lane.payload_bytes) / 1000, 8, "each is repeated once");
+    }
+}
+
+/// A sleeping member hears of the loss and of the new connection only when its next proposal wakes it.
+#[test]
+fn a_reconnection_before_a_forward_does_not_repeat_it() {
+    let mut link = stalled_forwards(1);
+    link.fleet.network.break_connections(|pair| pair == (1, 3));
+    link.fleet.steps(SECOND as u32);
+    let _call = link.near[0].propose(command(1000));
+    link.fleet.steps(SECOND as u32 / 2);
+    assert_eq!(
+        link.lane(|lane| lane.usage().bytes) / 1000,
+        1,
+        "a queued forward is repeated (O54)"
+    );
+}

@@ -84,6 +84,8 @@ pub(super) struct Node {
     callers: callers::Callers,
     /// When to send or expire the waiting questions next.
     next_questions: Instant,
+    /// The leader's count of [connections](NodeState::connections), when it was checked last.
+    leader_connections: u64,
 
     out: Outbox,
     held: Held,
@@ -137,6 +139,7 @@ impl Node {
             proposals: Framer::default(),
             callers: callers::Callers::new(shared.config.max_waiting_proposals),
             next_questions: now,
+            leader_connections: 0,
             held: Held::default(),
             delayed_ack: wakeups::DelayedAck::default(),
             peer_discovery: PeerDiscovery::default(),

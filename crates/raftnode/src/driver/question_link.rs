@@ -22,7 +22,8 @@ impl QuestionLink {
         self.allowance.refill(now);
     }
 
-    /// Notes a new connection to or from the other host, after which waiting questions are repeated once.
+    /// Notes a new connection to or from the other host, after which waiting questions and lost forwards are repeated
+    /// once.
     pub fn note_connection(&self) {
         if !self.has_snapshot.swap(false, Relaxed) {
             self.connections.fetch_add(1, Relaxed);

@@ -83,6 +83,7 @@ impl Node {
             }
         }
         if proposed > 0 {
+            self.check_leader_connection(); // an earlier connection must not count as one after these proposals
             self.shared.counters.proposals.add(proposed);
             self.core.handle_propose(self.proposals.take());
         }

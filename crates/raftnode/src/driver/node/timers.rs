@@ -111,11 +111,27 @@ impl Node {
                     self.fall_asleep();
                     break;
                 }
+                if self.core.forward_timeout().is_some() {
+                    self.check_leader_connection();
+                }
                 self.tick_with_shared_backoff();
             }
             self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
             self.after_ticks();
             self.shared.counters.ticks_skipped.add(skipped);
+        }
+    }
+
+    /// Tells the core of a new connection with its leader, after which it repeats lost forwards (O54).
+    pub(super) fn check_leader_connection(&mut self) {
+        let leader = self.core.vitals().leader;
+        if leader == 0 || leader == self.shared.id {
+            return;
+        }
+
+        let connections = self.shared.connections(leader);
+        if std::mem::replace(&mut self.leader_connections, connections) != connections {
+            self.core.handle_leader_connection();
         }
     }
 

@@ -77,7 +77,7 @@ impl Links {
     }
 
     /// How often a peer was admitted.
-    pub(crate) fn handshakes(&self, peer: u64) -> u64 {
+    fn handshakes(&self, peer: u64) -> u64 {
         self.0.lock().get(&peer).map_or(0, |link| link.handshakes)
     }
 
@@ -128,6 +128,13 @@ impl Links {
 }
 
 impl NodeState {
+    /// A count that grows with each new connection to or from a peer. On a host, the members make no new handshake when
+    /// their hosts reconnect.
+    pub(crate) fn connections(&self, peer: u64) -> u64 {
+        let between_hosts = self.runtime.question_link(peer).map_or(0, |link| link.connections());
+        self.links.handshakes(peer) + between_hosts
+    }
+
     /// A peer refused this node, or this node the peer.
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));

@@ -301,9 +301,7 @@ impl NodeState {
             self.read(|published| (published.vitals.leader, published.vitals.term));
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
         let link = self.runtime.question_link(leader);
-        let connections =
-            self.links.handshakes(leader) + link.as_deref().map_or(0, QuestionLink::connections);
-        let route = Route { leader, term, connections };
+        let route = Route { leader, term, connections: self.connections(leader) };
         let (mut over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
