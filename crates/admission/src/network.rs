@@ -77,6 +77,7 @@ pub trait PeerPort {
 }
 
 /// A [`PeerPort`] that is in use.
+#[must_use = "dropping it closes the port"]
 pub trait Listener {
     /// The members that have dialled so far. Queries do not count.
     fn diallers(&self) -> Diallers;

@@ -46,6 +46,7 @@ struct State<T> {
 
 /// The sending side of a [`Pending`]. Dropped without an answer, it resolves with [`Abandoned::abandoned`].
 #[derive(Debug)]
+#[must_use = "dropping it abandons the request"]
 pub struct Resolver<T, E: Abandoned> {
     slot: Option<Arc<Slot<Result<T, E>>>>,
 }

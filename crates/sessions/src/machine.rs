@@ -36,6 +36,7 @@ pub trait SessionMachine: StateMachine {
     /// Where the records of sessions are stored. A state machine that implements
     /// [`applied_index`](StateMachine::applied_index) has to return a store, usually `Some(self)`, and to
     /// [apply in batches](StateMachine::applies_in_batches). Defaults to `None`: the records are put into snapshots.
+    /// A wrapper has to forward this method.
     fn session_store(&mut self) -> Option<&mut dyn SessionStore> {
         None
     }

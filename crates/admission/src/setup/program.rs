@@ -57,6 +57,7 @@ pub trait Program {
 
 /// A member whose node may start.
 #[derive(Debug)]
+#[must_use = "dropping it closes the log"]
 pub struct Started {
     /// Its log.
     pub log: WalStore,

@@ -178,6 +178,7 @@ impl ObservedState {
 /// }
 /// ```
 #[derive(Debug)]
+#[must_use = "dropping it ends the subscription"]
 pub struct Subscription(Arc<Mailbox>);
 
 #[derive(Debug, Default)]

@@ -22,6 +22,7 @@ use super::state::shared_apply::ApplyTurn;
 /// for the same work waits for the other. A panic ends the node, and does not reach the caller.
 ///
 /// Dropping it early is like a crash: the log is not closed, and waiting callers learn that the outcome is unknown.
+#[must_use = "dropping it ends the node like a crash"]
 pub struct Hosted(Arc<Parts>);
 
 struct Parts {

@@ -20,6 +20,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// attempt has certainly failed: the leader refused it, or the log of the next leader does not contain it. Without
     /// a leader, the proposal waits for one until the deadline. The result is the output of this node's own state
     /// machine.
+    ///
+    /// Proposals that are in flight together take effect in any order, even if one thread has made them. If the order
+    /// matters, wait for the result of one before you propose the next.
     pub fn propose(&self, data: impl Into<Bytes>) -> Pending<Applied<R>, ProposeError> {
         self.propose_by(data, self.deadline())
     }

@@ -24,6 +24,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// the number that you passed with the data. If the node is blocked by its disk, results come late: use a clock of
     /// your own to give up, as with a future.
     ///
+    /// Proposals that are in flight together take effect in any order, even those of one call. If the order matters,
+    /// put them into one command, or wait for the result of one before you propose the next.
+    ///
     /// ```
     /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};
     /// # use oarlock_raftnode::{Applied, NodeHandle, ProposeError, Results};

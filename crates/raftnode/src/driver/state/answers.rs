@@ -25,6 +25,7 @@ pub(crate) type Answerer = Box<dyn Fn(Question) + Send + Sync>;
 /// [`NodeHandle::ask_leader`](crate::NodeHandle::ask_leader).
 #[derive(Debug)]
 #[non_exhaustive]
+#[must_use = "dropped, it says that the question was not answered"]
 pub struct Question {
     /// The member that asks. It may be this one.
     pub from: u64,
