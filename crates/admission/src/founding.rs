@@ -1,4 +1,4 @@
-//! Decides whether a founder may bootstrap its cluster (M9, M13). All functions here are pure.
+//! Decides whether a founder may bootstrap its cluster (M9, M13). The decisions here are pure.
 
 use std::time::Duration;
 
@@ -40,6 +40,29 @@ pub(crate) fn decide<E>(
     }
     let has_listened = evidence.listened >= delay && !evidence.is_peer_busy;
     Ok(if is_late || has_listened { Next::Done(()) } else { Next::Listen })
+}
+
+/// Warns the founder `id`, which restores `ours` from a backup, if one of its peers' clusters begins with another
+/// content. Returns whether it has warned.
+pub fn warn_of_other_backup<'a>(
+    id: u64,
+    ours: &Cluster,
+    mut theirs: impl Iterator<Item = &'a Cluster>,
+) -> bool {
+    // Member ids come from the list and the token. The cluster that the restore replaces has run this member.
+    let differs = theirs.any(|known| {
+        let has_same_members = known.members().map(|it| it.id).eq(ours.members().map(|it| it.id));
+        known.id() != ours.id() && has_same_members && !has_run(known, id)
+    });
+    if differs {
+        log::warn!(
+            target: "oarlock_raftnode::bootstrap",
+            "a fellow founder begins with another backup or machine level than member {id:x}, so the two refuse each \
+             other. All founders need the same bytes, which views of hash maps do not give: restore each founder that \
+             differs again, in an empty directory and from the same file as the others"
+        );
+    }
+    differs
 }
 
 /// A cluster that has never had a leader cannot be joined. Its founder has begun with another list or token.

@@ -13,6 +13,8 @@ mod fitness;
 pub use fitness::Fitness;
 
 mod founding;
+#[doc(hidden)]
+pub use founding::warn_of_other_backup;
 mod rounds;
 
 pub mod markers;

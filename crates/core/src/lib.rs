@@ -30,6 +30,8 @@ pub use state_machine::{
     Applied, ApplyError, Committed, Fingerprint, RestoreError, SnapshotView, StateMachine,
 };
 
+mod watched;
+
 mod error;
 pub use error::{
     AskError, Busy, ChangeMembersError, HeldBack, LevelError, NodeEnd, NodeError, ProposeError,

@@ -63,6 +63,9 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 /// **It begins empty.** A new member replays the log, so it would lack data that came from anywhere else, and no start
 /// notices that. To bring in existing data, bootstrap the cluster from a view of it with `NodeSetup::restore`.
 ///
+/// **A wrapper forwards every method**, also those that have a default. The defaults describe a state in memory, so a
+/// database behind a wrapper without [`applied_index`](Self::applied_index) applies commands twice after a restart.
+///
 /// **Threads.** All methods are called on one thread, `oarlock-apply`, except that a restore at the start of a node
 /// runs on the thread `oarlock-restore`, and unless the state machine [never blocks](Self::never_blocks). None may
 /// wait for the node, for example by `Pending::wait`, because the same thread would have to apply the awaited
@@ -148,7 +151,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Whether the node is to call [`end_batch`](Self::end_batch). The answer must not change. Defaults to `false`: an
     /// output may then reach its proposer as soon as [`apply`](Self::apply) has returned it. Batches are opt-in,
-    /// because holding outputs until a batch ends lets a slow entry delay the answers before it.
+    /// because holding outputs until a batch ends lets a slow entry delay the answers before it. A wrapper has to
+    /// forward this method, and `end_batch` too.
     fn applies_in_batches(&self) -> bool {
         false
     }
@@ -197,9 +201,19 @@ pub trait StateMachine: Send + 'static {
     /// Read `content` to its end before you discard the old state. It is verified while it is read, so an error may
     /// come late. Reading also fails once the node stops: return that error, and the next start restores again.
     ///
+    /// After a failed read, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
+    /// The node logs a warning if bytes are left unread.
+    ///
     /// # Errors
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError>;
+
+    /// Whether the [`restore`](Self::restore) at the start may leave its content unread, because the state machine
+    /// reads the same file by itself.
+    #[doc(hidden)]
+    fn preloads_snapshot(&self) -> bool {
+        false
+    }
 
     /// Passes the data of up to 16 upcoming commands, so that the state machine can load what they need in one step.
     /// This is only a hint, and must not change the state: a command may be applied without a prefetch, and a
@@ -210,13 +224,14 @@ pub trait StateMachine: Send + 'static {
 
     /// For state machines with their own storage: the index up to which the state durably contains all entries. These
     /// are not applied again. Called at the start, and after each [`flush`](Self::flush). Defaults to 0, so that
-    /// everything after the snapshot is applied.
+    /// everything after the snapshot is applied. A wrapper has to forward this method, or commands are applied twice.
     fn applied_index(&self) -> u64 {
         0
     }
 
     /// Whether the state lives in storage of its own, such as SQLite, RocksDB or redb, so that compacting the log needs
-    /// no copy of the state. The answer must not change. Defaults to `false`.
+    /// no copy of the state. The answer must not change. Defaults to `false`. A wrapper has to forward this method, and
+    /// `flush` too.
     ///
     /// With `true`, the node calls [`flush`](Self::flush) before it compacts the log, and
     /// [`snapshot`](Self::snapshot) only when another member needs the state, or while the cluster is below
@@ -321,8 +336,13 @@ pub(crate) fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Resu
 }
 
 /// The state at one time, which another thread writes to a snapshot.
+///
+/// `Vec<u8>` and [`Bytes`] are views of the bytes that they hold, and `BackupFile` is the view of a path.
 pub trait SnapshotView: Send {
-    /// Writes the whole state.
+    /// Writes the whole state. The call may be repeated, and has to write the same bytes each time, so it must not use
+    /// up a reader or drain a collection.
+    ///
+    /// After a failed write, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
     ///
     /// # Errors
     /// The errors of `to`, or any error once a [`restore`](StateMachine::restore) has replaced the viewed state. The
@@ -331,8 +351,21 @@ pub trait SnapshotView: Send {
 
     /// A fault that [`write_to`](Self::write_to) found in the state itself, such as a value that does not survive a
     /// round trip, whether or not `write_to` failed. The node logs it as an error, and reports it by
-    /// [`NodeEvent::SnapshotFault`](crate::NodeEvent::SnapshotFault) and in its status. Defaults to `None`.
+    /// [`NodeEvent::SnapshotFault`](crate::NodeEvent::SnapshotFault) and in its status. Defaults to `None`, so a
+    /// wrapper has to forward it.
     fn fault(&self) -> Option<String> {
         None
+    }
+}
+
+impl SnapshotView for Vec<u8> {
+    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+        to.write_all(self)
+    }
+}
+
+impl SnapshotView for Bytes {
+    fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+        to.write_all(self)
     }
 }

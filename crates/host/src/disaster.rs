@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::{Admission, found_from_backup};
+use oarlock_raftnode::bootstrap::{Admission, found_as_admitted};
 use oarlock_raftnode::{Levels, NodeHandle, Pending, SnapshotView};
 
 use crate::groups::Founding;
@@ -20,30 +20,21 @@ impl<M: Machines> Host<M> {
     /// copies](crate::HostStatus::short_of_copies): [remove](Self::remove) it on every founder, and restore it under
     /// another id.
     ///
-    /// `backup` is written out up to three times, and must produce the same bytes each time. The call is safe to retry,
-    /// even after a crash. [`create`](Self::create) refuses a restored group.
+    /// `backup` is written out up to three times, and must produce the same bytes each time, or nothing is stored.
+    /// The call is safe to retry, even after a crash. [`create`](Self::create) refuses a restored group.
     ///
     /// The id may differ from that of the original group. If a host has had the original group, the id must be a new
     /// one. [`Machines::accept`] is not called.
     ///
     /// ```
-    /// use oarlock_host::raftnode::SnapshotView;
+    /// use oarlock_host::raftnode::BackupFile;
     /// use oarlock_host::{Host, Machines};
-    /// use std::fs::{self, File};
-    /// use std::io::{self, Write};
-    ///
-    /// struct BackupFile(&'static str);
-    ///
-    /// impl SnapshotView for BackupFile {
-    ///     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-    ///         io::copy(&mut File::open(self.0)?, to).map(drop) // from the start each time
-    ///     }
-    /// }
+    /// use std::fs;
     ///
     /// fn restore(host: &Host<impl Machines>) -> Result<(), Box<dyn std::error::Error>> {
     ///     // `Backup::machine_level` was written to this file when the backup was taken.
     ///     let level: u32 = fs::read_to_string("7.level")?.trim().parse()?;
-    ///     host.restore(8, [1, 2, 3], level, &mut BackupFile("7.backup"))?;
+    ///     host.restore(8, [1, 2, 3], level, &mut BackupFile::new("7.backup"))?;
     ///     Ok(())
     /// }
     /// ```
@@ -67,7 +58,7 @@ impl<M: Machines> Host<M> {
             .map_err(|source| Error::Boot { group, source: source.into() })?;
         let restored = admission.planned().map_or(&empty, |(_, cluster)| cluster);
         groups.found(group, &hosts, Founding::Called, restored.clone(), |log, snapshots| {
-            found_from_backup(log, snapshots, id, &empty, backup)
+            found_as_admitted(log, snapshots, id, &empty, backup, Some(restored.id()))
         })
     }
 

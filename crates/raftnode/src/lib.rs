@@ -31,7 +31,7 @@ pub use {
 mod driver;
 #[doc(alias("raftNode", "newRaftNode"))]
 pub use driver::NodeBuilder;
-pub use driver::{Backup, NodeHandle};
+pub use driver::{Backup, BackupFile, NodeHandle};
 
 mod waiter;
 pub use waiter::Pending;
@@ -155,7 +155,7 @@ pub mod bootstrap {
     };
     #[doc(hidden)]
     #[expect(deprecated, reason = "it is released")]
-    pub use oarlock_core::bootstrap::{check_not_bootstrapped, stored_verdict};
+    pub use oarlock_core::bootstrap::{check_not_bootstrapped, found_as_admitted, stored_verdict};
     pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
 }
 

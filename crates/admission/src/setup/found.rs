@@ -26,15 +26,16 @@ impl StartingMember<'_> {
     }
 
     /// Waits until no peer objects to a new cluster, which begins empty or with `backup`. If other founders have begun,
-    /// it takes their levels (L11).
+    /// it takes their levels (L11). Also returns the id of the cluster that the peers were asked about.
     pub(super) async fn found(
         &self,
         backup: Option<&mut dyn SnapshotView>,
         disk: &Disk,
-    ) -> Result<Boot, SetupError> {
+    ) -> Result<(Boot, Option<u64>), SetupError> {
         let (id, founders) = self.founders()?;
         let at = |levels| founders.clone().founded_at(levels);
         let cluster = at(self.intent.founding_levels);
+        let mut may_warn = backup.is_some();
         let mut admission = match backup {
             Some(backup) => {
                 Admission::restore(id, &cluster, backup).map_err(|error| disk.not_booted(error))?
@@ -47,6 +48,13 @@ impl StartingMember<'_> {
         rounds.is_blank = |peer| LogEnd::told_by(peer).is_some_and(|end| end.has_just_founded());
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
+            if may_warn && let Some((_, ours)) = admission.planned() {
+                let theirs = evidence.peers.iter().filter_map(|peer| match &peer.answer {
+                    Ok(Answer::Member(theirs) | Answer::Planned(theirs)) => Some(theirs),
+                    _ => None,
+                });
+                may_warn = !founding::warn_of_other_backup(id, ours, theirs);
+            }
             Ok::<_, SetupError>(
                 match founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)? {
                     Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
@@ -60,7 +68,8 @@ impl StartingMember<'_> {
         if !self.intent.reads.covers(needed) {
             return Err(SetupError::Level { needed, reads: self.intent.reads });
         }
-        Ok(Boot::New { id, cluster: at(needed) })
+        let admitted = admission.planned().map(|(_, planned)| planned.id());
+        Ok((Boot::New { id, cluster: at(needed) }, admitted))
     }
 
     /// Asks the listed members until one admits this one, or all are fellow founders and [`founding`] has no objection.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
-    Boot, BootError, Recovered, boot, found_from_backup, inspect, newest_stored,
+    Boot, BootError, Recovered, boot, found_as_admitted, inspect, newest_stored,
 };
 use oarlock_logstore::{LogState, LogStore, WalStore};
 
@@ -35,6 +35,8 @@ pub struct Start<'a, P: Program> {
     log: Option<WalStore>,
     survivor: Option<Survivor>,
     claim: Option<Claim>,
+    /// The id of the cluster that the peers have let this member found.
+    admitted_cluster: Option<u64>,
     recovered: Option<Recovered>,
     damage: Option<Damage<P::Error>>,
     may_be_misplaced: bool,
@@ -65,6 +67,7 @@ impl<'a, P: Program> Start<'a, P> {
             log: None,
             survivor: None,
             claim: None,
+            admitted_cluster: None,
             recovered: None,
             damage: None,
             may_be_misplaced: false,
@@ -222,7 +225,9 @@ impl<'a, P: Program> Start<'a, P> {
         let Self { member, progress, disk, .. } = self;
         match question {
             Question::Found => {
-                progress.admitted = Some(member.found(self.program.backup(), disk).await?.into());
+                let (how, cluster) = member.found(self.program.backup(), disk).await?;
+                progress.admitted = Some(how.into());
+                self.admitted_cluster = cluster;
             }
             Question::Join => progress.admitted = Some(member.join().await?.into()),
             Question::JoinOrFound => progress.admitted = Some(member.join_or_found().await?.into()),
@@ -359,7 +364,7 @@ impl<'a, P: Program> Start<'a, P> {
         let snapshots = log.snapshots();
         let booted = match (how, self.program.backup()) {
             (Boot::New { id, cluster }, Some(backup)) => {
-                found_from_backup(log, &*snapshots, *id, cluster, backup)
+                found_as_admitted(log, &*snapshots, *id, cluster, backup, self.admitted_cluster)
             }
             _ => boot(log, &*snapshots, how),
         };

@@ -90,6 +90,7 @@ impl Admission {
     }
 
     /// As [`found`](Self::found), before [`found_from_backup`](super::found_from_backup) with the same arguments.
+    /// This writes `content` out once more, so its view has to begin at the first byte each time.
     ///
     /// # Errors
     /// [`BootError::Backup`]: the content cannot be written out to compute its hash.

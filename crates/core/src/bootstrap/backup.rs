@@ -17,6 +17,7 @@ use super::start::{check_founders, check_self, expect_empty, first_metadata, fre
 use super::{BootError, Recovered};
 use crate::SnapshotView;
 use crate::log_view::{ConfChangeIndex, LoggedIds};
+use crate::watched::ViewWriter;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 
@@ -37,9 +38,10 @@ const TERM: u64 = 1;
 /// on; below it, choose another token for the second.
 ///
 /// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the
-/// state machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). Let a state machine
-/// [restore](crate::StateMachine::restore) the backup and take the view from it. That also proves, before anything is
-/// written, that the backup can be restored.
+/// state machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). So pass the stored
+/// bytes, as a `Vec<u8>` or a `BackupFile`. The view of a state machine that has loaded them may differ from founder to
+/// founder, for example by the order of a hash map. To check the bytes first, let a spare state machine
+/// [restore](crate::StateMachine::restore) them.
 ///
 /// # Errors
 /// [`BootError`]. After a crash or a failed write the log has no owner ([`is_initialised`](super::is_initialised)), or
@@ -47,14 +49,10 @@ const TERM: u64 = 1;
 /// [`Boot::New`](super::Boot::New) and [`Boot::Join`](super::Boot::Join) are refused ([`BootError::Unfinished`]).
 ///
 /// ```
-/// # use oarlock_raftnode::{MemSnapshots, MemStore, SnapshotView, membership::Cluster};
+/// # use oarlock_raftnode::{MemSnapshots, MemStore, membership::Cluster};
 /// use oarlock_raftnode::bootstrap::{Boot, boot, found_from_backup, is_initialised};
-/// # struct Words(&'static str);
-/// # impl SnapshotView for Words {
-/// #     fn write_to(&mut self, to: &mut dyn std::io::Write) -> std::io::Result<()> { to.write_all(self.0.as_bytes()) }
-/// # }
 /// # let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
-/// # let mut content = Words("what the backup holds");
+/// # let mut content = b"what the backup holds".to_vec();
 /// let founders = Cluster::from_initial("restored 1", &[("a", ["http://127.0.0.1:2380"])])?;
 /// let id = founders.member_by_name("a").expect("listed").id;
 /// let recovered = if is_initialised(&log)? {
@@ -72,17 +70,48 @@ pub fn found_from_backup(
     cluster: &Cluster,
     content: &mut dyn SnapshotView,
 ) -> Result<Recovered, BootError> {
+    found_as_admitted(store, snapshots, id, cluster, content, None)
+}
+
+/// As [`found_from_backup`], for a founder whose [`Admission`](super::Admission) has written `content` out before, and
+/// has planned the cluster with the id `admitted`.
+///
+/// # Errors
+/// As for [`found_from_backup`].
+pub fn found_as_admitted(
+    store: &mut dyn LogStore,
+    snapshots: &dyn SnapshotStore,
+    id: u64,
+    cluster: &Cluster,
+    content: &mut dyn SnapshotView,
+    admitted: Option<u64>,
+) -> Result<Recovered, BootError> {
     expect_empty(&store.state()?)?;
     check_founders(id, cluster)?;
     let (cluster, fingerprint) = cluster_of_backup(cluster, content)?;
+    if admitted.is_some_and(|admitted| admitted != cluster.id()) {
+        return Err(BootError::BackupChanges); // the id covers the content (M3)
+    }
+
+    let mut is_empty = false;
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         head.write_to(to).map_err(not_written)?;
         let mut again = XxHash3_64::new();
         let update = |bytes: &[u8]| again.write(bytes);
-        content.write_to(&mut Hashed { to, update }).map_err(not_written)?;
+        let mut writer = ViewWriter::new(Hashed { to, update });
+        writer.write_view(content).map_err(not_written)?;
+        is_empty = !writer.is_used();
         if again.finish() == fingerprint { Ok(()) } else { Err(BootError::BackupChanges) }
     };
     let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
+
+    if is_empty {
+        log::warn!(
+            target: LOG_TARGET,
+            "the backup is empty, so member {id:x} begins without any state. If the backup should have content, its \
+             view has a reader that was used up before: delete the new cluster, and restore it from a `BackupFile`"
+        );
+    }
     log::info!(
         target: LOG_TARGET,
         "member {id:x} bootstrapped cluster {:x} of {} from a backup of {} bytes",
@@ -142,7 +171,7 @@ pub fn found_from_state(
     }
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         let written = match content {
-            Some(content) => head.write_to(to).and_then(|()| content.write_to(to)),
+            Some(view) => head.write_to(to).and_then(|()| ViewWriter::new(to).write_view(view)),
             None => head.write_bare(to),
         };
         written.map_err(not_written)

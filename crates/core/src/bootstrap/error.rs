@@ -62,8 +62,11 @@ pub enum BootError {
     #[error("the content of the backup cannot be written out")]
     Backup(#[source] io::Error),
     /// The backup's content differed between two writes, so the founders would start with different states. Make sure
-    /// that nothing changes the state machine meanwhile, and that equal states give equal bytes.
-    #[error("the content of the backup changes each time that it is written out")]
+    /// that nothing changes the state machine meanwhile, and that the view begins at its first byte each time.
+    #[error(
+        "the content of the backup changes each time that it is written out, so nothing was stored: pass a view that \
+         repeats its bytes, such as a `BackupFile` or a `Vec<u8>`"
+    )]
     BackupChanges,
     /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
     /// Found it from the backup again, or move the data aside first.

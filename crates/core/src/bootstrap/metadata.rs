@@ -114,6 +114,25 @@ pub(super) fn rescue_proof(record: &[u8]) -> Option<RescueProof> {
     Rescues::decode(record).ok()?.proof
 }
 
+/// An extension field with the index of a snapshot whose restore has begun, and is not known to be complete (O57).
+/// Earlier releases drop it at their start.
+#[derive(Clone, PartialEq, Message)]
+struct Restoring {
+    #[prost(uint64, optional, tag = "21")]
+    index: Option<u64>,
+}
+
+/// The index of the restore that an encoded record names; 0 if it names none.
+pub(super) fn restoring(record: &[u8]) -> u64 {
+    Restoring::decode(record).ok().and_then(|field| field.index).unwrap_or(0)
+}
+
+/// An encoded record for which [`restoring`] is `index`.
+pub(super) fn with_restoring(record: &[u8], index: u64) -> Bytes {
+    let index = Some(index).filter(|index| *index != restoring(record));
+    [record, &Restoring { index }.encode_to_vec()].concat().into()
+}
+
 /// The fields of a verdict. Protobuf keeps the last value of a repeated tag, so `version` overrides the record's.
 #[derive(Clone, PartialEq, Message)]
 struct VerdictFields {
@@ -171,6 +190,7 @@ impl Metadata {
     pub(super) fn encode_rescued(&self, previous: &[u8], proof: Option<RescueProof>) -> Bytes {
         let record = [&self.encode()[..], &Rescues { proof }.encode_to_vec()].concat();
         let record = with_max_learners(&record, max_learners(previous));
+        let record = with_restoring(&record, restoring(previous));
         if has_own_data(previous) { with_own_data(&record) } else { record }
     }
 

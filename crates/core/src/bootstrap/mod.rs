@@ -47,6 +47,10 @@ pub use checks::newest_stored;
 
 mod learners;
 
+mod restores;
+#[doc(hidden)]
+pub use restores::{begin_restore, end_restore};
+
 mod seal;
 pub use seal::FieldChanged;
 
@@ -55,6 +59,8 @@ mod start;
 pub use start::inspect;
 
 mod backup;
+#[doc(hidden)]
+pub use backup::found_as_admitted;
 pub use backup::{found_from_backup, found_from_state};
 
 mod standalone;
@@ -184,6 +190,8 @@ pub struct Recovered {
     /// The learner limit that is stored in the log's metadata; `None` if there is none yet.
     kept_max_learners: Option<u64>,
     rescue_proof: Option<RescueProof>,
+    /// The index of a snapshot whose restore is not known to be complete; 0 if there is none.
+    restoring: u64,
     /// The public fields as the boot returned them; `None` until it returns.
     seal: Option<Box<seal::Seal>>,
 }

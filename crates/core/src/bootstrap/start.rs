@@ -9,7 +9,7 @@ use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window, is_command};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot, newest_stored};
-use super::metadata::{max_learners, rescue_proof, verdict, with_max_learners};
+use super::metadata::{max_learners, rescue_proof, restoring, verdict, with_max_learners};
 use super::{BootError, Metadata, Recovered};
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::util::failpoint::fail_point;
@@ -211,6 +211,7 @@ pub(super) fn recover(
         is_bare,
         marked_index: state.snapshot.as_ref().map_or(0, |mark| mark.index),
         rescue_proof: rescue_proof(&state.metadata),
+        restoring: restoring(&state.metadata),
         ..fresh(metadata.clone())
     })
 }
@@ -339,6 +340,7 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         marked_index: 0,
         kept_max_learners: None,
         rescue_proof: None,
+        restoring: 0,
         seal: None,
         promised: metadata.promised,
     }

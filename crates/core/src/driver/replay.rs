@@ -78,12 +78,12 @@ pub fn replay<S: StateMachine>(
     // The core decides which changes of the members take effect. It gets no tick and no message.
     let view = recovered.view(Arc::clone(&reader), 0).map_err(StartError::Log)?;
     let mut core = Core::new(&Config::new(), &recovered, view)?;
-    let contained = state.applied_index();
+    let contained = recovered.trusted_index(state.applied_index())?;
     let mut applier = Applier::new(&core, &recovered, contained, reads);
     let mut machine = Machine::new(state, needed.machine);
     if let Some(id) = recovered.snapshot_id().filter(|id| id.index > contained) {
-        let (_, mut content) = open_snapshot(snapshots, id).map_err(StartError::from)?;
-        machine.state.restore(id, &mut *content).map_err(StartError::Restore)?;
+        let (_, content) = open_snapshot(snapshots, id).map_err(StartError::from)?;
+        content.restore(&mut machine.state).map_err(StartError::Restore)?;
     }
     machine.state.members_changed(&recovered.cluster);
     while applier.index() < end {

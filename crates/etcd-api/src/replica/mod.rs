@@ -217,6 +217,10 @@ impl StateMachine for KvMachine {
         Ok(())
     }
 
+    fn preloads_snapshot(&self) -> bool {
+        self.preload.is_some()
+    }
+
     /// Images of equal states are equal (K2), so their hash covers leases, alarms and all of the past that can be read,
     /// too.
     fn fingerprint(&mut self) -> Option<Fingerprint> {

@@ -1,9 +1,11 @@
 //! Backups, lost majorities and cold copies.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use oarlock_host::grouplog::{LogBatch, LogStore};
+use oarlock_host::raftnode::SnapshotView;
 use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};
 use oarlock_host::{Error, Host, Obstacle, RescuePlan};
 use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
@@ -35,6 +37,28 @@ fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
     drop(hosts.pop());
     append(&sites.start(3), 1, 8);
     assert_eq!(sites.lists(3).commands(1)[..2], [5, 6]);
+}
+
+#[test]
+fn a_backup_that_can_be_read_only_once_is_refused_by_a_host() {
+    struct OneShot(Vec<u8>);
+    impl SnapshotView for OneShot {
+        fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
+            to.write_all(&std::mem::take(&mut self.0))
+        }
+    }
+    let sites = Sites::new(1);
+    let host = sites.start(1);
+    let original = host.create(1, [1]).expect("it is founded");
+    append(&host, 1, 5);
+    let mut backup = original.backup(PATIENCE).wait().expect("it runs");
+    let mut content = Vec::new();
+    backup.write_to(&mut content).expect("written");
+
+    let refused = host.restore(2, [1], 0, &mut OneShot(content));
+    assert!(matches!(refused, Err(Error::Boot { group: 2, .. })), "H16: {refused:?}");
+    host.restore(2, [1], 0, &mut backup).expect("nothing was stored");
+    assert_eq!(append(&host, 2, 6), 2);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! [`NodeBuilder`]: starts a node from a booted log.
 
 use std::error::Error;
-use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,18 +9,17 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Recovered, record_own_data};
+use oarlock_core::bootstrap::{Recovered, begin_restore, end_restore, record_own_data};
 use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::handshake;
 use oarlock_core::driver::publish::Attributes;
-use oarlock_core::driver::snapshot::open_snapshot;
+use oarlock_core::driver::snapshot::{Content, open_snapshot};
 use oarlock_core::{
     Config, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
 };
 use oarlock_logstore::{LogReader, LogStore, SnapshotId, SnapshotStore};
 use oarlock_membership::{Levels, Member, Profile, is_unspecified};
 use oarlock_transport::{Handler, Transport};
-use oarlock_wire::SnapshotHead;
 use parking_lot::Mutex;
 
 use super::apply::handoff::ApplyQueue;
@@ -289,7 +287,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
-    /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
+    /// [promise](Recovered::promise), the [limit of learners](Recovered::record_max_learners), and the record that a
+    /// restore has begun.
     pub fn start<S: StateMachine, T: Transport>(
         mut self,
         machine: S,
@@ -320,27 +319,36 @@ impl NodeBuilder {
     ///
     /// `applied` is the index up to which the state durably holds every command; 0 for a state that begins empty. The
     /// first [`Apply`](crate::Apply) consists of the snapshot to restore, if the state is behind one, and the members.
+    /// A state that may come from an incomplete restore counts as behind, whatever `applied` is.
     ///
     /// # Errors
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
-    /// [promise](Recovered::promise) and the [limit of learners](Recovered::record_max_learners).
+    /// [promise](Recovered::promise), the [limit of learners](Recovered::record_max_learners), and the record that a
+    /// restore has begun.
     pub fn start_handoff<R: Send + 'static, T: Transport>(
         self,
         applied: u64,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<(NodeHandle<R>, ApplyQueue<R>), StartError> {
-        let start = self.prepare(applied, None)?;
-        let NodeParts { shared, recovered, .. } = &start.parts;
-        let mut first = Vec::new();
+        let mut start = self.prepare(applied, None)?;
+        let mut content = None;
         if let Some(id) = start.parts.to_restore() {
-            let (_, content) = start.parts.open(id)?;
-            first.push(Step::Snapshot { id, content });
+            start.record_restore(id)?;
+            content = Some(start.parts.open(id)?);
+            let shared = &start.parts.shared;
             shared.begins_with_restore.store(true, Ordering::Relaxed); // before the transport or a caller can ask
             shared.publish(|published| published.vitals.applied = 0);
         }
-        first.push(Step::Members(Arc::new(recovered.cluster.clone())));
+        // The node cannot flush such a loop's data, so the record of a repeated restore stays (O57).
+        let ends_first_restore = applied < start.parts.recovered.applied();
+        let members = Step::Members(Arc::new(start.parts.recovered.cluster.clone()));
+
         let Launched { handle, mut queue, finished } = start.launch(connect)?;
-        queue.begin_with(first, finished);
+        queue.ends_first_restore = ends_first_restore;
+        if let Some(content) = content {
+            queue.push_snapshot(content);
+        }
+        queue.begin_with(members, finished);
         Ok((handle, queue))
     }
 
@@ -382,18 +390,14 @@ impl NodeBuilder {
         let applied = machine.applied_index();
         self.machine_level = machine.max_level();
         self.keeps_own_data = machine.keeps_own_data();
-        let start = self.prepare(applied, host)?;
+        let mut start = self.prepare(applied, host)?;
         let NodeParts { shared, recovered, .. } = &start.parts;
         shared.session_level.store(machine.session_level(), Ordering::Relaxed);
         let mut machine = Machine::new(machine, recovered.cluster.levels().machine);
         if let Some(id) = start.parts.to_restore() {
-            let restore = || {
-                let (_, mut content) = start.parts.open(id)?;
-                machine.state.restore(id, &mut *content).map_err(StartError::Restore)
-            };
-            shared.watch_first_restore(restore).map_err(StartError::Thread)??;
+            start.restore(&mut machine, id, applied)?;
         }
-        machine.state.members_changed(&recovered.cluster);
+        machine.state.members_changed(&start.parts.recovered.cluster);
         Ok((start, machine))
     }
 
@@ -419,6 +423,7 @@ impl NodeBuilder {
         snapshots::check(&*snapshots, &recovered)?;
         config.validate_log(store.max_batch())?;
         recovered.check_applied(applied)?;
+        let applied = recovered.trusted_index(applied)?;
         recovered.check_max_learners()?;
         let Self { observer, attributes, data_dir, queries, answerer, .. } = self;
         let mut shared =
@@ -451,6 +456,45 @@ struct PreparedNode {
 }
 
 impl PreparedNode {
+    /// Restores a state machine that has reported the index `applied`, and keeps the record of that restore (O57).
+    fn restore<S: StateMachine>(
+        &mut self,
+        machine: &mut Machine<S>,
+        id: SnapshotId,
+        applied: u64,
+    ) -> Result<(), StartError> {
+        // A state in memory is restored at every start, which is not to cost another sync.
+        let keeps_own_data = self.parts.shared.keeps_own_data;
+        if keeps_own_data || applied > 0 {
+            self.record_restore(id)?;
+        }
+
+        // A power cut could bring the data of an earlier restore back, so its record stays until a flush.
+        let is_repeated = applied >= id.index;
+        let restore = || {
+            self.parts.open(id)?.restore(&mut machine.state).map_err(StartError::Restore)?;
+            if is_repeated && keeps_own_data {
+                machine.checkpoint(id.index, false).map_err(StartError::Restore)?;
+            }
+            Ok(())
+        };
+        let restored =
+            self.parts.shared.watch_first_restore(restore).map_err(StartError::Thread)?;
+
+        if restored.is_err() && machine.state.applied_index() > 0 {
+            self.record_restore(id)?; // for durable data that nothing had shown before
+        }
+        if restored.is_ok() && (!is_repeated || keeps_own_data) {
+            end_restore(&mut *self.store)?;
+        }
+        restored
+    }
+
+    fn record_restore(&mut self, id: SnapshotId) -> Result<(), StartError> {
+        begin_restore(&mut *self.store, id.index)?;
+        Ok(self.store.sync()?)
+    }
+
     /// Starts the node thread. The caller starts the apply loop.
     fn launch<R: Send + 'static, T: Transport>(
         self,
@@ -508,8 +552,8 @@ impl NodeParts {
         self.recovered.snapshot_id().filter(|id| self.applied < id.index)
     }
 
-    fn open(&self, id: SnapshotId) -> Result<(SnapshotHead, Box<dyn Read + Send>), StartError> {
-        Ok(open_snapshot(&*self.shared.snapshots, id)?)
+    fn open(&self, id: SnapshotId) -> Result<Content, StartError> {
+        Ok(open_snapshot(&*self.shared.snapshots, id)?.1)
     }
 
     /// Stores what later starts need to know, and creates the core.

@@ -66,7 +66,7 @@ pub(crate) mod question_link;
 pub(crate) mod shared_backoff;
 
 mod requests;
-pub use requests::backup::Backup;
+pub use requests::backup::{Backup, BackupFile};
 pub use requests::results::Results;
 
 pub(crate) mod runtime;

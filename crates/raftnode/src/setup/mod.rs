@@ -171,12 +171,14 @@ impl NodeSetup {
         self
     }
 
-    /// Sets the options that only a [`NodeBuilder`] has, such as an observer, a name or a profile.
+    /// Sets the options that only a [`NodeBuilder`] has, such as an observer, a name or a profile. Several
+    /// closures are called in order.
     pub fn builder(
         mut self,
         customize: impl FnOnce(NodeBuilder) -> NodeBuilder + Send + 'static,
     ) -> Self {
-        self.customize = Box::new(customize);
+        let earlier = self.customize;
+        self.customize = Box::new(|builder| customize(earlier(builder)));
         self
     }
 
@@ -267,11 +269,22 @@ impl NodeSetup {
     /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
     /// of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
     ///
+    /// `backup` is written out three times, and has to give the same bytes each time, on every founder. A
+    /// [`BackupFile`](crate::BackupFile) or a `Vec<u8>` does.
+    ///
+    /// ```no_run
+    /// # use oarlock_raftnode::{BackupFile, NodeSetup, SetupError, StateMachine};
+    /// # fn restore<M: StateMachine + Default>(peers: &[&str], level: u32) -> Result<(), SetupError> {
+    /// let mut backup = BackupFile::new("state.backup");
+    /// let node = NodeSetup::new("data", peers[0]).restore(peers, level, &mut backup, M::default())?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// This also brings an existing database into a cluster: pass its [view](StateMachine::snapshot) as `backup`, and
     /// an empty `machine`.
     ///
     /// # Errors
-    /// [`SetupError`], also if the directory holds a member.
+    /// [`SetupError`], also if the directory holds a member. If the bytes differ between two passes, nothing is stored.
     pub fn restore<M: StateMachine>(
         self,
         founders: &[impl AsRef<str>],

@@ -128,6 +128,7 @@ fn the_only_survivor_of_a_restored_cluster_goes_on_alone() {
 /// Founders that were given different backups would have different states for ever.
 #[test]
 fn a_founder_with_another_backup_is_refused() {
+    crate::support::lines::record();
     let (mut cluster, ids) = founders(config());
     start(&mut cluster, ids[0], lines(10));
     start(&mut cluster, ids[1], lines(10));
@@ -137,4 +138,6 @@ fn a_founder_with_another_backup_is_refused() {
     let NodeEnd::Failed(error) = &end else { panic!("{end:?}") };
     assert!(matches!(&**error, NodeError::Unwelcome(Unwelcome::Strangers { .. })), "{error}");
     assert_eq!(cluster.nodes[&ids[2]].lines(), lines(11).0, "it gets nothing from the others");
+    let told = crate::support::lines::with(&[&format!("{:x}", ids[2]), "another backup"]);
+    assert!(!told.is_empty(), "no warning names the backup");
 }

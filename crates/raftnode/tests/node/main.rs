@@ -11,6 +11,7 @@ mod big_writes;
 mod boot_reads;
 mod bounds;
 mod caller_runs;
+mod careless;
 mod catch_up;
 mod cluster;
 mod comparison;

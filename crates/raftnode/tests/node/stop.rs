@@ -13,7 +13,7 @@ use oarlock_raftnode::{
     ApplyQueue, Config, NodeBuilder, NodeEnd, NodeHandle, SnapshotView, Step, WalOptions,
 };
 
-use crate::support::{PATIENCE, config, founders, wait_for};
+use crate::support::{PATIENCE, config, founders, take_snapshot, wait_for};
 
 fn start(dir: &Path, config: Config) -> (NodeHandle<()>, ApplyQueue<()>) {
     let mut log = WalOptions::new(dir).segment_size(64 << 10).open_or_create().expect("not locked");
@@ -28,16 +28,6 @@ fn start(dir: &Path, config: Config) -> (NodeHandle<()>, ApplyQueue<()>) {
         Ok(transport)
     };
     builder.start_handoff(0, connect).expect("it starts")
-}
-
-/// Applies entries until a snapshot is due, and begins that with `view`.
-fn take_snapshot(queue: &mut ApplyQueue<()>, view: impl SnapshotView + 'static) {
-    while !queue.snapshot_due(0) {
-        let mut apply = queue.recv().expect("the node runs");
-        while apply.step().is_some() {}
-        apply.done();
-    }
-    queue.snapshot(Box::new(view));
 }
 
 struct Short;

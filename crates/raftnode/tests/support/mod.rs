@@ -404,3 +404,16 @@ pub(crate) fn returns<T: Send + 'static>(
     wait_for(what, || calling.is_finished().then_some(()));
     calling.join().expect("the call does not panic")
 }
+
+/// Applies entries until a snapshot is due, and begins that with `view`.
+pub(crate) fn take_snapshot(
+    queue: &mut oarlock_raftnode::ApplyQueue<()>,
+    view: impl SnapshotView + 'static,
+) {
+    while !queue.snapshot_due(0) {
+        let mut apply = queue.recv().expect("the node runs");
+        while apply.step().is_some() {}
+        apply.done();
+    }
+    queue.snapshot(Box::new(view));
+}

@@ -44,7 +44,7 @@ impl<P: Process> Node<P> {
     ) -> Result<(), Error> {
         if let Some(id) = snapshot.filter(|id| id.index > self.applier().state_applied()) {
             let (_, content) = open_snapshot(&*self.snapshots, id).map_err(StartError::from)?;
-            self.machine.step(Step::Snapshot { id, content }, false)?;
+            content.restore(&mut self.machine.state)?;
         }
         self.show_members()?;
         snapshot.map_or(Ok(()), |_| self.show_state(cx))
@@ -162,7 +162,7 @@ impl<P: Process> Node<P> {
         let open = || open_snapshot(&*self.snapshots, id).map_err(NodeError::from);
         let (head, content) = self.applier().begin_restore(id.index, open)?;
         self.machine.set_level(head.cluster.levels().machine);
-        self.machine.step(Step::Snapshot { id, content }, false)?;
+        content.restore(&mut self.machine.state)?;
         self.applier.as_mut().expect(APPLIER).restored(&mark, &head);
         self.schedule.restored(id.index, &announcement);
         self.show_members()?;

@@ -1,6 +1,6 @@
 //! Writes and opens the file of a snapshot: its head, and then the state machine's content.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,6 +13,7 @@ use crate::util::chain::Chain;
 use crate::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use crate::util::failpoint::injected;
+use crate::watched::{Content, ViewWriter};
 use crate::{NodeError, SnapshotView, StartError};
 
 /// Writes a durable snapshot of `member`, unless `stop` is set meanwhile. Without a view, it writes a head without
@@ -38,7 +39,7 @@ pub fn write_snapshot(
         match view {
             Some(view) => {
                 head.write_to(&mut buffered).map_err(wrap)?;
-                view.write_to(&mut buffered).map_err(wrap)?;
+                ViewWriter::new(&mut buffered).write_view(&mut **view).map_err(wrap)?;
             }
             None => head.write_bare(&mut buffered).map_err(wrap)?,
         }
@@ -112,8 +113,8 @@ impl From<OpenError> for StartError {
 pub fn open_snapshot(
     store: &dyn SnapshotStore,
     id: SnapshotId,
-) -> Result<(SnapshotHead, Box<dyn Read + Send>), OpenError> {
-    let mut content = store.open(id).map_err(OpenError::Store)?.content;
+) -> Result<(SnapshotHead, Content), OpenError> {
+    let mut content = Content::new(id, store.open(id).map_err(OpenError::Store)?);
     let bad = |source| OpenError::Head { id, source };
     let head = SnapshotHead::read_from(&mut content).map_err(bad)?;
     if head.id() != id {

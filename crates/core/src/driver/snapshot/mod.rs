@@ -19,4 +19,5 @@ mod schedule;
 pub use schedule::{SnapshotNotice, SnapshotSchedule, Written};
 
 mod until_stop;
-pub use until_stop::UntilStop;
+
+pub use crate::watched::{Content, Reading, ViewWriter};

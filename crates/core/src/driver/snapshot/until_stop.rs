@@ -4,16 +4,27 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::watched::Content;
+
+impl Content {
+    /// Lets reads fail once `stop` is set.
+    #[must_use]
+    pub fn until(mut self, stop: &Arc<AtomicBool>) -> Self {
+        self.source = Box::new(UntilStop::new(self.source, stop));
+        self
+    }
+}
+
 /// A reader or writer that fails once `stop` is set. A state machine can be interrupted nowhere else.
 #[derive(Debug)]
-pub struct UntilStop<T> {
+pub(super) struct UntilStop<T> {
     inner: T,
     stop: Arc<AtomicBool>,
 }
 
 impl<T> UntilStop<T> {
     /// Wraps `inner`, and checks `stop` before each call of it.
-    pub fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
+    pub(super) fn new(inner: T, stop: &Arc<AtomicBool>) -> Self {
         Self { inner, stop: Arc::clone(stop) }
     }
 

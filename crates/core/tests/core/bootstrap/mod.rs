@@ -6,6 +6,7 @@ mod checks;
 mod life;
 mod place;
 mod replay;
+mod restores;
 mod standalone;
 mod verdicts;
 mod welcome;

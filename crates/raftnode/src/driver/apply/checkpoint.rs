@@ -36,8 +36,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if let Some((position, request)) = self.due_backup() {
             self.backups.remove(position);
             self.gave_backup = true;
-            let (index, machine_level) = (self.applier.index(), self.machine_level);
-            request.resolve(Ok(Backup { index, machine_level, view }));
+            request.resolve(Ok(Backup::new(self.applier.index(), self.machine_level, view)));
         } else {
             self.write(Some(view));
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::apply::{Applier, Command, Step};
-use oarlock_core::driver::snapshot::{SnapshotNotice, SnapshotSchedule};
+use oarlock_core::driver::snapshot::{Reading, SnapshotNotice, SnapshotSchedule};
 use oarlock_core::driver::{Fingerprints, after};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::{Applied, ApplyError, NodeError, Restore};
@@ -83,6 +83,7 @@ pub(crate) enum ApplyJob {
 /// When more than [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) bytes wait, nothing more is handed
 /// over and the node refuses proposals. A loop that makes no progress for an election timeout is reported to
 /// [`Observer::stalled`](crate::Observer::stalled). Dropping the queue while the node runs ends the node.
+#[must_use = "dropping it ends the node"]
 pub struct ApplyQueue<R> {
     pub(super) jobs: Receiver<ApplyJob>,
     /// Whether the entries of several queued jobs are merged into one [`Apply`].
@@ -99,6 +100,10 @@ pub struct ApplyQueue<R> {
     pub(super) work: Work,
     /// Steps to be returned before anything else.
     pub(super) upcoming: VecDeque<Step>,
+    /// What has become of the snapshot in the present [`Apply`].
+    pub(super) reading: Option<Arc<Reading>>,
+    /// Whether the first `Apply` clears the record of its restore (O57).
+    pub(crate) ends_first_restore: bool,
     pub(super) applier: Applier,
     pub(super) schedule: SnapshotSchedule,
     /// The callers that wait for a backup, in order.
@@ -297,6 +302,8 @@ impl<R> ApplyQueue<R> {
             is_snapshot_urgent: Arc::default(),
             work: Work::Nothing,
             upcoming: VecDeque::new(),
+            reading: None,
+            ends_first_restore: false,
             backups: VecDeque::new(),
             gave_backup: false,
             machine_level: applier.members().cluster.levels().machine,
@@ -310,9 +317,9 @@ impl<R> ApplyQueue<R> {
         }
     }
 
-    /// Sets the steps of the first [`Apply`], and the sender whose drop tells the node that the queue has ended.
-    pub(crate) fn begin_with(&mut self, steps: Vec<Step>, finished: Sender<()>) {
-        self.upcoming = steps.into();
+    /// Adds the last step of the first [`Apply`]. Dropping `finished` tells the node that the queue has ended.
+    pub(crate) fn begin_with(&mut self, members: Step, finished: Sender<()>) {
+        self.upcoming.push_back(members);
         self.finished = Some(finished);
     }
 
@@ -407,8 +414,8 @@ impl<R: Send + 'static> Apply<'_, R> {
         fail_point!("afterApplyOneEntryNormal", self.queue.shared.id);
     }
 
-    /// Declares every step applied: reads may see it, and the log need not keep it. If not every step was pulled, this
-    /// ends the node.
+    /// Declares every step applied: reads may see it, and the log need not keep it. If not every step was pulled, or a
+    /// read of a snapshot's content has failed, this ends the node.
     pub fn done(self) {
         if let Err(error) = self.queue.finish() {
             self.queue.fail(Arc::new(error));

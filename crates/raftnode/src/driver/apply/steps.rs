@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::driver::apply::{Action, Command, MembersEntry, Step};
-use oarlock_core::driver::snapshot::{UntilStop, open_snapshot};
+use oarlock_core::driver::snapshot::{Content, open_snapshot};
 use oarlock_core::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use oarlock_core::util::failpoint::injected;
@@ -113,10 +113,6 @@ impl<R: Send + 'static> ApplyQueue<R> {
         loop {
             self.begin_step()?;
             match self.upcoming.pop_front() {
-                Some(Step::Snapshot { id, content }) => {
-                    let content = Box::new(UntilStop::new(content, &self.stop)); // a stop ends the restore (O46)
-                    return Ok(Some(Step::Snapshot { id, content }));
-                }
                 Some(step) => return Ok(Some(step)),
                 None if self.is_at_command() => return Ok(None),
                 None => {}
@@ -174,10 +170,17 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 .retry_without_descriptors(|| Ok(open_snapshot(&*self.shared.snapshots, id)?))
         })?;
         self.machine_level = head.cluster.levels().machine;
-        self.upcoming.push_back(Step::Snapshot { id, content });
+        self.push_snapshot(content);
         self.upcoming.push_back(Step::Members(Arc::new(head.cluster.clone())));
         self.work = Work::Restored { mark: Box::new(mark), head: Box::new(head), announcement };
         Ok(())
+    }
+
+    /// Adds the step that restores `content`.
+    pub(crate) fn push_snapshot(&mut self, content: Content) {
+        let id = self.reading.insert(content.reading()).id();
+        let content = Box::new(content.until(&self.stop)); // a stop ends the restore (O46)
+        self.upcoming.push_back(Step::Snapshot { id, content });
     }
 
     fn check_incarnation(&self) {
@@ -192,6 +195,11 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if self.ended {
             return Ok(());
         }
+        if let Some(reading) = self.reading.take().filter(|_| self.upcoming.is_empty()) {
+            let index = reading.id().index;
+            reading.finish().map_err(|error| NodeError::Restore { index, source: error.into() })?; // O58
+        }
+
         match work {
             Work::Entries { rest, bytes, count } if rest.len() == 0 => {
                 self.shared.counters.applied.add(count);
@@ -222,6 +230,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 Ok(())
             }
             Work::Nothing if self.upcoming.is_empty() => {
+                if std::mem::take(&mut self.ends_first_restore) {
+                    self.shared.inbox.control(Control::FirstRestoreEnded);
+                }
                 if self.shared.begins_with_restore.swap(false, Ordering::Release) {
                     let index = self.applier.index(); // reads wait for it (O24)
                     self.shared.inbox.control(Control::Applied { index, bytes: 0 });

@@ -11,7 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Verdict, forget_promises, raise_incarnation, record_verdict};
+use oarlock_core::bootstrap::{
+    Verdict, begin_restore, end_restore, forget_promises, raise_incarnation, record_verdict,
+};
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
@@ -60,6 +62,8 @@ pub(crate) enum WriteJob {
     /// Records the longest vote promise that can still be in force. Losing this record in a crash is safe, so it needs
     /// no sync of its own.
     Promised(Duration),
+    /// Clears the record of a restore (O57). It needs no sync of its own either.
+    RestoreEnded,
     /// Stores a verdict on this data directory (M19).
     Verdict(Verdict),
     /// Raises the number of starts, first on disk and then in new proposal ids (O22).
@@ -80,7 +84,7 @@ impl WriteJob {
     pub(super) const fn urgency(&self) -> Urgency {
         match self {
             Self::Write { urgency, .. } => *urgency,
-            Self::Promised(_) => Urgency::Routine,
+            Self::Promised(_) | Self::RestoreEnded => Urgency::Routine,
             Self::Mark { .. }
             | Self::Verdict(_)
             | Self::Incarnation(_)
@@ -168,7 +172,7 @@ impl Writer {
                     reports.ack = ack.or(reports.ack.take());
                     must_sync |= persist.must_sync;
                     reports.persisted = Some(persist.number);
-                    if persist.install.is_some() {
+                    if let Some(index) = persist.install.as_ref().map(|mark| mark.index) {
                         // What was merged so far has to precede the install in the log.
                         self.append(std::mem::take(&mut merged))?;
                         // The snapshot goes into one batch with its term and commit index. Otherwise a crash between
@@ -178,6 +182,8 @@ impl Writer {
                         fail_point!("raftBeforeSaveSnap", self.shared.id, Err(injected()));
                         self.append(std::mem::take(&mut merged))?;
                         fail_point!("raftAfterSaveSnap", self.shared.id, Err(injected()));
+                        // The restore waits for this stage's sync. Any state machine may have durable data (O57).
+                        self.retry(|store| begin_restore(store, index))?;
                     } else {
                         merged.add(persist.entries, persist.hard_state);
                     }
@@ -195,6 +201,7 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     self.retry(|store| forget_promises(store, longest))?;
                 }
+                WriteJob::RestoreEnded => self.retry(end_restore)?,
                 WriteJob::Verdict(_)
                 | WriteJob::Incarnation(_)
                 | WriteJob::Release(_)
@@ -236,7 +243,10 @@ impl Writer {
                 WriteJob::Verdict(verdict) => self.retry(|store| record_verdict(store, verdict))?,
                 WriteJob::Incarnation(needed) => self.raise_incarnation(needed)?,
                 WriteJob::Barrier(done) => drop(done),
-                WriteJob::Write { .. } | WriteJob::Mark { .. } | WriteJob::Promised(_) => {}
+                WriteJob::Write { .. }
+                | WriteJob::Mark { .. }
+                | WriteJob::Promised(_)
+                | WriteJob::RestoreEnded => {}
             }
         }
         self.shared.log_bytes.store(self.store.size(), Ordering::Relaxed);
@@ -468,7 +478,7 @@ impl WriteGroup {
                     self.own += persist.entries.len();
                 }
             }
-            WriteJob::Promised(_) => {}
+            WriteJob::Promised(_) | WriteJob::RestoreEnded => {}
             WriteJob::Mark { .. }
             | WriteJob::Verdict(_)
             | WriteJob::Incarnation(_)

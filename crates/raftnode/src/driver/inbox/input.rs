@@ -37,6 +37,8 @@ pub(crate) enum Control {
     Applied { index: u64, bytes: u64 },
     /// A snapshot was restored.
     Restored { mark: Box<SnapshotMark>, head: Box<SnapshotHead>, announcement: Bytes },
+    /// An apply loop of the user's own has restored the snapshot with which the node started.
+    FirstRestoreEnded,
     /// The apply loop has reached an entry that the core has to apply.
     Members { entry: Box<MembersEntry>, reply: SyncSender<MembersApplied> },
     /// The apply thread or the snapshot thread failed, or a thread panicked. Ends the node.

@@ -33,8 +33,10 @@ impl Node {
                 self.answer_reads();
             }
             Control::Restored { mark, head, announcement } => {
+                self.submit(WriteJob::RestoreEnded)?;
                 self.restored(*mark, *head, announcement)?;
             }
+            Control::FirstRestoreEnded => self.submit(WriteJob::RestoreEnded)?,
             Control::Members { entry, reply } => {
                 ready_loop::apply_members(self, *entry, |node, members| {
                     node.publish_levels();

@@ -1,9 +1,12 @@
-//! A backup of a running node, and the request for one.
+//! A backup of a running node, the request for one, and the view of a stored one.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::time::Instant;
 
+use oarlock_core::driver::snapshot::ViewWriter;
 use oarlock_core::{SnapshotView, WaitError};
 use parking_lot::Mutex;
 
@@ -13,13 +16,21 @@ use crate::waiter::Resolver;
 ///
 /// [`write_to`](SnapshotView::write_to) writes what [`StateMachine::restore`](crate::StateMachine::restore) reads, on
 /// the calling thread and while the node goes on. It holds a view of the state, so drop it when it is written.
+///
+/// The call fails if a write has failed, whatever the view returns. It also fails if the view writes nothing, although
+/// it had bytes in an earlier call.
 pub struct Backup {
-    pub(crate) index: u64,
-    pub(crate) machine_level: u32,
-    pub(crate) view: Box<dyn SnapshotView>,
+    index: u64,
+    machine_level: u32,
+    view: Box<dyn SnapshotView>,
+    had_bytes: bool,
 }
 
 impl Backup {
+    pub(crate) fn new(index: u64, machine_level: u32, view: Box<dyn SnapshotView>) -> Self {
+        Self { index, machine_level, view, had_bytes: false }
+    }
+
     /// The last entry that the backup contains.
     #[must_use]
     pub const fn index(&self) -> u64 {
@@ -36,7 +47,17 @@ impl Backup {
 
 impl SnapshotView for Backup {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        self.view.write_to(to)
+        let mut writer = ViewWriter::new(to);
+        let written = writer.write_view(&mut *self.view);
+        self.had_bytes |= writer.is_used();
+        written?;
+
+        if self.had_bytes && !writer.is_used() {
+            return Err(io::Error::other(
+                "the state machine's view was used up by an earlier call, and writes nothing: take another backup",
+            ));
+        }
+        Ok(())
     }
 
     fn fault(&self) -> Option<String> {
@@ -50,6 +71,28 @@ impl fmt::Debug for Backup {
             .field("index", &self.index)
             .field("machine_level", &self.machine_level)
             .finish_non_exhaustive()
+    }
+}
+
+/// The view of a file that a [`Backup`] was written to. Each call of [`write_to`](SnapshotView::write_to) opens the
+/// file anew, so it suits `NodeSetup::restore`, which makes several calls.
+#[derive(Clone, Debug)]
+pub struct BackupFile(PathBuf);
+
+impl BackupFile {
+    /// The view of the file at `path`, which is not opened yet.
+    #[must_use]
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self(path.into())
+    }
+}
+
+impl SnapshotView for BackupFile {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        let mut file = File::open(&self.0).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot open {}: {error}", self.0.display()))
+        })?;
+        io::copy(&mut file, to).map(drop)
     }
 }
 

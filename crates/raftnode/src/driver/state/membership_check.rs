@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use super::NodeState;
 use crate::driver::inbox::input::Control;
 use oarlock_admission::network::answer_timeout;
-use oarlock_admission::{Survey, ask_all, markers};
+use oarlock_admission::{Survey, ask_all, markers, warn_of_other_backup};
 
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
@@ -42,6 +42,8 @@ pub(crate) struct MembershipCheck {
     dir: Option<PathBuf>,
     /// Whether the transport has no queries.
     is_unsupported: AtomicBool,
+    /// Whether this member was restored and had no leader before this start, and was not warned of other backups yet.
+    compares_backups: AtomicBool,
     started: Instant,
     /// Whether a member with the same history id has dialled that this member's log does not list. The list is then
     /// outdated.
@@ -102,6 +104,7 @@ impl MembershipCheck {
             contacts: recovered.others().cloned().collect(),
             dir,
             is_unsupported: AtomicBool::new(false),
+            compares_backups: (recovered.snapshot.is_some() && recovered.last_index == 1).into(),
             started: Instant::now(),
             has_unlisted_fellow: AtomicBool::new(false),
             requests: Mutex::default(),
@@ -176,6 +179,11 @@ impl MembershipCheck {
             listed.map_or_else(|| self.contacts.clone(), |_| cluster.members().cloned().collect());
         others.retain(|member| member.id != id && !is_configured(shared, &member.peer_urls));
         let mut answers = self.ask(shared, &others);
+        if self.compares_backups.load(Ordering::Relaxed)
+            && warn_of_other_backup(id, &cluster, answers.values())
+        {
+            self.compares_backups.store(false, Ordering::Relaxed);
+        }
         let objecting = match self.own(shared).check(&answers) {
             // The addresses may be outdated. A member's present cluster dials it within the founding delay.
             Err(
