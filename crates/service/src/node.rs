@@ -173,7 +173,6 @@ impl<S: Service> Node<S> {
 
     /// Subscribes to changes of the leader, the members and their connections, and to two alarms:
     /// [`StatesDiffer`](crate::NodeEvent::StatesDiffer) and [`SnapshotFault`](crate::NodeEvent::SnapshotFault).
-    #[must_use]
     pub fn events(&self) -> Subscription {
         self.handle().subscribe()
     }

@@ -73,7 +73,6 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Subscribes to this node's events: leadership, peers, members and snapshots. The first events describe the
     /// current state, so a subscriber on a leader begins with [`LeadershipGained`](crate::NodeEvent::LeadershipGained).
-    #[must_use]
     pub fn subscribe(&self) -> Subscription {
         self.shared().subscribers.subscribe()
     }
