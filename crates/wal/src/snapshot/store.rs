@@ -141,9 +141,8 @@ struct SnapshotDir {
 #[derive(Debug, Default)]
 struct Catalog {
     files: BTreeSet<SnapshotId>,
-    /// The files that `newest` has skipped for an unreadable block, and that were not read or replaced since.
-    unreadable: BTreeSet<SnapshotId>,
-    /// The files that `newest` has ever skipped. The caller may have continued from an older state.
+    /// The files that `newest` has ever skipped for an unreadable block. One that was read since stays here, because
+    /// the caller may have continued from an older state.
     skipped: BTreeSet<SnapshotId>,
     /// The number of readers of each file that has any.
     pins: BTreeMap<SnapshotId, usize>,
@@ -226,17 +225,14 @@ impl SnapshotStore {
                 continue;
             }
             match self.verify(id) {
-                Ok(SnapshotFile { id, .. }) => {
-                    self.directory.state.lock().unreadable.remove(&id);
-                    return Ok(Some(id));
-                }
+                Ok(SnapshotFile { id, .. }) => return Ok(Some(id)),
                 Err(Error::NotFound { .. }) => {} // purged meanwhile
                 // Where direct reads use the page cache, an outage of the whole disk looks like this too (W16).
                 Err(damage @ Error::Corrupt { damage: Damage::Unreadable, .. }) => {
                     log::error!(
                         "skipped a snapshot, which the next start tries again: {damage}; check the disk"
                     );
-                    self.directory.note_unreadable(id);
+                    self.directory.state.lock().skipped.insert(id);
                 }
                 Err(damage @ Error::Corrupt { .. }) if self.directory.read_only => {
                     log::error!("skipped a damaged snapshot: {damage}; check the disk");
@@ -255,26 +251,23 @@ impl SnapshotStore {
     /// many it removed. Call it after the mark of a newer one is durable.
     ///
     /// If [`newest`](Self::newest) has skipped the newest files as unreadable, they stay, and so does the one before
-    /// them.
+    /// them, even if they were read since.
     ///
     /// # Errors
     /// [`Error::Io`]; files that could not be removed stay listed.
     pub fn purge(&self, keep_from: u64) -> Result<usize, Error> {
         self.directory.check_writable()?;
         let old: Vec<SnapshotId> = {
-            let Catalog { files, unreadable, skipped, pins, busy, .. } =
-                &mut *self.directory.state.lock();
+            let Catalog { files, skipped, pins, busy, .. } = &mut *self.directory.state.lock();
             // A file after `keep_from` may have no mark, so it cannot stand in for a skipped one.
-            let last = if unreadable.is_empty() { u64::MAX } else { keep_from };
-            let newest_usable =
-                files.iter().rfind(|id| id.index <= last && !unreadable.contains(id));
+            let last = if skipped.is_empty() { u64::MAX } else { keep_from };
+            let newest_usable = files.iter().rfind(|id| id.index <= last && !skipped.contains(id));
             let is_superseded = |id| newest_usable.is_some_and(|newest| id < newest);
             let old = files.iter().filter(|id| id.index < keep_from && is_superseded(*id));
             let old: Vec<_> =
                 old.filter(|id| !pins.contains_key(id) && !busy.contains(id)).copied().collect();
             // From here on these snapshots can be neither opened nor created.
             files.retain(|id| !old.contains(id));
-            unreadable.retain(|id| files.contains(id));
             skipped.retain(|id| !old.contains(id));
             busy.extend(&old);
             old
@@ -327,12 +320,6 @@ impl SnapshotDir {
         if self.read_only { Err(Error::io("write to", &self.dir)(refused)) } else { Ok(()) }
     }
 
-    fn note_unreadable(&self, id: SnapshotId) {
-        let mut state = self.state.lock();
-        state.unreadable.insert(id);
-        state.skipped.insert(id);
-    }
-
     fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
         self.state.lock().files.remove(&id);
         let (from, to) = (self.path(id, Kind::Whole), self.path(id, Kind::Broken));
@@ -341,9 +328,7 @@ impl SnapshotDir {
             renamed => renamed.map_err(Error::io("set aside", &from))?,
         }
         self.sync_dir()?;
-        let mut state = self.state.lock();
-        state.unreadable.remove(&id);
-        state.skipped.remove(&id);
+        self.state.lock().skipped.remove(&id);
         Ok(())
     }
 

@@ -211,8 +211,32 @@ fn a_purge_does_not_take_a_skipped_snapshot_for_the_good_one() {
         } else {
             heal(&disk, &fourth);
             assert_eq!(newest(&store), Some(4));
+            assert_eq!(purge(), [4, 3, 2], "a save of snapshot 4 would first set it aside");
+            save(&store, 6, 20_000);
         }
-        assert_eq!(purge(), [written.unwrap_or(4)]);
+        assert_eq!(purge(), [written.unwrap_or(6)]);
+    }
+}
+
+#[test]
+fn a_power_cut_leaves_a_snapshot_while_one_that_has_recovered_is_saved_again() {
+    for step in 0.. {
+        let disk = SimDisk::new();
+        let store = snapshots(&disk);
+        let [_, skipped] = [4, 5].map(|index| save(&store, index, 20_000));
+        assert!(disk.make_unreadable(&skipped, 10_000));
+        assert_eq!(newest(&store), Some(4));
+        heal(&disk, &skipped);
+        assert_eq!(newest(&store), Some(5));
+        store.purge(5).expect("purges");
+
+        disk.cut_power_after(step);
+        let saved = store.create(5, 1).and_then(snapshot::SnapshotWriter::commit);
+        let found = newest(&snapshots(&disk.reboot(Unsynced::Lost)));
+        assert!(found.is_some(), "W16: no snapshot is left after step {step}");
+        if saved.is_ok() {
+            return;
+        }
     }
 }
 
