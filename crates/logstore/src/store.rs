@@ -257,7 +257,7 @@ pub trait LogReader: Send + Sync + 'static {
 /// The suite `testing::snapshot_store` (feature `testing`) checks this contract for any implementation.
 pub trait SnapshotStore: Send + Sync + 'static {
     /// Starts to write a snapshot, which replaces one of the same id when it is committed. Dropping the sink abandons
-    /// it.
+    /// it. Snapshots of different ids are written at the same time, so each needs a temporary file of its own.
     ///
     /// # Errors
     /// An I/O failure; nothing is left behind.
@@ -311,6 +311,7 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Arc<S> {
 }
 
 /// A snapshot being written.
+#[must_use = "a sink that is dropped before `commit` leaves no snapshot"]
 pub trait SnapshotSink: Write + Send {
     /// Makes the snapshot durable under its id, and returns the size of its content in bytes.
     ///

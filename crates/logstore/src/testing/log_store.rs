@@ -1,9 +1,9 @@
 //! What any [`LogStore`] promises.
 
-use raft::eraftpb::{Entry, EntryType};
+use raft::eraftpb::{ConfState, Entry, EntryType};
 
-use super::{Check, entries, entry, hard_state, log_model as model, mark};
-use crate::{LogBatch, LogError, LogReader, LogState, LogStore, convert};
+use super::{Check, entries, entry, hard_state, log_model as model, mark, report_left_out};
+use crate::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotMark, convert};
 
 /// How the suite makes and crashes a log.
 ///
@@ -81,6 +81,9 @@ pub fn log_store_checks<F: LogFixture>() -> Vec<Check<F>> {
         Check::new("closing makes durable", closing_makes_durable),
         Check::new("a failed sync poisons for good", a_failed_sync_poisons_for_good),
         Check::new("any history reads back", any_history_reads_back),
+        Check::new("each part of a batch counts alone", each_part_of_a_batch_counts_alone),
+        Check::new("a mark keeps its whole configuration", a_mark_keeps_its_whole_configuration),
+        Check::new("entries keep their order at any index", entries_keep_their_order_at_any_index),
     ]
 }
 
@@ -306,9 +309,10 @@ fn readers_work_on_any_thread<F: LogFixture>(fixture: &mut F) {
 fn closing_makes_durable<F: LogFixture>(fixture: &mut F) {
     let mut log = fixture.create();
     append(&mut log, &entries(1, 2, 1));
-    if let Some(log) = fixture.reopen(log) {
-        assert_eq!(all(&*log.reader()), entries(1, 2, 1), "closed in order, without a sync before");
-    }
+    let Some(log) = fixture.reopen(log) else {
+        return report_left_out("closing makes durable", "LogFixture::reopen");
+    };
+    assert_eq!(all(&*log.reader()), entries(1, 2, 1), "closed in order, without a sync before");
 }
 
 fn a_failed_sync_poisons_for_good<F: LogFixture>(fixture: &mut F) {
@@ -317,7 +321,7 @@ fn a_failed_sync_poisons_for_good<F: LogFixture>(fixture: &mut F) {
     log.sync().expect("no fault");
     append(&mut log, &entries(3, 3, 1));
     if !fixture.fail_next_sync(&mut log) {
-        return;
+        return report_left_out("a failed sync poisons for good", "LogFixture::fail_next_sync");
     }
     log.sync().expect_err("the disk failed");
     for _ in 0..2 {
@@ -335,4 +339,80 @@ fn a_failed_sync_poisons_for_good<F: LogFixture>(fixture: &mut F) {
     }
     let log = fixture.crash(log);
     assert!(log.state().expect("readable").last_index >= 2, "what was synced before is there");
+}
+
+/// The state of `log`, with the ids of its configuration in ascending order.
+fn sorted_state<S: LogStore>(log: &S) -> LogState {
+    let mut state = log.state().expect("readable");
+    if let Some(SnapshotMark { conf_state, .. }) = &mut state.snapshot {
+        conf_state.voters.sort_unstable();
+        conf_state.voters_outgoing.sort_unstable();
+    }
+    state
+}
+
+/// Appends the batches to a new log. Each must have its effect and no other, also after a sync and a crash.
+fn check_each_batch<F: LogFixture>(fixture: &mut F, batches: &[LogBatch<'_>]) {
+    let mut log = fixture.create();
+    let mut expected = LogState::empty();
+    for batch in batches {
+        expected = expected.after(batch).expect("it fits");
+        log.append(batch).expect("it fits");
+        assert_eq!(sorted_state(&log), expected, "after {batch:?}");
+
+        log.sync().expect("no fault");
+        log = fixture.crash(log);
+        assert_eq!(sorted_state(&log), expected, "after {batch:?}, a sync and a crash");
+    }
+}
+
+fn each_part_of_a_batch_counts_alone<F: LogFixture>(fixture: &mut F) {
+    let of_hard_state = |state| LogBatch { hard_state: Some(state), ..LogBatch::default() };
+    let written = entries(1, 3, 5);
+    let batches = [
+        of_hard_state(hard_state(5, 0, 0)),
+        of_hard_state(hard_state(5, 2, 0)),
+        LogBatch { metadata: Some("whose".into()), ..LogBatch::default() },
+        LogBatch::of(&written),
+        of_hard_state(hard_state(5, 2, 3)),
+        LogBatch { compact: Some(mark(2, 5)), ..LogBatch::default() },
+        of_hard_state(hard_state(6, 0, 3)),
+        of_hard_state(hard_state(7, u64::MAX, 3)), // the ids of members take all 64 bits
+        LogBatch { install: Some(mark(9, 7)), ..LogBatch::default() },
+    ];
+    check_each_batch(fixture, &batches);
+}
+
+fn a_mark_keeps_its_whole_configuration<F: LogFixture>(fixture: &mut F) {
+    let mut joint = ConfState::from((vec![1, 2, u64::MAX], vec![4]));
+    joint.voters_outgoing = vec![1, 2, 3];
+    joint.learners_next = vec![3];
+    joint.auto_leave = true;
+    let joint_at = |index| Some(SnapshotMark::new(index, 1, joint.clone()));
+
+    let written = entries(1, 3, 1);
+    let batches = [
+        LogBatch { compact: joint_at(2), ..LogBatch::of(&written) },
+        LogBatch { compact: Some(mark(3, 1)), ..LogBatch::default() },
+        LogBatch { install: joint_at(9), ..LogBatch::default() },
+    ];
+    check_each_batch(fixture, &batches);
+}
+
+/// Keys in little-endian or as text sort wrongly where an index needs another byte or digit.
+fn entries_keep_their_order_at_any_index<F: LogFixture>(fixture: &mut F) {
+    for boundary in [10, 1 << 8, 1 << 16, 1 << 32] {
+        let mut log = fixture.create();
+        let written = entries(boundary - 3, boundary + 3, 1);
+        let install = Some(mark(boundary - 4, 1));
+        log.append(&LogBatch { install, ..LogBatch::of(&written) }).expect("it fits");
+        assert_eq!(all(&*log.reader()), written, "around index {boundary}");
+
+        let replacing = entries(boundary - 1, boundary + 1, 2);
+        append(&mut log, &replacing);
+        log.sync().expect("no fault");
+        let log = fixture.crash(log);
+        let expected = [&written[..2], &replacing].concat();
+        assert_eq!(all(&*log.reader()), expected, "around index {boundary}, after a crash");
+    }
 }

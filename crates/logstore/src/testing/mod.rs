@@ -1,7 +1,8 @@
 //! Conformance suites for implementations of this crate's traits.
 //!
 //! Each is a function to be called from a `#[test]`: [`log_store()`] and [`snapshot_store()`]. It takes a fixture,
-//! which knows how to make an instance, how to crash it, and how to look at its state.
+//! which knows how to make an instance, how to crash it, and how to look at its state. A check that needs an optional
+//! method of the fixture is left out without it, and is named in a warning and on standard error.
 //!
 //! `oarlock_raftnode::testing` re-exports them, beside a suite for state machines and a simulated cluster.
 //!
@@ -9,6 +10,7 @@
 //! (`tests/storage/conformance`).
 
 use std::fmt;
+use std::io::Write;
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
@@ -74,6 +76,15 @@ pub fn run<F>(checks: &[Check<F>], fixture: &mut F) {
         let _named = Named(check.promise);
         check.run(fixture);
     }
+}
+
+/// Says that a promise is not checked, because the fixture does not implement `method`.
+fn report_left_out(promise: &str, method: &str) {
+    let notice =
+        format!("the suite leaves out the check \"{promise}\": implement {method} to run it");
+    log::warn!(target: LOG_TARGET, "{notice}");
+    // The test harness would hide the output of `eprintln!`, since the test passes.
+    let _ = writeln!(std::io::stderr(), "{notice}");
 }
 
 /// A normal entry with sample data.

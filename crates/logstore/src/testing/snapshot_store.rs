@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use super::Check;
+use super::{Check, report_left_out};
 use crate::{SnapshotError, SnapshotId, SnapshotSource, SnapshotStore};
 
 /// How the suite makes and crashes a snapshot store.
@@ -45,6 +45,7 @@ pub fn snapshot_store_checks<F: SnapshotFixture>() -> Vec<Check<F>> {
         Check::new("what is open stays readable", what_is_open_stays_readable),
         Check::new("a purge removes what is older and nothing else", a_purge_removes_what_is_older),
         Check::new("damage is found", damage_is_found),
+        Check::new("snapshots are written side by side", snapshots_are_written_side_by_side),
     ]
 }
 
@@ -135,10 +136,10 @@ fn what_is_not_committed_is_not_there<F: SnapshotFixture>(fixture: &mut F) {
 
 fn the_newest_vouched_for_is_found<F: SnapshotFixture>(fixture: &mut F) {
     let store = fixture.create();
-    for index in [30, 4, 200, 7] {
+    for index in [30, 4, 256, 7] {
         put(&store, id(index), b"any");
     }
-    assert_eq!(newest(&store), Some(id(200)), "by number, not by name or age");
+    assert_eq!(newest(&store), Some(id(256)), "by number, not by name or age");
     let vouched = store.newest(&|id| id.index < 30).expect("the store can be read");
     assert_eq!(vouched, Some(id(7)));
     assert_eq!(store.newest(&|id| id.term == 1).expect("the store can be read"), None);
@@ -187,7 +188,7 @@ fn damage_is_found<F: SnapshotFixture>(fixture: &mut F) {
     put(&store, id(1), b"older");
     put(&store, id(2), &content(2, 500_000));
     if !fixture.damage(&store, id(2)) {
-        return;
+        return report_left_out("damage is found", "SnapshotFixture::damage");
     }
     let outcome = store.open(id(2)).map(|mut source| {
         let mut read = Vec::new();
@@ -202,4 +203,26 @@ fn damage_is_found<F: SnapshotFixture>(fixture: &mut F) {
     }
     let found = newest(&store);
     assert_eq!(found, Some(id(1)), "the next older one serves");
+}
+
+/// A member writes its own snapshot while it receives its leader's.
+fn snapshots_are_written_side_by_side<F: SnapshotFixture>(fixture: &mut F) {
+    const HALF: usize = 100_000;
+    let store = fixture.create();
+    let mut sinks = Vec::new();
+    for index in 1..=3 {
+        let mut sink = store.create(id(index)).expect("another snapshot is not in the way");
+        sink.write_all(&content(index, HALF)).expect("there is room");
+        sinks.push(sink);
+    }
+    drop(sinks.pop());
+
+    for (index, mut sink) in (1..).zip(sinks) {
+        sink.write_all(&content(index, HALF)).expect("there is room");
+        sink.commit().expect("another snapshot is not in the way");
+    }
+    for index in 1..=2 {
+        let is_whole = get(&store, id(index)) == content(index, HALF).repeat(2);
+        assert!(is_whole, "snapshot {index} was mixed up with one that was written beside it");
+    }
 }

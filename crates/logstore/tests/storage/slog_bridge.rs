@@ -28,13 +28,13 @@ impl log::Log for Recorder {
     fn flush(&self) {}
 }
 
-fn install_logger() {
+pub(crate) fn install_logger() {
     // A second call in the same process finds the logger set.
     let _ = log::set_logger(&RECORDER);
     log::set_max_level(log::LevelFilter::Info);
 }
 
-fn seen_with(text: &str) -> Vec<Seen> {
+pub(crate) fn seen_with(text: &str) -> Vec<Seen> {
     let seen = RECORDER.0.lock().unwrap_or_else(PoisonError::into_inner);
     seen.iter().filter(|(.., line)| line.contains(text)).cloned().collect()
 }

@@ -25,9 +25,14 @@ enum Bug {
     ClosesWithoutSync,
     SyncsAgain,
     LosesMetadata,
+    SkipsALoneVote,
+    ResetsTheVote,
+    KeepsOnlyVoters,
+    ForgetsAutoLeave,
+    OrdersByLowByte,
 }
 
-const BUGS: [(&str, Bug); 15] = [
+const BUGS: [(&str, Bug); 20] = [
     ("a new log is empty", Bug::BeginsAtZero),
     ("what is appended is readable at once", Bug::ShowsWhenSynced),
     ("what is synced survives", Bug::NeverSyncs),
@@ -43,6 +48,11 @@ const BUGS: [(&str, Bug); 15] = [
     ("closing makes durable", Bug::ClosesWithoutSync),
     ("a failed sync poisons for good", Bug::SyncsAgain),
     ("any history reads back", Bug::LosesMetadata),
+    ("each part of a batch counts alone", Bug::SkipsALoneVote),
+    ("each part of a batch counts alone", Bug::ResetsTheVote),
+    ("a mark keeps its whole configuration", Bug::KeepsOnlyVoters),
+    ("a mark keeps its whole configuration", Bug::ForgetsAutoLeave),
+    ("entries keep their order at any index", Bug::OrdersByLowByte),
 ];
 
 struct Buggy {
@@ -79,7 +89,7 @@ impl LogStore for Buggy {
 
     fn reader(&self) -> Arc<dyn LogReader> {
         let inner = self.inner.reader();
-        if self.has(Bug::ReadsWithoutBound) { Arc::new(Unbounded(inner)) } else { inner }
+        Arc::new(BuggyReader(inner, self.bug))
     }
 
     fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
@@ -108,6 +118,18 @@ impl LogStore for Buggy {
                 }
             }
             Some(Bug::LosesMetadata) if batch.install.is_some() => batch.metadata = None,
+            Some(Bug::SkipsALoneVote) if entries.is_empty() => batch.hard_state = None,
+            Some(Bug::ResetsTheVote) => _ = batch.hard_state.get_or_insert_default(),
+            Some(Bug::KeepsOnlyVoters) => {
+                if let Some(mark) = &mut batch.compact {
+                    mark.conf_state.learners.clear();
+                }
+            }
+            Some(Bug::ForgetsAutoLeave) => {
+                if let Some(mark) = &mut batch.install {
+                    mark.conf_state.auto_leave = false;
+                }
+            }
             _ => {}
         }
         let appended = self.inner.append(&LogBatch { entries: &entries, ..batch.clone() });
@@ -151,11 +173,16 @@ impl LogStore for Buggy {
     }
 }
 
-struct Unbounded(Arc<dyn LogReader>);
+struct BuggyReader(Arc<dyn LogReader>, Option<Bug>);
 
-impl LogReader for Unbounded {
-    fn entries(&self, low: u64, high: u64, _: u64) -> Result<Vec<Entry>, LogError> {
-        self.0.entries(low, high, u64::MAX)
+impl LogReader for BuggyReader {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
+        let max_bytes = if self.1 == Some(Bug::ReadsWithoutBound) { u64::MAX } else { max_bytes };
+        let mut entries = self.0.entries(low, high, max_bytes)?;
+        if self.1 == Some(Bug::OrdersByLowByte) {
+            entries.sort_by_key(|entry| entry.index.to_le_bytes());
+        }
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> Result<u64, LogError> {

@@ -1,6 +1,7 @@
 //! Snapshot stores: in memory, on files, and some that break one promise each.
 
 use std::io::{self, Read, Write};
+use std::sync::{Arc, Mutex};
 
 use oarlock_logstore::testing::{SnapshotFixture, snapshot_store, snapshot_store_checks};
 use oarlock_logstore::{
@@ -8,6 +9,7 @@ use oarlock_logstore::{
 };
 
 use crate::conformance::each_check_catches_its_bug;
+use crate::slog_bridge::{install_logger, seen_with};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
@@ -21,9 +23,11 @@ enum Bug {
     PurgesTooMuch,
     PurgesNothing,
     HasNoChecksum,
+    OrdersByLowByte,
+    SharesATemporaryFile,
 }
 
-const BUGS: [(&str, Bug); 10] = [
+const BUGS: [(&str, Bug); 12] = [
     ("a new store is empty", Bug::FindsWhatIsNotThere),
     ("what is committed reads back", Bug::CutsOff),
     ("what is committed survives", Bug::ForgetsInACrash),
@@ -34,12 +38,15 @@ const BUGS: [(&str, Bug); 10] = [
     ("a purge removes what is older and nothing else", Bug::PurgesTooMuch),
     ("a purge removes what is older and nothing else", Bug::PurgesNothing),
     ("damage is found", Bug::HasNoChecksum),
+    ("the newest that is vouched for is found", Bug::OrdersByLowByte),
+    ("snapshots are written side by side", Bug::SharesATemporaryFile),
 ];
 
 #[derive(Clone)]
 struct Buggy {
     inner: MemSnapshots,
     bug: Option<Bug>,
+    temporary: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Buggy {
@@ -55,6 +62,10 @@ impl SnapshotStore for Buggy {
         }
         let keep = self.has(Bug::KeepsTheFirst) && self.inner.open(id).is_ok();
         let inner = self.inner.create(id)?;
+        if self.has(Bug::SharesATemporaryFile) {
+            self.temporary.lock().expect("no panic").clear();
+            return Ok(Box::new(SharedSink { inner, temporary: self.temporary.clone() }));
+        }
         Ok(Box::new(Sink { inner, written: 0, keep, cut: self.has(Bug::CutsOff) }))
     }
 
@@ -77,6 +88,10 @@ impl SnapshotStore for Buggy {
         if self.has(Bug::OrdersByName) {
             let vouched = ids.into_iter().filter(|id| vouched(*id));
             return Ok(vouched.max_by_key(ToString::to_string));
+        }
+        if self.has(Bug::OrdersByLowByte) {
+            let vouched = ids.into_iter().filter(|id| vouched(*id));
+            return Ok(vouched.max_by_key(|id| id.index.to_le_bytes()));
         }
         self.inner.newest(vouched)
     }
@@ -120,6 +135,29 @@ impl SnapshotSink for Sink {
     }
 }
 
+/// Collects its content in a file that all sinks share.
+struct SharedSink {
+    inner: Box<dyn SnapshotSink>,
+    temporary: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Write for SharedSink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.temporary.lock().expect("no panic").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl SnapshotSink for SharedSink {
+    fn commit(mut self: Box<Self>) -> Result<u64, SnapshotError> {
+        self.inner.write_all(&self.temporary.lock().expect("no panic")).expect("there is room");
+        self.inner.commit()
+    }
+}
+
 /// Looks for the content when it is read.
 struct Late {
     store: MemSnapshots,
@@ -143,7 +181,7 @@ impl SnapshotFixture for Fixture {
     type Store = Buggy;
 
     fn create(&mut self) -> Buggy {
-        Buggy { inner: MemSnapshots::new(), bug: self.0 }
+        Buggy { inner: MemSnapshots::new(), bug: self.0, temporary: Arc::default() }
     }
 
     fn crash(&mut self, store: Buggy) -> Buggy {
@@ -162,8 +200,10 @@ impl SnapshotFixture for Fixture {
 }
 
 #[test]
-fn snapshots_in_memory_keep_their_promises() {
+fn snapshots_in_memory_keep_their_promises_and_the_suite_names_the_check_that_it_leaves_out() {
+    install_logger();
     snapshot_store(&mut Fixture(None));
+    assert_ne!(seen_with("SnapshotFixture::damage"), []);
 }
 
 #[test]
@@ -174,7 +214,6 @@ fn each_check_of_snapshots_catches_what_breaks_its_promise() {
 #[cfg(feature = "wal")]
 mod files {
     use std::path::PathBuf;
-    use std::sync::Arc;
 
     use oarlock_logstore::WalOptions;
 
