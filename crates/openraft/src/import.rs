@@ -167,7 +167,8 @@ fn begin<T: Types>(
         )));
     }
     let mark = SnapshotMark::new(first, TERM, (log.codec().encode_id)(purged)?);
-    let _synced_by_release = log.wal.append(&Batch::metadata(IMPORTING).with_install(mark))?;
+    let _synced_by_release =
+        log.wal.append_replacing(&Batch::metadata(IMPORTING).with_install(mark))?;
     log.wal.release(position(first))?;
     Ok(())
 }

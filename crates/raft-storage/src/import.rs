@@ -372,7 +372,8 @@ fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
         )));
     }
     let mark = SnapshotMark::new(base.index, base.term, "");
-    let _synced_by_release = log.append(&Batch::metadata(IMPORTING).with_install(mark))?;
+    let _synced_by_release =
+        log.append_replacing(&Batch::metadata(IMPORTING).with_install(mark))?;
     log.release(base.index + 1)?;
     Ok(())
 }

@@ -399,7 +399,7 @@ impl DiskStorage {
         batch: Batch<'_>,
     ) -> Result<(), Error> {
         let batch = batch.with_metadata(metadata.encode());
-        let _ = self.log().append(&batch)?;
+        let _ = self.log().append_replacing(&batch)?; // `check_install` has allowed an installed mark
         (state.metadata, state.hard_state) =
             (metadata, batch.hard_state.unwrap_or(state.hard_state));
         Ok(())

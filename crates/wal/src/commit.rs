@@ -2,6 +2,7 @@
 //!
 //! This module knows positions and segments, but not the records in them.
 
+use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::copy_io_error;
 use crate::format::Position;
 use crate::segment::{DirLock, Segment};
-use crate::stats::{Counters, Observer};
+use crate::stats::Counters;
 use crate::{Error, Lsn};
 
 mod sync_queue;
@@ -20,16 +21,22 @@ use sync_queue::{Role, SyncQueue, Waiter, Wake};
 /// The result of an append: the position up to which the log must be durable for the batch to be durable. Give it to
 /// [`Wal::wait`](crate::Wal::wait).
 ///
-/// Tickets are ordered like their batches. Waiting for a ticket also covers every earlier ticket.
+/// The tickets of a log are ordered like their batches. Waiting for a ticket also covers every earlier ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[must_use = "the batch is durable only once `Wal::wait` has returned for this ticket"]
-pub struct Ticket(pub(crate) Lsn);
+pub struct Ticket {
+    lsn: Lsn,
+    opening: u64,
+}
+
+/// Numbers the logs that this process opens. Their ids would not do, because copies of a log have the same.
+static OPENINGS: AtomicU64 = AtomicU64::new(0);
 
 impl Ticket {
     /// The position right after the batch.
     #[must_use]
     pub const fn lsn(self) -> Lsn {
-        self.0
+        self.lsn
     }
 }
 
@@ -45,6 +52,8 @@ pub(crate) struct Commit {
     poisoned: OnceLock<Arc<Error>>,
     /// False with `unsafe_no_fsync`.
     sync: bool,
+    /// Tells the tickets of this log from those of others.
+    opening: u64,
 }
 
 #[derive(Debug)]
@@ -70,7 +79,17 @@ impl Commit {
             mark: AtomicU64::new(mark.bits()),
             poisoned: OnceLock::new(),
             sync,
+            opening: OPENINGS.fetch_add(1, Ordering::Relaxed),
         }
+    }
+
+    pub(crate) fn ticket(&self, lsn: Lsn) -> Ticket {
+        Ticket { lsn, opening: self.opening }
+    }
+
+    /// The position that must be durable for `ticket`. Another log's ticket may stand for any batch of this one (W1).
+    pub(crate) fn target(&self, ticket: Ticket) -> Lsn {
+        if ticket.opening == self.opening { ticket.lsn } else { self.written().lsn }
     }
 
     /// The position that is known to be durable, which each new frame records.
@@ -116,6 +135,14 @@ impl Commit {
         }
     }
 
+    /// Runs `change`, which calls the user's `Vfs`. A panic there leaves half a change, and poisons the log (W18).
+    pub(crate) fn poison_on_panic<T>(&self, change: impl FnOnce() -> T) -> T {
+        panic::catch_unwind(AssertUnwindSafe(change)).unwrap_or_else(|payload| {
+            self.poison(Error::Panicked);
+            panic::resume_unwind(payload)
+        })
+    }
+
     /// Fails if the log is poisoned.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.poisoned.get() {
@@ -133,26 +160,25 @@ impl Commit {
         }
     }
 
-    /// Returns once everything up to `lsn` is durable: runs the sync, or waits for the caller that does.
+    /// Returns once everything up to `lsn` is durable: runs the sync, or waits for the caller that does. Returns
+    /// how long each of its own syncs took.
     pub(crate) fn wait(
         &self,
         lsn: Lsn,
         lock: &DirLock,
-        observer: Option<&dyn Observer>,
         counters: &Counters,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Duration>, Error> {
         if self.durable.load(Ordering::Acquire) >= lsn.bits() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut progress = self.progress.lock();
-        let lsn = lsn.min(progress.written.lsn); // a ticket of another log would wait for ever
         loop {
             if progress.durable.lsn >= lsn {
-                return Ok(());
+                return Ok(Vec::new());
             }
             self.check()?;
             let deadline = match progress.queue.role(Instant::now) {
-                Role::Lead => return self.lead(progress, lock, observer, counters),
+                Role::Lead => return self.poison_on_panic(|| self.lead(progress, lock, counters)),
                 Role::Follow => None,
                 Role::Watch(until) => Some(until),
             };
@@ -160,7 +186,7 @@ impl Commit {
             progress.queue.join(waiter.clone());
             drop(progress);
             if waiter.park(deadline) == Wake::Durable {
-                return Ok(());
+                return Ok(Vec::new());
             }
             progress = self.progress.lock();
             progress.queue.leave(&waiter);
@@ -173,9 +199,8 @@ impl Commit {
         &self,
         mut progress: MutexGuard<'_, Progress>,
         lock: &DirLock,
-        observer: Option<&dyn Observer>,
         counters: &Counters,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Duration>, Error> {
         progress.queue.begin();
         let target = progress.written;
         let dirty = std::mem::take(&mut progress.dirty);
@@ -201,13 +226,7 @@ impl Commit {
                 if let Some(waiter) = next {
                     waiter.wake(Wake::AskAgain);
                 }
-                // Last, so that no caller waits for the observer.
-                if let Some(observer) = observer {
-                    for duration in took {
-                        observer.fsync(duration);
-                    }
-                }
-                Ok(())
+                Ok(took)
             }
             Err(error) => {
                 drop(progress);

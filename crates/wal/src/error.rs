@@ -119,6 +119,11 @@ pub enum Error {
         cause: Arc<Self>,
     },
 
+    /// A [`Vfs`](crate::Vfs) or one of its files has panicked in the middle of a change. This is the cause of an
+    /// [`Error::Poisoned`].
+    #[error("a call of the Vfs has panicked: let it return its errors, and open the log again")]
+    Panicked,
+
     /// The log was closed through another handle.
     #[error("the log is closed")]
     Closed,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -17,6 +17,9 @@ use crate::segment::{Pool, Segment};
 use crate::state::State;
 use crate::stats::Counters;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
+
+mod replacement;
+use replacement::Warnings;
 
 pub(crate) mod wakeup;
 use wakeup::Wakeup;
@@ -92,6 +95,7 @@ pub(crate) struct Inner {
     pub(crate) released: Mutex<VecDeque<Arc<Segment>>>,
     /// How many bytes of files a release removes itself. A maintainer lowers this, and removes the rest.
     pub(crate) release_limit: AtomicU64,
+    warnings: Warnings,
     recovery: Recovery,
     closed: AtomicBool,
     /// Held shared by maintenance and releases. `close` takes it exclusively, so that the directory's lock is not given
@@ -126,6 +130,7 @@ impl Wal {
             wakeup: Arc::default(),
             released: Mutex::default(),
             release_limit: AtomicU64::new(u64::MAX),
+            warnings: Warnings::default(),
             recovery,
             closed: AtomicBool::new(false),
             maintenance: RwLock::new(()),
@@ -140,28 +145,59 @@ impl Wal {
     ///
     /// An empty batch writes nothing; its ticket covers everything that was appended before.
     ///
+    /// **An entry replaces the one at its index, and removes all later ones.** So threads that append at
+    /// `last_index() + 1` need a lock of their own around both calls. The log warns once if an entry replaces other
+    /// data of the same index and term, which Raft never does; to do that on purpose, [`truncate`](Self::truncate)
+    /// first. It also warns once if [`Batch::install`] removes entries that continue the installed snapshot.
+    ///
     /// # Errors
     /// After these errors, nothing was written: [`Error::Gap`], [`Error::TermTooLarge`], [`Error::MarkOutOfRange`],
     /// [`Error::MarkTerm`], [`Error::TooLarge`], [`Error::NoSpace`] and [`Error::NotPrepared`] (try again later),
     /// [`Error::Closed`], [`Error::Poisoned`]. [`Error::Io`] poisons the log.
     pub fn append(&self, batch: &Batch<'_>) -> Result<Ticket, Error> {
+        self.write(batch, Some(&self.inner.warnings))
+    }
+
+    /// [`append`](Self::append) for the crates on this log, when they install a leader's snapshot or begin an import
+    /// again. The log may then continue the mark, which is no reason for a warning.
+    #[doc(hidden)]
+    pub fn append_replacing(&self, batch: &Batch<'_>) -> Result<Ticket, Error> {
+        self.write(batch, None)
+    }
+
+    fn write(&self, batch: &Batch<'_>, warnings: Option<&Warnings>) -> Result<Ticket, Error> {
         let inner = &*self.inner;
-        let mut writer = inner.writer.lock();
-        inner.check()?;
         if batch.is_empty() {
-            return Ok(Ticket(inner.commit.written().lsn));
+            return inner.with_writer(|_| Ok(inner.commit.ticket(inner.commit.written().lsn)));
         }
-        let observed = inner.observer.as_ref().map(|observer| (observer, Instant::now()));
-        inner.state.read().check(batch)?;
-        let (bytes, end) = writer.append(inner, batch)?;
-        let counters = &inner.counters;
-        counters.appends.fetch_add(1, Ordering::Relaxed);
-        counters.entries.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
-        counters.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Some((observer, begun)) = observed {
+
+        let mut begun = None;
+        let mut replacement = None;
+        let (bytes, end) = inner.with_writer(|writer| {
+            begun = inner.observer.as_ref().map(|_| Instant::now());
+            let state = inner.state.read();
+            state.check(batch)?;
+            let removes_entries = state.is_shortened_by(batch);
+            drop(state);
+            if removes_entries && let Some(warnings) = warnings {
+                replacement = warnings.examine(inner, batch);
+            }
+
+            let (bytes, end) = writer.append(inner, batch)?;
+            let counters = &inner.counters;
+            counters.appends.fetch_add(1, Ordering::Relaxed);
+            counters.entries.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
+            counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+            Ok((bytes, end))
+        })?;
+
+        if let Some(replacement) = replacement {
+            inner.warnings.warn_once(&inner.pool.layout.dir, replacement);
+        }
+        if let Some((observer, begun)) = inner.observer.as_ref().zip(begun) {
             observer.append(bytes, begun.elapsed());
         }
-        Ok(Ticket(end))
+        Ok(inner.commit.ticket(end))
     }
 
     /// Removes the entries from `index` on. They are gone for readers as soon as this returns, and for good once
@@ -184,14 +220,14 @@ impl Wal {
     /// [`Error::Covered`] if the newest snapshot mark covers `index`. Otherwise as [`append`](Self::append).
     pub fn truncate(&self, index: u64) -> Result<Ticket, Error> {
         let inner = &*self.inner;
-        let mut writer = inner.writer.lock();
-        inner.check()?;
-        let Some(last) = inner.state.read().check_truncation(index)? else {
-            return Ok(Ticket(inner.commit.written().lsn));
-        };
-        let (bytes, end) = writer.truncate(inner, last)?;
-        inner.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(Ticket(end))
+        inner.with_writer(|writer| {
+            let Some(last) = inner.state.read().check_truncation(index)? else {
+                return Ok(inner.commit.ticket(inner.commit.written().lsn));
+            };
+            let (bytes, end) = writer.truncate(inner, last)?;
+            inner.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+            Ok(inner.commit.ticket(end))
+        })
     }
 
     /// Returns once the ticket's batch and everything before it survives power loss.
@@ -201,12 +237,16 @@ impl Wal {
     /// but at most for the duration of a sync or half a millisecond. The delay shrinks if the expected callers do not
     /// come. A lone caller is never delayed.
     ///
+    /// With the ticket of another log, this syncs everything that was appended to this log, and nothing of the other.
+    ///
     /// # Errors
     /// [`Error::Io`] for the caller whose sync failed, [`Error::Poisoned`] for every later call, because a failed sync
     /// is never retried. [`Error::Displaced`], which also poisons the log, at most a second after its directory was
     /// deleted or replaced.
     pub fn wait(&self, ticket: Ticket) -> Result<(), Error> {
-        self.inner.wait(ticket.0)
+        let syncs = self.inner.wait(self.inner.commit.target(ticket))?;
+        self.inner.report_syncs(&syncs);
+        Ok(())
     }
 
     /// Makes everything appended so far durable, including all that the caller has read of other threads' appends.
@@ -214,7 +254,7 @@ impl Wal {
     /// # Errors
     /// As [`wait`](Self::wait).
     pub fn sync(&self) -> Result<(), Error> {
-        self.inner.wait(self.inner.commit.written().lsn)
+        self.wait(self.inner.commit.ticket(self.inner.commit.written().lsn))
     }
 
     /// The owner's metadata: the latest appended, or the one that the log was created with.
@@ -340,14 +380,14 @@ impl Wal {
     /// [`sync`](Self::sync); [`Error::Io`], which poisons the log, if a file could not be removed.
     pub fn release(&self, before: u64) -> Result<Released, Error> {
         let inner = &*self.inner;
-        let _open = inner.keep_open()?;
+        let open = inner.keep_open()?;
         let mut waiting = inner.released.lock();
         inner.check()?; // a release that held the lock before may have failed half-way
         let covered = inner.state.read().covered().index;
         if before > covered.saturating_add(1) {
             return Err(Error::NotCovered { before, covered });
         }
-        self.sync()?;
+        let syncs = inner.wait(inner.commit.written().lsn)?;
         // The writer's lock keeps new segments from beginning, so the first segment that stays has a durable head.
         let segments = {
             let _writer = inner.writer.lock();
@@ -363,7 +403,12 @@ impl Wal {
         let limit = inner.release_limit.load(Ordering::Relaxed);
         let is_maintainer_behind = limit < u64::MAX && !waiting.is_empty();
         waiting.extend(segments);
-        inner.retire(&mut waiting, if is_maintainer_behind { bytes } else { limit })?;
+        let due = if is_maintainer_behind { bytes } else { limit };
+        inner.commit.poison_on_panic(|| inner.retire(&mut waiting, due))?;
+
+        drop(waiting);
+        drop(open);
+        inner.report_syncs(&syncs);
         Ok(released)
     }
 
@@ -468,8 +513,37 @@ impl Inner {
         self.check().map(|()| open)
     }
 
-    pub(crate) fn wait(&self, lsn: Lsn) -> Result<(), Error> {
-        self.commit.wait(lsn, &self.pool.lock, self.observer.as_deref(), &self.counters)
+    /// Returns the durations of the syncs that it has run, for [`report_syncs`](Self::report_syncs).
+    pub(crate) fn wait(&self, lsn: Lsn) -> Result<Vec<Duration>, Error> {
+        self.commit.wait(lsn, &self.pool.lock, &self.counters)
+    }
+
+    /// The caller must hold no lock, because the observer may use the log (W18).
+    fn report_syncs(&self, syncs: &[Duration]) {
+        let Some(observer) = &self.observer else { return };
+        for took in syncs {
+            observer.fsync(*took);
+        }
+    }
+
+    /// Runs `change` under the writer's lock. Then reports its rolls and syncs, also if it has failed after them.
+    fn with_writer<T>(
+        &self,
+        change: impl FnOnce(&mut Writer) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut writer = self.writer.lock();
+        self.check()?;
+        let changed = self.commit.poison_on_panic(|| change(&mut writer));
+        let unreported = std::mem::take(&mut writer.unreported);
+        drop(writer);
+
+        if let Some(observer) = &self.observer {
+            self.report_syncs(&unreported.syncs);
+            for prepared in unreported.rolls {
+                observer.roll(prepared);
+            }
+        }
+        changed
     }
 
     /// Removes or recycles the files of the oldest `released` segments, until that has freed `bytes`, or no descriptor
@@ -522,18 +596,28 @@ impl Inner {
     fn close(&self) -> Result<(), Error> {
         self.pool.stop_filling();
         // Waits for maintenance, releases and a concurrent `close`, and excludes later ones.
-        let _alone = self.maintenance.write();
+        let alone = self.maintenance.write();
         {
             let _writer = self.writer.lock(); // waits for an append that is under way, and excludes later ones
             if self.closed.swap(true, Ordering::AcqRel) {
                 return self.commit.check();
             }
         }
-        let closed = self.wait(self.commit.written().lsn).and_then(|()| self.write_marks());
-        let closed = closed.and_then(|()| self.retire(&mut self.released.lock(), u64::MAX));
+        let closed = self.commit.poison_on_panic(|| self.finish_files());
         self.pool.lock.release();
         self.wakeup.notify();
-        closed
+
+        drop(alone);
+        self.report_syncs(&closed?);
+        Ok(())
+    }
+
+    /// Makes the last changes of a closing log. Returns the durations of its syncs.
+    fn finish_files(&self) -> Result<Vec<Duration>, Error> {
+        let syncs = self.wait(self.commit.written().lsn)?;
+        self.write_marks()?;
+        self.retire(&mut self.released.lock(), u64::MAX)?;
+        Ok(syncs)
     }
 }
 

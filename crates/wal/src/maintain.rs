@@ -65,7 +65,7 @@ impl Wal {
 impl Inner {
     fn while_open<T>(&self, work: impl FnOnce(&Self) -> Result<T, Error>) -> Result<T, Error> {
         let _open = self.keep_open()?;
-        work(self)
+        self.commit.poison_on_panic(|| work(self))
     }
 
     fn prepare(&self) -> Result<usize, Error> {
@@ -172,6 +172,7 @@ const RELEASE_STEP: u64 = 64 << 20;
 /// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. The thread retries
 /// when it fails to prepare a segment.
 #[derive(Debug)]
+#[must_use = "dropping the maintainer stops its thread: keep it in a named variable"]
 pub struct Maintainer {
     log: Weak<Inner>,
     stop: Arc<AtomicBool>,

@@ -181,7 +181,8 @@ impl<'a> Batch<'a> {
         Self { compact: Some(mark), ..Self::default() }
     }
 
-    /// A mark for a snapshot that came from another member and replaces the log.
+    /// A mark for a snapshot that came from another member and replaces the log. It also removes the entries after the
+    /// snapshot, so record a snapshot of your own with [`compact`](Self::compact).
     #[must_use]
     pub fn install(mark: SnapshotMark) -> Self {
         Self { install: Some(mark), ..Self::default() }

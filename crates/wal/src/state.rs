@@ -108,6 +108,13 @@ impl State {
         Ok(())
     }
 
+    /// Whether `batch` removes entries before it appends its own.
+    pub(crate) fn is_shortened_by(&self, batch: &Batch<'_>) -> bool {
+        let overwrites =
+            batch.entries.first().is_some_and(|first| first.index <= self.index.last());
+        overwrites || batch.install.is_some()
+    }
+
     /// Applies a batch that was written. Its entries are at `offsets`, and the last one ends at `end`.
     pub(crate) fn apply(&mut self, batch: &Batch<'_>, offsets: &[u32], end: u32) {
         if let Some(metadata) = &batch.metadata {

@@ -36,25 +36,36 @@ pub struct Stats {
 
 /// Receives the durations of appends and syncs. The log calls it on the thread that does the work, so keep it short.
 /// Every method defaults to doing nothing.
+///
+/// The log calls it after the work, and holds no lock then. So calls of several threads may overlap, a method may use
+/// the log, and a panic only reaches the caller: the batch stays appended.
 pub trait Observer: fmt::Debug + Send + Sync {
     /// A sync that a caller waited for has succeeded.
     fn fsync(&self, took: Duration) {
         let _ = took;
     }
 
-    /// A batch was encoded and written, but not synced. Called with the append lock held.
+    /// A batch was encoded and written, but not synced.
     fn append(&self, bytes: u64, took: Duration) {
         let _ = (bytes, took);
     }
 
     /// A segment was begun. If `prepared` is false, an append had to wait until it was created.
     ///
-    /// Called with the append lock held, so do not use the log here. If no [`Maintainer`](crate::Maintainer) runs, wake
-    /// your own thread that calls [`Wal::prepare`](crate::Wal::prepare): at full speed a segment lasts only tens of
-    /// milliseconds.
+    /// If no [`Maintainer`](crate::Maintainer) runs, wake your own thread that calls
+    /// [`Wal::prepare`](crate::Wal::prepare): at full speed a segment lasts only tens of milliseconds.
     fn roll(&self, prepared: bool) {
         let _ = prepared;
     }
+}
+
+/// The events that an [`Observer`] gets once the log holds no lock (W18).
+#[derive(Debug, Default)]
+pub(crate) struct Unreported {
+    /// How long each sync took.
+    pub(crate) syncs: Vec<Duration>,
+    /// Whether each new segment was prepared.
+    pub(crate) rolls: Vec<bool>,
 }
 
 #[derive(Debug, Default)]

@@ -50,7 +50,8 @@ pub use real::RealVfs;
 
 /// The file system operations that the log and the snapshot files need.
 ///
-/// Errors are those of the operating system. Implementations handle `EINTR` and short transfers themselves.
+/// Errors are those of the operating system. Implementations handle `EINTR` and short transfers themselves. Return
+/// errors with their kinds, and do not unwrap them: a panic in the middle of a change poisons the log.
 pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     /// A path that names what `path` names now, wherever the process goes later. Logs and snapshot stores call this
     /// once, when they are opened. The default returns `path`, which suits a file system without a working directory;
@@ -97,6 +98,9 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// The names in a directory, in no particular order. Fails with `NotFound` if there is no such directory.
+    ///
+    /// **Return each entry's `file_name()`, not its `path()`.** Otherwise a log looks missing, and
+    /// [`open_or_create`](crate::Options::open_or_create) writes a new one over it.
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
 
     /// Makes the names in `dir` durable. This crate has no other way to do that.
@@ -119,6 +123,7 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
 }
 
 /// An open file. All access is positioned, so `&self` is enough, and threads can read and write side by side.
+/// So open it for both, never in append mode, and use `std::os::unix::fs::FileExt` instead of `seek`.
 ///
 /// Threads that sync it need a common lock, under which they remember a failure: only one of them gets the error.
 pub trait File: std::fmt::Debug + Send + Sync {
@@ -225,6 +230,7 @@ pub(crate) fn write_zeros(file: &(impl File + ?Sized), offset: u64, len: u64) ->
 }
 
 /// A lock that is held until it is dropped. See [`Vfs::lock`].
+#[must_use = "dropping the lock releases it: keep it in a named variable"]
 pub trait Lock: std::fmt::Debug + Send + Sync {
     /// Whether the path that was locked still names the locked file. `StaleNetworkFileHandle` counts as no, and any
     /// other error means that this cannot be told. The default is `true`.

@@ -1,6 +1,6 @@
 //! Implements [`SnapshotStore`] with the snapshot files of `oarlock-wal`. This module does not know the log.
 
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::path::Path;
 
 use oarlock_wal::snapshot;
@@ -54,7 +54,7 @@ impl SnapshotFiles {
 impl SnapshotStore for SnapshotFiles {
     fn create(&self, id: SnapshotId) -> Result<Box<dyn SnapshotSink>, SnapshotError> {
         let writer = self.0.create(id.index, id.term).map_err(|error| snapshot_error(id, error))?;
-        Ok(Box::new(FileSink { id, writer }))
+        Ok(Box::new(FileSink { id, writer, failure: None }))
     }
 
     fn open(&self, id: SnapshotId) -> Result<SnapshotSource, SnapshotError> {
@@ -82,11 +82,21 @@ impl SnapshotStore for SnapshotFiles {
 struct FileSink {
     id: SnapshotId,
     writer: snapshot::SnapshotWriter,
+    /// The first error of a write. The caller may ignore it, and the poisoned writer does not name a full disk again.
+    failure: Option<io::Error>,
 }
 
 impl Write for FileSink {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.writer.write(buf)
+        self.write_vectored(&[IoSlice::new(buf)])
+    }
+
+    fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        let written = self.writer.write_vectored(bufs);
+        if let Err(error) = &written {
+            self.failure.get_or_insert_with(|| io::Error::new(error.kind(), error.to_string()));
+        }
+        written
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -96,7 +106,10 @@ impl Write for FileSink {
 
 impl SnapshotSink for FileSink {
     fn commit(self: Box<Self>) -> Result<u64, SnapshotError> {
-        let Self { id, writer } = *self;
+        let Self { id, writer, failure } = *self;
+        if let Some(source) = failure {
+            return Err(SnapshotError::io("write", source));
+        }
         writer.commit().map(|file| file.len).map_err(|error| snapshot_error(id, error))
     }
 

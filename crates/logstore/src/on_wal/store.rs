@@ -309,8 +309,10 @@ fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_w
     let mut complete = batch.clone();
     complete.metadata.get_or_insert_with(|| wal.metadata());
     complete.hard_state.get_or_insert_with(|| wal.hard_state());
-    match wal.append(&complete) {
-        Err(NoSpace { .. } | NotPrepared { .. } | TooLarge { .. }) => wal.append(batch),
+    // The log may continue a leader's snapshot, if the member has asked for it or has unwritten entries.
+    let write = if batch.install.is_some() { Wal::append_replacing } else { Wal::append };
+    match write(wal, &complete) {
+        Err(NoSpace { .. } | NotPrepared { .. } | TooLarge { .. }) => write(wal, batch),
         result => result,
     }
 }

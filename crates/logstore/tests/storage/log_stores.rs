@@ -47,16 +47,19 @@ fn a_failed_sync_poisons_for_good() {
 
 #[cfg(feature = "wal")]
 mod wal {
+    use std::io::Write;
     use std::sync::Arc;
 
-    use oarlock_logstore::testing::{SnapshotFixture, entries, snapshot_store};
+    use oarlock_logstore::testing::{SnapshotFixture, entries, mark, snapshot_store};
     use oarlock_logstore::{
-        LogBatch, LogError, SnapshotFiles, SnapshotId, WalOptions, WalStore, WalStoreError,
+        LogBatch, LogError, SnapshotError, SnapshotFiles, SnapshotId, SnapshotStore, WalOptions,
+        WalStore, WalStoreError,
     };
     use oarlock_wal::snapshot;
     use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 
     use super::*;
+    use crate::slog_bridge::{install_logger, seen_with};
 
     /// Each log is on a simulated disk of its own. A power cut loses all, none, or a random part of the unsynced
     /// writes.
@@ -165,6 +168,29 @@ mod wal {
     #[test]
     fn snapshot_files_keep_their_promises_without_a_log() {
         snapshot_store(&mut SnapshotsAlone(SimDisk::new()));
+    }
+
+    #[test]
+    fn a_commit_names_the_full_disk_that_its_caller_has_ignored() {
+        let disk = SimDisk::new();
+        let store = SnapshotsAlone(disk.clone()).open_on(disk.clone());
+        let mut sink = store.create(SnapshotId::new(3, 1)).expect("no fault yet");
+        disk.fail_nth(Op::Write, 1, Fault::NoSpace);
+        for _ in 0..2 {
+            sink.write_all(&[0; 200_000]).expect_err("the disk is full");
+        }
+        let committed = sink.commit();
+        assert!(matches!(committed, Err(SnapshotError::NoSpace { .. })), "{committed:?}");
+    }
+
+    #[test]
+    fn a_snapshot_of_the_leader_that_the_log_continues_causes_no_warning() {
+        install_logger();
+        let mut log = options(&SimDisk::new()).create().expect("a new disk takes a log");
+        log.append(&LogBatch::of(&entries(1, 9, 4711))).expect("fits");
+        log.append(&LogBatch { install: Some(mark(5, 4711)), ..LogBatch::default() })
+            .expect("fits");
+        assert_eq!(seen_with("of term 4711"), [], "W19");
     }
 
     #[test]

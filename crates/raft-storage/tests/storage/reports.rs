@@ -4,9 +4,11 @@
 use std::sync::Mutex;
 
 use oarlock_wal::testing::Unsynced;
+use raft::eraftpb::EntryType;
 use raft::{Config, StateRole};
 
 use crate::member::{Member, talk};
+use crate::{entry, hard_state, snapshot, voters};
 
 /// Three members, of which the first `founders` are initialized and the first leads.
 fn three(founders: &[u64]) -> [Member; 3] {
@@ -71,11 +73,35 @@ impl log::Log for Warnings {
     fn flush(&self) {}
 }
 
+static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
+
+fn record_warnings() {
+    let _ = log::set_logger(&WARNINGS); // another test may have set it
+    log::set_max_level(log::LevelFilter::Warn);
+}
+
+#[test]
+fn a_requested_snapshot_and_a_rewritten_entry_cause_no_warning() {
+    const TERM: u64 = 4711;
+    record_warnings();
+    let mut follower = Member::new(2, &[1, 2]);
+    let storage = follower.raw.store().clone();
+    let entries = [2, 3, 4].map(|index| entry(index, TERM, EntryType::EntryNormal, 10));
+    storage.save(&entries, Some(&hard_state(TERM, 0, 1))).expect("fits");
+    storage.save(&entries[..2], Some(&hard_state(TERM + 1, 0, 1))).expect("rewrites entry 3");
+    follower = Member::open(follower.disk.kill(), &[], Config::new(2)).expect("opens");
+
+    follower.raw.raft.pending_request_snapshot = 2;
+    assert!(follower.raw.raft.restore(snapshot(2, TERM, voters(&[1, 2]))));
+    let ready = follower.raw.ready();
+    follower.raw.store().persist(&ready).expect("installs");
+    let warnings = WARNINGS.0.lock().expect("no panic").clone();
+    assert!(!warnings.iter().any(|line| line.contains("term 4711")), "W19: {warnings:?}");
+}
+
 #[test]
 fn a_joiner_gets_the_users_snapshot_and_until_then_the_log_says_what_to_call() {
-    static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
-    log::set_logger(&WARNINGS).expect("the only test with a logger");
-    log::set_max_level(log::LevelFilter::Warn);
+    record_warnings();
     let mut two = [Member::new(1, &[1]), Member::new(77, &[])];
     two[0].raw.campaign().expect("a voter");
     two[0].raw.propose(Vec::new(), "before".into()).expect("a leader");

@@ -10,6 +10,7 @@ use crate::format::{TRUNCATION_LEN, batch_len, checkpoint_len};
 use crate::log::Inner;
 use crate::segment::Segment;
 use crate::state::State;
+use crate::stats::Unreported;
 use crate::{Batch, Entry, EntryId, Error, Lsn};
 
 /// Staging buffers that are larger than this are freed after use.
@@ -34,12 +35,22 @@ pub(crate) struct Writer {
     staging: Staging,
     /// The entries for which the active segment's footer needs space.
     counts: FooterCounts,
+    /// The caller takes these, and reports them when it has given back the lock.
+    pub(super) unreported: Unreported,
 }
 
 impl Writer {
     pub(crate) fn new(active: Arc<Segment>, end: Position, counts: FooterCounts) -> Self {
         let Position { lsn, chain, .. } = end;
-        Self { active, offset: lsn.offset(), chain, staging: Staging::default(), counts }
+        let unreported = Unreported::default();
+        Self {
+            active,
+            offset: lsn.offset(),
+            chain,
+            staging: Staging::default(),
+            counts,
+            unreported,
+        }
     }
 
     /// The space for frames in the active segment, without its footer.
@@ -142,7 +153,7 @@ impl Writer {
         }
         loop {
             if self.active.id.0 - inner.commit.durable().lsn.segment().0 >= MAX_UNSYNCED_SEGMENTS {
-                inner.wait(inner.commit.written().lsn)?;
+                self.unreported.syncs.extend(inner.wait(inner.commit.written().lsn)?);
             }
             let (next, prepared) = inner.or_poison(inner.pool.take())?;
             self.active = next;
@@ -150,9 +161,7 @@ impl Writer {
             counters.rolls.fetch_add(1, Ordering::Relaxed);
             counters.foreground_rolls.fetch_add(u64::from(!prepared), Ordering::Relaxed);
             inner.wakeup.notify();
-            if let Some(observer) = &inner.observer {
-                observer.roll(prepared);
-            }
+            self.unreported.rolls.push(prepared);
 
             let mut state = inner.state.write();
             let checkpoint = state.checkpoint();

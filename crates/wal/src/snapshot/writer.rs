@@ -33,6 +33,7 @@ impl SnapshotFile {
 /// One `write` takes its whole buffer, or fails. `flush` does nothing: chunks are written when they are full. After an
 /// error the writer is poisoned, so `commit` fails also if that error was ignored.
 #[derive(Debug)]
+#[must_use = "a writer that is dropped before `commit` leaves no snapshot"]
 pub struct SnapshotWriter {
     /// `None` after an error, and after the commit.
     file: Option<Box<dyn File>>,

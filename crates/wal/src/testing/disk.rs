@@ -155,7 +155,6 @@ impl SimDisk {
 
     /// Keeps file syncs from ending until the returned guard is dropped. A waiting sync covers only what was written
     /// before it began.
-    #[must_use]
     pub fn hold_syncs(&self) -> HeldSyncs {
         self.machine().syncs_held = true;
         HeldSyncs { disk: self.clone() }
@@ -299,6 +298,7 @@ impl SimDisk {
 
 /// Keeps file syncs from ending while it lives. See [`SimDisk::hold_syncs`].
 #[derive(Debug)]
+#[must_use = "dropping the guard lets the syncs end"]
 pub struct HeldSyncs {
     disk: SimDisk,
 }

@@ -548,7 +548,7 @@ mod tests {
     #[test]
     fn a_lock_needs_no_room() {
         let full = Path::new("/dev/full"); // every write fails with ENOSPC
-        RealVfs.lock(full).expect("locked, although the process id cannot be written");
+        drop(RealVfs.lock(full).expect("locked, although the process id cannot be written"));
     }
 
     /// A child process has such a copy of the descriptor from its `fork` to its `exec`.
@@ -578,6 +578,6 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).expect("reads"), std::process::id().to_string());
         drop(lock);
         assert!(!RealVfs.is_locked(&path).expect("given back"));
-        RealVfs.lock(&path).expect("free again");
+        drop(RealVfs.lock(&path).expect("free again"));
     }
 }

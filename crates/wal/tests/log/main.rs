@@ -11,6 +11,7 @@ mod eviction;
 mod faults;
 mod footers;
 mod golden;
+mod mistakes;
 mod model;
 mod open_files;
 mod pairs;

@@ -153,7 +153,7 @@ fn a_killed_process_loses_its_locks_and_nothing_it_wrote() {
         next.contents("/d/LOCK").expect("is there"),
         std::process::id().to_string().as_bytes()
     );
-    next.lock(Path::new("/d/LOCK")).expect("free");
+    drop(next.lock(Path::new("/d/LOCK")).expect("free"));
     assert_eq!(
         read(&next.reboot(Unsynced::Lost)),
         b"",
