@@ -96,7 +96,8 @@ impl Options {
         self.start(self.unused_log(dir, config.id, &metadata.encode())?, dir, config)
     }
 
-    /// As [`DiskStorage::open_existing`], with these options.
+    /// As [`DiskStorage::open_existing`], with these options. It changes `config`, so build a new one for each opening,
+    /// and give that very one to `RawNode::new`.
     ///
     /// # Errors
     /// As [`DiskStorage::open_existing`].
@@ -213,8 +214,26 @@ impl DiskStorage {
     ///
     /// Set `config.applied` to the last index that your state machine has on disk, or to 0 if it lives in memory. If
     /// the log does not reach back that far, the result has the snapshot from which you must restore the state machine,
-    /// and `config.applied` becomes its index. Give the same `config` to `RawNode::new`, and set `applied` anew before
-    /// you open the storage again.
+    /// and `config.applied` becomes its index.
+    ///
+    /// **This call changes `config`, so build a new one for each opening, also for a retry, and give that very one to
+    /// `RawNode::new`.** With a used `Config`, no snapshot is returned, and your state lacks its commands. With a
+    /// second one for `RawNode::new`, raft-rs can hand you commands that your state already has.
+    ///
+    /// ```
+    /// # use oarlock_raft_storage::DiskStorage;
+    /// # use raft::{Config, RawNode};
+    /// # let dir = tempfile::tempdir()?;
+    /// # let logger = slog::Logger::root(slog::Discard, slog::o!());
+    /// # DiskStorage::create(&dir, &mut Config::new(1))?;
+    /// for _start in 1..=2 {
+    ///     let mut config = Config { heartbeat_tick: 3, ..Config::new(1) }; // inside the loop, with all your settings
+    ///     let (storage, snapshot) = DiskStorage::open_existing(&dir, &mut config)?;
+    ///     let state = snapshot.map(|snapshot| snapshot.data).unwrap_or_default();
+    ///     let node = RawNode::new(&config, storage, &logger)?;
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     ///
     /// # Errors
     /// [`Error::ConfStateMissing`] if a conf change up to the applied index has no stored result.
