@@ -9,7 +9,7 @@ use oarlock_wal::Stats;
 
 use super::raft::storage::RaftStateMachine;
 use super::raft::{LogIdOptionExt, RaftTypeConfig};
-use super::{LogStore, Of, RESTORES_SNAPSHOT, Started};
+use super::{LogStore, Meta, Of, RESTORES_SNAPSHOT, Started};
 use crate::codec::Types;
 use crate::open::Start;
 use crate::owner::discover;
@@ -116,6 +116,22 @@ pub(super) async fn applied<C: RaftTypeConfig>(
     machine: &mut impl RaftStateMachine<C>,
 ) -> Result<Option<LogIdOf<C>>, Error> {
     Ok(machine.applied_state().await.map_err(Error::of_machine)?.0)
+}
+
+/// Fails unless `machine` reports the snapshot that it has just installed. openraft would otherwise apply the
+/// snapshot's entries again, or run with old members (R9).
+pub(super) async fn check_installed<C: RaftTypeConfig>(
+    machine: &mut impl RaftStateMachine<C>,
+    meta: &Meta<C>,
+) -> Result<(), Error> {
+    let (applied, members) = machine.applied_state().await.map_err(Error::of_machine)?;
+    if applied.next_index() < meta.last_log_id.next_index() {
+        return Err(Error::SnapshotNotReported { field: "last_log_id" });
+    }
+    if applied == meta.last_log_id && members.membership() != meta.last_membership.membership() {
+        return Err(Error::SnapshotNotReported { field: "last_membership" });
+    }
+    Ok(())
 }
 
 /// Your state machine, whose state is in memory, with its newest snapshot on disk.

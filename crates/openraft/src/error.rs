@@ -30,6 +30,15 @@ pub enum Error {
         /// The last entry that was to be purged.
         index: u64,
     },
+    /// After `install_snapshot`, the state machine's `applied_state` lacks the snapshot's log id or members.
+    #[error(
+        "the state machine has installed a snapshot, but its applied_state does not report that snapshot's {field}: \
+         store both fields of the meta in install_snapshot, and start again"
+    )]
+    SnapshotNotReported {
+        /// The field of the snapshot's `meta` that is missing.
+        field: &'static str,
+    },
     /// The operating system cannot start a thread, or the runtime is shutting down.
     #[error("the log's work cannot be run: {0}")]
     Thread(#[from] std::io::Error),

@@ -19,14 +19,39 @@ use crate::{Error, MessagePack};
 const MAGIC: [u8; 8] = *b"OAROSNP\x01";
 
 /// A state machine's `SnapshotData` that `DiskSnapshots` can keep in a file.
+///
+/// ```
+/// use std::fs::File;
+/// use std::io::{self, Read, Seek, Write};
+///
+/// struct OnDisk(File);
+///
+/// impl oarlock_openraft::SnapshotBytes for OnDisk {
+///     fn into_bytes(mut self) -> io::Result<Vec<u8>> {
+///         let mut bytes = Vec::new();
+///         self.0.rewind()?;
+///         self.0.read_to_end(&mut bytes)?;
+///         Ok(bytes)
+///     }
+///
+///     fn from_bytes(bytes: Vec<u8>) -> io::Result<Self> {
+///         let mut file = tempfile::tempfile()?;
+///         file.write_all(&bytes)?;
+///         file.rewind()?;
+///         Ok(Self(file))
+///     }
+/// }
+/// ```
 pub trait SnapshotBytes: Sized + Send + 'static {
-    /// The whole snapshot.
+    /// The whole snapshot, from its first byte. **Rewind a file or a cursor first**: it stands at its end after you or
+    /// openraft have written it, and nothing notices that the result is empty.
     ///
     /// # Errors
     /// If it cannot be serialized. That stops the member.
     fn into_bytes(self) -> io::Result<Vec<u8>>;
 
-    /// The snapshot whose [`into_bytes`](Self::into_bytes) has returned `bytes`.
+    /// The snapshot whose [`into_bytes`](Self::into_bytes) has returned `bytes`. Your `install_snapshot` gets it as it
+    /// is, so rewind a file or a cursor here too.
     ///
     /// # Errors
     /// If they cannot be deserialized. That stops the member.

@@ -11,7 +11,7 @@ use oarlock_wal as wal;
 use openraft as raft;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::type_config::alias::{LogIdOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{LogIdOptionExt, LogState, RaftLogReader, RaftTypeConfig};
 
@@ -56,6 +56,8 @@ impl<C: RaftTypeConfig> Types for Of<C> {
         Some(C::Entry::new_normal(id, request))
     }
 }
+
+type Meta<C> = SnapshotMetaOf<C>;
 
 /// Whether openraft restores a state machine from its snapshot at a start.
 const RESTORES_SNAPSHOT: bool = true;

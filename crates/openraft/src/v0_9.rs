@@ -24,6 +24,7 @@ use crate::owner::{Owner, announce, discover};
 
 #[path = "each_version.rs"]
 mod each_version;
+use each_version::check_installed;
 pub use each_version::{DiskSnapshotBuilder, DiskSnapshots};
 
 #[path = "import.rs"]
@@ -231,6 +232,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
 }
 
 type Applied<C> = (Option<LogId<<C as RaftTypeConfig>::NodeId>>, Members<C>);
+type Meta<C> = SnapshotMeta<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 type Members<C> = StoredMembership<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 
 impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for Watched<M> {
@@ -273,6 +275,8 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for Watched<
         snapshot: Box<C::SnapshotData>,
     ) -> StorageResult<C, ()> {
         self.machine.install_snapshot(meta, snapshot).await?;
+        let checked = check_installed(&mut self.machine, meta).await;
+        checked.map_err(StorageIOError::write_state_machine)?;
         self.applied.send_replace(meta.last_log_id.index());
         Ok(())
     }

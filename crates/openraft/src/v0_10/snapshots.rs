@@ -9,7 +9,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{LogIdOptionExt, RaftSnapshotBuilder, RaftTypeConfig, Snapshot};
 
-use super::each_version::applied;
+use super::each_version::{applied, check_installed};
 use super::{DiskSnapshotBuilder, DiskSnapshots};
 use crate::owner::announce;
 use crate::snapshots::Files;
@@ -24,6 +24,7 @@ impl<M> DiskSnapshots<M> {
     /// # Errors
     /// [`Error::Snapshot`] if the file is of another program, or is damaged and newer than `machine`.
     /// [`Error::Encoding`] if it was written with other types, [`Error::StateMachine`].
+    /// [`Error::SnapshotNotReported`] if the `install_snapshot` of `machine` ignores its `meta`.
     pub async fn open<C, E>(
         options: &Options<E>,
         dir: impl Into<PathBuf>,
@@ -42,6 +43,7 @@ impl<M> DiskSnapshots<M> {
             && meta.last_log_id.next_index() > applied
         {
             machine.install_snapshot(&meta, snapshot).await.map_err(Error::of_machine)?;
+            check_installed(&mut machine, &meta).await?;
             files.require(meta.last_log_id.next_index());
         }
         Ok(Self { machine, files })
@@ -112,6 +114,7 @@ where
         let bytes = snapshot.into_bytes()?;
         let copy = SnapshotBytes::from_bytes(bytes.clone())?;
         self.machine.install_snapshot(meta, copy).await?;
+        check_installed(&mut self.machine, meta).await?;
         self.files.save(meta.last_log_id.next_index(), meta, bytes).await?;
         Ok(())
     }

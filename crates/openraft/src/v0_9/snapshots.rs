@@ -8,7 +8,7 @@ use openraft_0_9::{
     LogIdOptionExt, RaftSnapshotBuilder, RaftTypeConfig, Snapshot, SnapshotMeta, StorageIOError,
 };
 
-use super::each_version::applied;
+use super::each_version::{applied, check_installed};
 use super::{Applied, DiskSnapshotBuilder, DiskSnapshots, StorageResult};
 use crate::owner::announce;
 use crate::snapshots::Files;
@@ -23,6 +23,7 @@ impl<M> DiskSnapshots<M> {
     /// # Errors
     /// [`Error::Snapshot`] if the file is of another program, or is damaged and newer than `machine`.
     /// [`Error::Encoding`] if it was written with other types, [`Error::StateMachine`].
+    /// [`Error::SnapshotNotReported`] if the `install_snapshot` of `machine` ignores its `meta`.
     pub async fn open<C, E>(
         options: &Options<E>,
         dir: impl Into<PathBuf>,
@@ -41,6 +42,7 @@ impl<M> DiskSnapshots<M> {
             && meta.last_log_id.next_index() > applied
         {
             machine.install_snapshot(&meta, snapshot).await.map_err(Error::of_machine)?;
+            check_installed(&mut machine, &meta).await?;
             files.require(meta.last_log_id.next_index());
         }
         Ok(Self { machine, files })
@@ -118,6 +120,8 @@ where
         let copy = SnapshotBytes::from_bytes(bytes.clone())
             .map_err(|error| StorageIOError::write_snapshot(None, &error))?;
         self.machine.install_snapshot(meta, Box::new(copy)).await?;
+        let checked = check_installed(&mut self.machine, meta).await;
+        checked.map_err(StorageIOError::write_state_machine)?;
         self.files
             .save(meta.last_log_id.next_index(), meta, bytes)
             .await

@@ -1,5 +1,6 @@
 //! Which log a directory of snapshots belongs to, and what becomes of a damaged file.
 
+use std::io;
 use std::path::Path;
 
 use oarlock_openraft::v0_10::DiskSnapshots;
@@ -8,10 +9,11 @@ use oarlock_wal::repair::ApplyOptions;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{SnapshotMark, Vfs};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::{RaftLogReader, Vote};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
+use openraft::{Membership, RaftLogReader, Vote};
 
 use crate::moving::{SNAPSHOTS, Store, id, install, machine_at, source};
-use crate::words::{Types, Words};
+use crate::words::{Snapshot, Types, Words};
 use crate::{TestResult, options, simulated};
 
 const OWNER: &str = "/data/snap/.owner";
@@ -292,5 +294,62 @@ async fn the_advice_after_an_interrupted_change_of_the_encoding_works() -> TestR
         assert!(open(&disk).await?.1.words.contains("oar"));
     }
     assert!(refusals > 0);
+    Ok(())
+}
+
+/// Loads the data of a snapshot, and loses a part of its `meta`.
+struct Forgetful(Words, fn(&mut SnapshotMetaOf<Types>));
+
+impl RaftStateMachine<Types> for Forgetful {
+    type SnapshotData = Vec<u8>;
+    type SnapshotBuilder = Words;
+
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        self.0.applied_state().await
+    }
+
+    async fn apply<S>(&mut self, _: S) -> io::Result<()> {
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Words {
+        self.0.clone()
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<Types>,
+        data: Vec<u8>,
+    ) -> io::Result<()> {
+        let mut kept = meta.clone();
+        self.1(&mut kept);
+        self.0.install_snapshot(&kept, data).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(None)
+    }
+}
+
+#[tokio::test]
+async fn a_machine_must_report_the_snapshot_that_it_has_installed() -> TestResult {
+    let slips: [fn(&mut SnapshotMetaOf<Types>); 2] =
+        [|meta| meta.last_log_id = None, |meta| meta.last_membership = Default::default()];
+    let members = Membership::new_with_defaults(vec![[1, 2].into()], []);
+    let last_membership = StoredMembershipOf::<Types>::new(Some(id(1)), members);
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(3)), last_membership };
+    for slip in slips {
+        let disk = SimDisk::new();
+        let options = simulated(&disk);
+        let open = || DiskSnapshots::open(&options, SNAPSHOTS, Forgetful(Words::default(), slip));
+        let installed = open().await?.install_snapshot(&meta, b"[]".into()).await;
+        assert!(installed.is_err() && disk.contents(FILE).is_none(), "R9: a leader's snapshot");
+
+        wrap(&disk, SNAPSHOTS).await?.install_snapshot(&meta, b"[]".into()).await?;
+        let refusal = open().await.err().map(|error| error.to_string());
+        assert!(refusal.is_some_and(|text| text.contains("applied_state")), "R9: a start");
+    }
     Ok(())
 }

@@ -148,3 +148,18 @@ async fn a_purge_waits_only_for_a_wrapper_that_openraft_uses() -> TestResult {
     assert_eq!(log.get_log_state().await?.last_purged_log_id, Some(last));
     Ok(())
 }
+
+/// This state machine takes its applied index from the data, so a later one in `meta` is not reported.
+#[tokio::test]
+async fn a_machine_of_0_9_must_report_the_snapshot_that_it_has_installed() -> TestResult {
+    let disk = SimDisk::new();
+    let options = simulated(&disk);
+    let mut built = empty()?.build_snapshot().await?;
+    built.meta.last_log_id = Some(log_id(1, 4));
+    let mut wrapped = DiskSnapshots::open(&options, "/snap", empty()?).await?;
+    assert!(wrapped.install_snapshot(&built.meta, built.snapshot.clone()).await.is_err(), "R9");
+
+    let (_log, mut watched) = LogStore::<Types>::create(&options, DIR, empty()?).await?;
+    assert!(watched.install_snapshot(&built.meta, built.snapshot).await.is_err(), "R9");
+    Ok(())
+}
