@@ -116,9 +116,10 @@ impl Connection {
         content.check_connection()?;
         let answer =
             self.remote.call(|handler| handler.receive_snapshot(from, head, len, &mut content));
-        answer
-            .ok_or(SnapshotSendError::NoAnswer)?
-            .map_err(|refusal| content.failure.unwrap_or(SnapshotSendError::Refused(refusal)))
+        if let Some(failure) = content.failure {
+            return Err(failure); // even if the handler has ignored the error
+        }
+        answer.ok_or(SnapshotSendError::NoAnswer)?.map_err(SnapshotSendError::Refused)
     }
 }
 

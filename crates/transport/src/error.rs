@@ -111,7 +111,7 @@ pub enum SnapshotSendError {
         /// The error of the last attempt.
         source: io::Error,
     },
-    /// Reading the content failed. Check the local disk.
+    /// Reading the content failed, or panicked. Check the local disk, or the content's reader.
     #[error("cannot read the snapshot's content")]
     Content(#[source] io::Error),
     /// The content does not have the declared length. This is the caller's fault.

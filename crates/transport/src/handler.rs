@@ -70,6 +70,10 @@ pub trait Handler: Send + Sync + 'static {
     /// that the rest will not arrive. You may return `Ok` before the end if you need no more. This method may take
     /// long, because it has its own thread.
     ///
+    /// With the transports of this crate, a read fills its buffer, or returns all that is left of `len`. With an
+    /// unknown length, it returns the bytes that have arrived. `Ok` after a read error counts as a refusal, but the
+    /// transport cannot take back what the handler has stored.
+    ///
     /// # Errors
     /// The refusal is sent to the sender.
     fn receive_snapshot(

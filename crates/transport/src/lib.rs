@@ -50,6 +50,7 @@ pub mod testing;
 
 mod bandwidth;
 mod completion;
+mod content;
 mod counters;
 mod reporter;
 mod threads;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -27,10 +28,29 @@ impl Threads {
         Arc::default()
     }
 
-    /// Starts a thread. Fails if the system cannot create one, or if the transport is stopping.
+    /// Starts a thread for one connection, query or snapshot. Fails if the system cannot create one, or if the
+    /// transport is stopping.
     pub(crate) fn spawn(
         self: &Arc<Self>,
         name: String,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
+        self.start(name, "only its connection, query or snapshot has ended", work)
+    }
+
+    /// As [`spawn`](Self::spawn), for a thread that no other one replaces after a panic.
+    pub(crate) fn spawn_lasting(
+        self: &Arc<Self>,
+        name: String,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
+        self.start(name, "its work is not done any more: restart this member", work)
+    }
+
+    fn start(
+        self: &Arc<Self>,
+        name: String,
+        after_panic: &'static str,
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
         let threads = Arc::clone(self);
@@ -41,8 +61,8 @@ impl Threads {
         thread::Builder::new().name(name).spawn(move || {
             let guard = threads.enter(&label);
             let _ = ready.send(());
-            if guard.is_some() {
-                work();
+            if guard.is_some() && catch_unwind(AssertUnwindSafe(work)).is_err() {
+                log::error!("the transport's thread {label} has panicked, and {after_panic}");
             }
         })?;
         let _ = registered.recv(); // an error means that the thread has ended already
@@ -103,13 +123,6 @@ pub(crate) struct ThreadGuard {
 
 impl Drop for ThreadGuard {
     fn drop(&mut self) {
-        if thread::panicking() {
-            let current = thread::current();
-            log::error!(
-                "the transport's thread {} has panicked, and its work is not done any more: restart this member",
-                current.name().unwrap_or("without a name")
-            );
-        }
         self.threads.state.lock().working.remove(&self.number);
         self.threads.changed.notify_all();
     }

@@ -87,6 +87,8 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Sends a snapshot with `envelope.len` bytes of `content`, which a thread of the transport reads once, from
     /// front to back. The content may be a slow stream, also of [unknown length](SnapshotEnvelope::UNKNOWN_LEN).
+    /// The transports of this crate hold back the last bytes until the content ends, for at most half a second, so that
+    /// content which is longer than declared is not stored. Wrap a source that stays open in [`Read::take`].
     ///
     /// `done` is called exactly once in every case, also when the peer is removed, the transport stops or
     /// the reader panics. If sending cannot start, it may be called on the calling thread before this returns. It must

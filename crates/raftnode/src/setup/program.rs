@@ -35,7 +35,7 @@ impl Program for LibraryProgram<'_, '_> {
             );
         }
         // The log would keep a URL that cannot be served.
-        self.setup.bind(Identity::new(1, 0))?;
+        drop(self.setup.bind(Identity::new(1, 0))?);
         Ok(None)
     }
 

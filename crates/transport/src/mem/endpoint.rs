@@ -36,6 +36,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A [`Transport`] over a [`MemNetwork`](super::MemNetwork). It ignores peer URLs, and uses ids as addresses.
 ///
 /// Dropping it stops it.
+#[must_use = "the transport stops when it is dropped"]
 pub struct MemTransport {
     endpoint: Arc<Endpoint>,
 }
@@ -77,11 +78,12 @@ impl MemTransport {
         let id = endpoint.identity.id;
         endpoint.net.state.lock().endpoints.insert(id, Arc::clone(endpoint));
         let delivering = Arc::clone(endpoint);
-        let delivery = endpoint.threads.spawn(format!("mem-{id:x}"), move || delivering.deliver());
+        let delivery =
+            endpoint.threads.spawn_lasting(format!("mem-{id:x}"), move || delivering.deliver());
         let reporter = Arc::clone(endpoint);
         let report = endpoint
             .threads
-            .spawn(format!("mem-report-{id:x}"), move || reporter.reporter.run(&reporting));
+            .spawn_lasting(format!("mem-report-{id:x}"), move || reporter.reporter.run(&reporting));
         if let Err(error) = delivery.and(report) {
             log::error!(
                 "the in-memory endpoint of member {id:x} stops, for want of a thread: {error}"

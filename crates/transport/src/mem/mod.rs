@@ -76,7 +76,6 @@ impl MemNetwork {
 
     /// A new endpoint. It joins the network when it is [started](MemTransport::start), and replaces an endpoint with
     /// the same id, as a restarted process does.
-    #[must_use]
     pub fn endpoint(&self, identity: Identity) -> MemTransport {
         MemTransport::new(Arc::clone(&self.net), identity)
     }

@@ -2,9 +2,11 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::endpoint::{Endpoint, NotConnected};
+use crate::content::{END_TIMEOUT, deliver, has_extra_byte, read_source};
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
 
 /// How often a snapshot that waits for bandwidth checks its link and the limit.
@@ -40,9 +42,19 @@ pub(super) fn send(
     }
     let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(unreachable)?;
     let _receiving = remote.counters.raise(id, |peer| &mut peer.snapshots_receiving);
-    let mut content =
-        Content { from, remote: &remote, content, declared: len, read: 0, failure: None };
-    let result = handler.receive_snapshot(id, head, len, &mut content);
+    let mut content = Content {
+        from,
+        remote: &remote,
+        content,
+        declared: len,
+        read: 0,
+        end: None,
+        failure: None,
+    };
+    if len == 0 {
+        content.check_end()?;
+    }
+    let result = deliver(&**handler, id, head, len, &mut content);
     drop(guard);
     remote.counters.peer(id, |peer| match result {
         Ok(()) => peer.snapshots_received += 1,
@@ -61,6 +73,8 @@ struct Content<'a> {
     content: Box<dyn Read + Send>,
     declared: u64,
     read: u64,
+    /// Set while a thread waits for the end of the content. It sends whether it has found a byte instead.
+    end: Option<Receiver<io::Result<bool>>>,
     /// The sender's error. The receiver sees only a broken connection.
     failure: Option<SnapshotSendError>,
 }
@@ -69,6 +83,39 @@ impl Content<'_> {
     fn fail(&mut self, failure: SnapshotSendError) -> io::Error {
         self.failure.get_or_insert(failure);
         io::ErrorKind::UnexpectedEof.into()
+    }
+
+    /// Looks beyond the declared length, on another thread, because the content may stay open (O25).
+    fn check_end(&mut self) -> Result<(), SnapshotSendError> {
+        let mut content = std::mem::replace(&mut self.content, Box::new(io::empty()));
+        let (sender, end) = channel();
+        // If no thread can be started, `sender` is dropped, and `wait_for_end` reports that.
+        let _ = self.from.threads.spawn("mem-read".into(), move || {
+            let found = has_extra_byte(&mut content);
+            drop(content); // before the outcome is reported
+            let _ = sender.send(found);
+        });
+        self.end = Some(end);
+        self.wait_for_end(END_TIMEOUT)
+    }
+
+    /// Clears `end` if the content ends within `timeout`.
+    fn wait_for_end(&mut self, timeout: Duration) -> Result<(), SnapshotSendError> {
+        let Some(end) = &self.end else { return Ok(()) };
+        let is_too_long = match end.recv_timeout(timeout) {
+            Ok(found) => found.map_err(SnapshotSendError::Content)?,
+            Err(RecvTimeoutError::Timeout) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => return Err(SnapshotSendError::Stopped),
+        };
+        if is_too_long {
+            return Err(self.wrong_length(self.declared + 1));
+        }
+        self.end = None;
+        Ok(())
+    }
+
+    const fn wrong_length(&self, read: u64) -> SnapshotSendError {
+        SnapshotSendError::WrongLength { declared: self.declared, read }
     }
 
     /// Waits until the bandwidth allows `bytes` more.
@@ -119,18 +166,22 @@ impl Read for Content<'_> {
             return Ok(0);
         }
         let left = self.declared - self.read;
-        let mut probe = [0];
-        let at_end = left == 0;
+        if left == 0 {
+            self.wait_for_end(POLL_INTERVAL).map_err(|failure| self.fail(failure))?;
+            // `deliver` reads again after `Interrupted`, which checks the link again.
+            return if self.end.is_some() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(0) };
+        }
+
         let max_len = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        let target = if at_end { &mut probe[..] } else { &mut buffer[..max_len] };
-        let wrong = |read| SnapshotSendError::WrongLength { declared: self.declared, read };
-        match self.content.read(target) {
-            Ok(0) if at_end || self.declared == SnapshotEnvelope::UNKNOWN_LEN => Ok(0),
-            Ok(count) if at_end => Err(self.fail(wrong(self.read + count as u64))),
-            Ok(0) => Err(self.fail(wrong(self.read))),
+        match read_source(&mut self.content, &mut buffer[..max_len]) {
+            Ok(0) if self.declared == SnapshotEnvelope::UNKNOWN_LEN => Ok(0),
+            Ok(0) => Err(self.fail(self.wrong_length(self.read))),
             Ok(count) => {
                 self.read += count as u64;
                 self.wait_for_bandwidth(count)?;
+                if self.read == self.declared {
+                    self.check_end().map_err(|failure| self.fail(failure))?;
+                }
                 Ok(count)
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),

@@ -145,6 +145,7 @@ crate::chain::debug_as_message!(TcpError);
 /// assert_eq!(inbox.recv()?, "ahoy");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[must_use = "the transport stops when it is dropped"]
 pub struct TcpTransport {
     shared: Arc<TransportState>,
     addresses: Vec<SocketAddr>,
@@ -260,13 +261,13 @@ impl TcpTransport {
                 let (shared, handler) = reporting;
                 self.shared
                     .threads
-                    .spawn("oarlock-report".into(), move || shared.reporter.run(&handler))
+                    .spawn_lasting("oarlock-report".into(), move || shared.reporter.run(&handler))
             })
             .and_then(|()| {
                 std::mem::take(&mut *self.listeners.lock()).into_iter().try_for_each(
                     |(listener, accepts)| {
                         let accepting = Arc::clone(shared);
-                        shared.threads.spawn("oarlock-accept".into(), move || {
+                        shared.threads.spawn_lasting("oarlock-accept".into(), move || {
                             accept::run(&accepting, &listener, accepts);
                         })
                     },
@@ -388,7 +389,7 @@ fn run_lanes(shared: &Arc<TransportState>, peer: &Arc<Peer>) -> io::Result<()> {
         let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
         let name = format!("oarlock-{}-{:x}", &lane.label()[..3], peer.id);
         let threads = Arc::clone(&shared.lanes);
-        threads.spawn(name, move || lane::run(&shared, &peer, lane))
+        threads.spawn_lasting(name, move || lane::run(&shared, &peer, lane))
     })
 }
 

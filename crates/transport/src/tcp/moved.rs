@@ -19,7 +19,7 @@ pub(super) fn follow(shared: &Arc<TransportState>, peer: &Arc<Peer>) {
     let (state, moved) = (Arc::clone(shared), Arc::clone(peer));
     let name = format!("oarlock-mov-{:x}", peer.id);
     // Without the thread, the lanes stay at the old URL until their connections fail.
-    *is_probed = shared.threads.spawn(name, move || run(&state, &moved)).is_ok();
+    *is_probed = shared.threads.spawn_lasting(name, move || run(&state, &moved)).is_ok();
 }
 
 fn run(shared: &TransportState, peer: &Peer) {

@@ -15,6 +15,7 @@ use super::shared::TransportState;
 use super::snapshot::{Abort, MAX_HEAD, ReceiverFrame, Transfer};
 use super::wire::Wire;
 use crate::codec::{ChecksumKey, FrameError, FrameLimits, Kind, SnapshotStart, decode_u64};
+use crate::content::deliver;
 use crate::{Handler, Refusal};
 
 /// The limits of the frames that the receiver reads: a head or a chunk, and a few numbers.
@@ -118,7 +119,7 @@ impl HandlerCall {
         }
         let answer = if are_earlier_finished {
             let _receiving = shared.counters.raise(from, |stats| &mut stats.snapshots_receiving);
-            handler.receive_snapshot(from, head, transfer.start.len, &mut transfer.content())
+            deliver(handler, from, head, transfer.start.len, transfer.content())
         } else {
             Err(Refusal::Busy)
         };

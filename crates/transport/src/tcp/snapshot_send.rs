@@ -118,6 +118,11 @@ impl Sender<'_> {
         connector: &mut Connector<'_>,
         mut connection: SnapshotLink,
     ) -> Result<(), SnapshotSendError> {
+        // Empty content has no last chunk, so its start is held back.
+        while self.source.is_checking_end() {
+            self.take_piece()?;
+        }
+
         let options = &self.shared.options;
         let start = SnapshotStart { len: envelope.len, transfer_id: self.transfer_id }.encode();
         let mut opened =
@@ -182,7 +187,9 @@ impl Sender<'_> {
     fn stream(&mut self, link: &mut Link) -> Result<Infallible, LinkEnd> {
         let digest = loop {
             self.poll_replies(link)?;
-            if let Some(len) = self.window.next_len() {
+            if self.source.is_checking_end() {
+                self.read_content(link)?;
+            } else if let Some(len) = self.window.next_len() {
                 self.send_chunk(link, len)?;
             } else if let Some(digest) = &self.digest {
                 break digest.encode();
@@ -227,20 +234,28 @@ impl Sender<'_> {
 
     /// Waits a moment for the next piece of the content.
     fn read_content(&mut self, link: &mut Link) -> Result<(), LinkEnd> {
-        match self.source.next(POLL_INTERVAL.min(self.shared.options.keepalive())) {
-            Ok(Some(Piece::Chunk(chunk))) => self.window.push(chunk),
-            Ok(Some(Piece::End(digest))) => self.digest = Some(digest),
-            Ok(None) => return self.ping_if_due(link),
+        match self.take_piece() {
+            Ok(true) => Ok(()),
+            Ok(false) => self.ping_if_due(link),
             Err(error) => {
                 if self.transfer_id.is_some() {
                     // Without the refusal, the receiver would wait for another connection.
                     refuse(&link.stream, &mut link.key, &Refusal::rejected(error.to_string()));
                 }
-                return Err(LinkEnd::Failed(error));
+                Err(LinkEnd::Failed(error))
             }
         }
+    }
+
+    /// Returns whether the source had a piece within a moment.
+    fn take_piece(&mut self) -> Result<bool, SnapshotSendError> {
+        match self.source.next(POLL_INTERVAL.min(self.shared.options.keepalive()))? {
+            Some(Piece::Chunk(chunk)) => self.window.push(chunk),
+            Some(Piece::End(digest)) => self.digest = Some(digest),
+            None => return Ok(false),
+        }
         self.last_progress = Instant::now();
-        Ok(())
+        Ok(true)
     }
 
     /// Waits for an acknowledgement or the answer, until the next ping is due.

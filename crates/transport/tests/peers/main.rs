@@ -1,6 +1,7 @@
 //! Transports and their handlers, over real sockets and over the in-memory network.
 
 mod bandwidth;
+mod careless;
 mod changes;
 mod common;
 mod conformance;

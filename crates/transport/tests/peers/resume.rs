@@ -99,6 +99,19 @@ fn a_snapshot_continues_after_each_break() {
 }
 
 #[test]
+fn one_read_of_the_handler_outlasts_the_breaks() {
+    let pair = Pair::new(&options());
+    *pair.inbox.load.lock() = Some(|len, content, stored| {
+        stored.resize(len as usize, 0);
+        content.read(stored).map(drop)
+    });
+    pair.proxy.cut_each_after(Way::There, 5 * MIB / 2);
+    begin_random(&pair.sender, 4 * MIB).get().expect("the snapshot is resumed");
+    pair.inbox.assert_only_snapshot(&random_bytes(4 * MIB));
+    assert!(pair.resumptions() > 0);
+}
+
+#[test]
 fn a_damaged_chunk_is_sent_again() {
     let pair = Pair::new(&options());
     pair.proxy.flip(Way::There, 3 * MIB / 2);

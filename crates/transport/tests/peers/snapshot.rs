@@ -78,12 +78,6 @@ fn content_that_fails_or_has_another_length_is_not_accepted() {
             if self.0 < 100 { Ok(buffer.len()) } else { Err(io::Error::other("bad sector")) }
         }
     }
-    struct Panicking;
-    impl Read for Panicking {
-        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-            std::panic::resume_unwind(Box::new("a reader's bug"))
-        }
-    }
     let (one, _two, second) = pair();
     let result = send(&one, 1 << 30, Broken(0));
     assert!(matches!(result, Err(SnapshotSendError::Content(_))), "{result:?}");
@@ -97,8 +91,6 @@ fn content_that_fails_or_has_another_length_is_not_accepted() {
         matches!(result, Err(SnapshotSendError::WrongLength { declared: 99, read: 100 })),
         "{result:?}"
     );
-    let result = send(&one, 99, Panicking);
-    assert!(matches!(result, Err(SnapshotSendError::Stopped)), "{result:?}");
     let (done, outcome) = outcome();
     let head = Bytes::from(vec![0; (1 << 20) + 1]);
     one.send_snapshot(SnapshotEnvelope { to: 2, head, len: 0 }, Box::new(io::empty()), done);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::codec::ContentDigest;
 use crate::completion::SnapshotPermit;
+use crate::content::{END_TIMEOUT, has_extra_byte, read_source};
 use crate::threads::Threads;
 use crate::{SnapshotEnvelope, SnapshotSendError};
 
@@ -30,6 +31,10 @@ pub(in crate::tcp) struct Source {
     pieces: Receiver<Result<Piece, SnapshotSendError>>,
     /// Is disconnected when the content has been dropped.
     closed: Receiver<()>,
+    /// How many of the declared bytes are still to come.
+    left: u64,
+    /// Set between the last declared byte and the end of the content: how long that end is waited for.
+    end_deadline: Option<Instant>,
 }
 
 impl Source {
@@ -47,19 +52,36 @@ impl Source {
         // If no thread can be started, `sender` is dropped, and `next` reports that.
         let _ =
             threads.spawn(format!("oarlock-read-{:x}", envelope.to), move || reader.run(&sender));
-        Self { pieces, closed }
+        let mut source = Self { pieces, closed, left: declared, end_deadline: None };
+        source.advance(0);
+        source
     }
 
     /// The next piece, if it is ready within `timeout`.
     pub(in crate::tcp) fn next(
-        &self,
+        &mut self,
         timeout: Duration,
     ) -> Result<Option<Piece>, SnapshotSendError> {
-        match self.pieces.recv_timeout(timeout) {
-            Ok(piece) => piece.map(Some),
-            Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(SnapshotSendError::Stopped),
+        let piece = match self.pieces.recv_timeout(timeout) {
+            Ok(piece) => piece?,
+            Err(RecvTimeoutError::Timeout) => return Ok(None),
+            Err(RecvTimeoutError::Disconnected) => return Err(SnapshotSendError::Stopped),
+        };
+        match &piece {
+            Piece::Chunk(chunk) => self.advance(chunk.len()),
+            Piece::End(_) => self.end_deadline = None,
         }
+        Ok(Some(piece))
+    }
+
+    fn advance(&mut self, len: usize) {
+        self.left -= len as u64;
+        self.end_deadline = (self.left == 0).then(|| Instant::now() + END_TIMEOUT);
+    }
+
+    /// Whether the last chunk has to wait, because the content may still turn out to be too long (O25).
+    pub(in crate::tcp) fn is_checking_end(&self) -> bool {
+        self.end_deadline.is_some_and(|deadline| Instant::now() < deadline)
     }
 
     /// Ends the reading, and waits until the content is dropped, for at most [`CLOSE_TIMEOUT`].
@@ -92,13 +114,16 @@ impl ContentReader {
 
     fn read_piece(&mut self) -> Result<Piece, SnapshotSendError> {
         let declared = self.declared;
-        // At the declared end, one more byte is requested, to notice content that is too long.
-        let max_len = (declared - self.digest.len()).clamp(1, MAX_CHUNK);
+        let max_len = (declared - self.digest.len()).min(MAX_CHUNK);
+        if max_len == 0 && has_extra_byte(&mut self.content).map_err(SnapshotSendError::Content)? {
+            return Err(SnapshotSendError::WrongLength { declared, read: declared + 1 });
+        }
+
         let chunk = self.read_chunk(max_len as usize).map_err(SnapshotSendError::Content)?;
         self.digest.update(&chunk);
         let read = self.digest.len();
         let may_end = read == declared || declared == SnapshotEnvelope::UNKNOWN_LEN;
-        if read > declared || (chunk.is_empty() && !may_end) {
+        if chunk.is_empty() && !may_end {
             return Err(SnapshotSendError::WrongLength { declared, read });
         }
         Ok(if chunk.is_empty() { Piece::End(self.digest.clone()) } else { Piece::Chunk(chunk) })
@@ -109,7 +134,7 @@ impl ContentReader {
         let (mut chunk, mut filled, started) = (vec![0; max_len], 0, Instant::now());
         while !self.at_end && filled < max_len && (filled == 0 || started.elapsed() < MAX_FILL_TIME)
         {
-            match self.content.read(&mut chunk[filled..]) {
+            match read_source(&mut self.content, &mut chunk[filled..]) {
                 Ok(0) => self.at_end = true,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

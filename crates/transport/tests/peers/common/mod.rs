@@ -51,6 +51,8 @@ pub(crate) enum Event {
 type Admit = Box<dyn Fn(&PeerInfo) -> Result<(), Refusal> + Send + Sync>;
 type Receive = Box<dyn Fn(&Bytes) -> Result<(), FrameFault> + Send + Sync>;
 pub(crate) type ReceiveSnapshot = Box<dyn Fn() -> Result<(), Refusal> + Send + Sync>;
+/// Reads a snapshot of the announced length into the vector.
+pub(crate) type Load = fn(u64, &mut dyn Read, &mut Vec<u8>) -> std::io::Result<()>;
 
 pub(crate) struct Recorder {
     events: Mutex<Vec<Event>>,
@@ -58,6 +60,8 @@ pub(crate) struct Recorder {
     pub(crate) admit: Mutex<Admit>,
     pub(crate) receive: Mutex<Receive>,
     pub(crate) before_snapshot: Mutex<ReceiveSnapshot>,
+    /// Replaces the usual reading of a snapshot to its end.
+    pub(crate) load: Mutex<Option<Load>>,
     pub(crate) after_snapshot: Mutex<ReceiveSnapshot>,
     pub(crate) members: Mutex<Option<Bytes>>,
     /// Replaces the usual hello, which names the peer.
@@ -75,6 +79,7 @@ impl Recorder {
             admit: Mutex::new(Box::new(|_| Ok(()))),
             receive: Mutex::new(Box::new(|_| Ok(()))),
             before_snapshot: Mutex::new(Box::new(|| Ok(()))),
+            load: Mutex::default(),
             after_snapshot: Mutex::new(Box::new(|| Ok(()))),
             members: Mutex::default(),
             hello: Mutex::default(),
@@ -167,6 +172,12 @@ fn tail(events: &[Event]) -> &[Event] {
     &events[events.len().saturating_sub(8)..]
 }
 
+fn read_whole(len: u64, content: &mut dyn Read, bytes: &mut Vec<u8>) -> std::io::Result<()> {
+    content.read_to_end(bytes)?;
+    assert!([bytes.len() as u64, content::UNKNOWN_LEN].contains(&len), "Ok(0) before the end");
+    Ok(())
+}
+
 impl Handler for Recorder {
     fn is_member(&self, peer: u64) -> bool {
         peer != STRANGER
@@ -204,11 +215,11 @@ impl Handler for Recorder {
         self.record(Event::SnapshotBegun);
         (self.before_snapshot.lock())()?;
         let mut bytes = Vec::new();
-        if content.read_to_end(&mut bytes).is_err() {
+        let load = *self.load.lock();
+        if load.unwrap_or(read_whole)(len, content, &mut bytes).is_err() {
             self.record(Event::BrokenSnapshot { from, read: bytes.len() });
             return Err(Refusal::rejected("broke off"));
         }
-        assert!([bytes.len() as u64, content::UNKNOWN_LEN].contains(&len), "Ok(0) before the end");
         (self.after_snapshot.lock())()?;
         self.record(Event::Snapshot { from, head, content: bytes });
         Ok(())
