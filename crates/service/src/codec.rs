@@ -15,6 +15,7 @@
 
 use std::cell::Cell;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::ops::Deref;
 
 use oarlock_raftnode::Bytes;
 use oarlock_raftnode::levels::SERVICE_NESTED_OPTIONS;
@@ -78,6 +79,8 @@ pub(crate) enum CodecError {
         "it has a value such as `Some(None)`, which needs library level {SERVICE_NESTED_OPTIONS}"
     )]
     Nested,
+    #[error("its clone has changed, or is incomplete")]
+    Unfaithful,
 }
 
 fn subject(path: &str) -> String {
@@ -210,9 +213,19 @@ pub(crate) struct Form {
     pub(crate) may_nest: bool,
 }
 
-/// Fails for a state that no snapshot can hold. Call it before anything else recurses into the state.
-pub(crate) fn check_depth(state: &impl Serialize) -> Result<(), CodecError> {
-    digest(state, Detail::None, MAX_DEPTH, None).map(drop)
+/// The state from which a copy was cloned.
+#[derive(Clone, Copy)]
+pub(crate) struct Original<'a> {
+    /// Its [`sample`] at that time.
+    pub(crate) sample: u64,
+    /// Whether a command has been applied to it since.
+    pub(crate) has_changed: &'a dyn Fn() -> bool,
+}
+
+/// A cheap hash of a state. Fails for a state that no snapshot can hold, so call it before anything else recurses into
+/// the state.
+pub(crate) fn sample(state: &impl Serialize) -> Result<u64, CodecError> {
+    digest(state, Detail::Sample, MAX_DEPTH, None)
 }
 
 /// The hash by which members compare their states.
@@ -221,16 +234,18 @@ pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
 }
 
 /// Writes a snapshot to `spool`, and decodes it from there (V4), so that the state and its decoded copy are never in
-/// memory together.
+/// memory together. `state` is dropped as soon as it is encoded. If it is a clone, the snapshot is compared with its
+/// `original`.
 ///
 /// The inner error says what is wrong with the state. After [`CodecError::Changed`] alone, the snapshot can be read.
 pub(crate) fn write_state<S: Service>(
-    state: S,
+    state: impl Deref<Target = S>,
+    original: Option<Original<'_>>,
     Form { needed, migrated, may_nest }: Form,
     spool: &mut (impl Read + Write + Seek),
 ) -> io::Result<Result<(), CodecError>> {
     let mut outline = Outline::new();
-    let before = match digest(&state, Detail::Types, MAX_DEPTH, Some(&mut outline)) {
+    let before = match digest(&*state, Detail::Types, MAX_DEPTH, Some(&mut outline)) {
         Ok(before) => before,
         Err(error) => return Ok(Err(error)),
     };
@@ -240,10 +255,17 @@ pub(crate) fn write_state<S: Service>(
     // The digest has met any error of the state itself, so this one is the disk's.
     let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
     let is_nested = Cell::new(false);
-    encode(BufWriter::new(&mut *spool), &Marking::new(&state, &is_nested))
+    encode(BufWriter::new(&mut *spool), &Marking::new(&*state, &is_nested))
         .map_err(failed)?
         .flush()?;
+
+    // A sample misses some changes, which this hash shows unless they came before its first pass.
+    let is_overtaken = original.is_some_and(|original| (original.has_changed)());
+    if is_overtaken && digest(&*state, Detail::Types, MAX_DEPTH, None).ok() != Some(before) {
+        return Ok(Err(CodecError::Unfaithful));
+    }
     drop(state);
+
     if is_nested.get() && !may_nest {
         return Ok(Err(CodecError::Nested));
     }
@@ -251,17 +273,30 @@ pub(crate) fn write_state<S: Service>(
     spool.rewind()?;
     spool.write_all(&header)?;
     let again = read::<S>(&mut BufReader::new(&mut *spool), is_nested.get());
+
+    // The decoded state is compared, since a shared value may have changed and changed back during the encoding.
+    let is_unlike_original = match (&again, original) {
+        (Ok(again), Some(original)) => sample(again).ok() != Some(original.sample),
+        _ => false,
+    };
     outline.begin_second();
     match again.and_then(|it| digest(&it, Detail::Types, MAX_DEPTH, Some(&mut outline))) {
         Ok(after) if after != before => {}
+        Ok(_) if is_unlike_original => return Ok(Err(CodecError::Unfaithful)),
         same => return Ok(same.map(drop)),
     }
+
     // Only a load shows whether a start would accept it (V2).
     let (mut bytes, path) = (Vec::new(), outline.difference());
     spool.rewind()?;
     spool.read_to_end(&mut bytes)?;
-    let is_readable = decode_state::<S>(&bytes).is_ok();
-    Ok(Err(if is_readable { CodecError::Changed(path) } else { CodecError::Shortened(path) }))
+    if decode_state::<S>(&bytes).is_err() {
+        return Ok(Err(CodecError::Shortened(path)));
+    }
+
+    // Unless a command has come in between, only serde can have made the difference.
+    let may_be_shared = is_unlike_original && is_overtaken;
+    Ok(Err(if may_be_shared { CodecError::Unfaithful } else { CodecError::Changed(path) }))
 }
 
 /// Fails unless the same answer comes back from at most `max_len` bytes.

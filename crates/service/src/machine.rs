@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{self, Form, Logged, Stored};
 use crate::migration::Versions;
-use crate::view::View;
+use crate::view::{CloneCheck, View};
 use crate::waits::Waits;
 use crate::{Entry, Service};
 
@@ -42,6 +42,7 @@ pub(crate) struct Shared<S> {
     /// entries that the member loads may be older.
     pub(crate) version_at_start: AtomicU32,
     pub(crate) waits: Waits,
+    pub(crate) clone_check: Arc<CloneCheck>,
 }
 
 /// The state machine of a member before its first entry, and what it shares. Temporary files go to `dir`.
@@ -71,6 +72,7 @@ impl<S: Service> Machine<S> {
             is_upgrade: AtomicBool::new(true),
             version_at_start: AtomicU32::new(0),
             waits: Waits::default(),
+            clone_check: Arc::default(),
         });
         Self {
             shared,
@@ -83,6 +85,7 @@ impl<S: Service> Machine<S> {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut S) -> T) -> Result<T, ApplyError> {
+        self.shared.clone_check.changes.fetch_add(1, Ordering::SeqCst);
         let result = change(&mut *self.shared.state.write().map_err(|_| POISONED)?);
         self.fingerprint.set(None);
         self.shared.waits.wake();

@@ -28,6 +28,7 @@ pub type Handle<S> = NodeHandle<Outcome<Option<<S as Service>::Output>>>;
 ///
 /// Clones refer to the same member. Dropping the last clone stops the member, and blocks for a moment.
 /// [`stop`](Self::stop) does not block, and transfers the leadership first.
+#[must_use = "the member stops when its last `Node` is dropped"]
 pub struct Node<S: Service> {
     pub(crate) member: Arc<Member<S>>,
     pub(crate) timeout: Duration,
@@ -154,7 +155,6 @@ impl<S: Service> Node<S> {
     }
 
     /// Returns a handle to the same member, whose calls use `timeout`. The default timeout is 15 s.
-    #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT), ..*self }
     }

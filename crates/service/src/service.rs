@@ -106,6 +106,10 @@ use serde::de::DeserializeOwned;
 /// values in an `Arc`, or use collections that share their structure, and set
 /// [`CLONE_IS_SHALLOW`](Self::CLONE_IS_SHALLOW). A state that does not fit in memory belongs in a database: see
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
+///
+/// A clone must keep its value while commands change the original. So change a value in an `Arc` by `Arc::make_mut`,
+/// and never through a `Mutex`, an `RwLock` or an atomic. A member that notices such a change discards that snapshot or
+/// backup with a warning. From then on, its commands wait while the state is encoded.
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The commands that callers propose. An encoded command may be up to 8 MiB long.
     type Command: Serialize + DeserializeOwned;
@@ -186,6 +190,9 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
 
     /// Whether `clone` shares the state's structure, as `Arc` and the collections of `imbl` or `rpds` do, and so cannot
     /// overflow the stack. Snapshots and comparisons then block commands only for that `clone`.
+    ///
+    /// Nothing then checks that a clone keeps its value: if commands change a shared value, as in an `Arc<Mutex<_>>`,
+    /// they take effect twice after a restart.
     const CLONE_IS_SHALLOW: bool = false;
 
     /// Applies a command. Answer an invalid command with an `Output` that says so. A panic ends every member, and does

@@ -211,7 +211,8 @@ where
         let state = &self.records[record].state;
         let mut spool = io::Cursor::new(Vec::new());
         let written = codec::write_state(
-            state.clone(),
+            &state.clone(),
+            None,
             codec::Form { may_nest: true, ..<_>::default() },
             &mut spool,
         );
@@ -228,7 +229,7 @@ where
         let command = decode_command::<S>(entry).map_err(|error| error.to_string())?;
         let applied = AssertUnwindSafe(|| {
             let answer = state.apply_at(command, Entry { index, version: S::VERSION });
-            if let Err(error) = codec::check_depth(state) {
+            if let Err(error) = codec::sample(state) {
                 std::mem::forget(std::mem::take(state)); // even dropping it may overflow the stack
                 return Err(format!("no snapshot can hold the state: {error}"));
             }

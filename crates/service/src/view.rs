@@ -6,18 +6,24 @@
 //! The nesting depth of a state is checked before it is cloned, although commands wait while the check traverses the
 //! state. `Clone` recurses without a limit, so a stack overflow would abort every member, and do so again at each
 //! restart.
+//!
+//! The same traversal takes a sample, with which the snapshot is compared (V4). If `Clone` shares a part of the state,
+//! later commands would otherwise be in the snapshot, and be applied to it again. After the first difference, the member
+//! encodes the state itself, while commands wait.
 
 use std::io::{self, BufReader, Seek};
+use std::ops::Deref;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, RwLockReadGuard, mpsc};
 use std::thread::{self, JoinHandle};
 
 use oarlock_raftnode::SnapshotView;
 use tempfile::SpooledTempFile;
 
 use crate::Service;
-use crate::codec::{self, CodecError, Form};
+use crate::codec::{self, CodecError, Form, Original};
 use crate::machine::Shared;
 
 /// A longer encoding waits for its check in a temporary file.
@@ -26,34 +32,83 @@ const MAX_SPOOLED_IN_MEMORY: usize = 4 << 20;
 /// An encoded state, and what is wrong with it.
 type Encoded = io::Result<(SpooledTempFile, Option<CodecError>)>;
 
+/// The node logs it as the cause of the discarded snapshot, and a backup returns it.
+const UNFAITHFUL_CLONE: &str = "a clone of the state did not keep the state's value, so its snapshot or backup is \
+    discarded. The next one will be right, because commands will wait while the state is encoded. To avoid that wait, \
+    let `Clone` copy everything that commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic";
+
+/// What a member's views need to know about its state, without keeping the state in memory.
+#[derive(Default)]
+pub(crate) struct CloneCheck {
+    /// Counts the changes of the state, before each begins.
+    pub(crate) changes: AtomicU64,
+    has_failed: AtomicBool,
+}
+
 /// A snapshot, which is written once.
 pub(crate) struct View {
     encoder: Option<io::Result<JoinHandle<Encoded>>>,
     fault: Option<CodecError>,
+    clone_check: Arc<CloneCheck>,
 }
 
 impl View {
-    /// Returns when the state is copied. `dir` takes a temporary file.
+    /// Returns when commands may change the state again. `dir` takes a temporary file.
     pub(crate) fn take<S: Service>(shared: Arc<Shared<S>>, form: Form, dir: PathBuf) -> Self {
-        let (copying, copied) = mpsc::channel::<()>();
-        let encoder = thread::Builder::new().name("oarlock-encode".into()).spawn(move || {
-            let state =
-                shared.state.read().map_err(|_| io::Error::other("`apply` has panicked"))?;
-            // `clone` recurses too, and has no limit of its own.
-            let depth = if S::CLONE_IS_SHALLOW { Ok(()) } else { codec::check_depth(&*state) };
-            let copy = depth.map(|()| state.clone());
-            drop(state);
-            drop((shared, copying));
-            let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, dir);
-            let verdict = match copy {
-                Ok(copy) => codec::write_state(copy, form, &mut spool)?,
-                Err(too_deep) => Err(too_deep),
-            };
-            Ok((spool, verdict.err()))
-        });
+        let clone_check = Arc::clone(&shared.clone_check);
+        let (copying, copied) = mpsc::channel();
+        let encoder = thread::Builder::new()
+            .name("oarlock-encode".into())
+            .spawn(move || encode(shared, copying, form, dir));
         let _ = copied.recv(); // it ends when the sender is dropped
-        Self { encoder: Some(encoder), fault: None }
+        Self { encoder: Some(encoder), fault: None, clone_check }
     }
+}
+
+/// The live state. The apply thread waits in [`View::take`] until this is dropped. If it waited for the lock instead,
+/// it would block readers.
+struct Locked<'a, S> {
+    state: RwLockReadGuard<'a, S>,
+    _copying: mpsc::Sender<()>,
+}
+
+impl<S> Deref for Locked<'_, S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        &self.state
+    }
+}
+
+fn encode<S: Service>(
+    shared: Arc<Shared<S>>,
+    copying: mpsc::Sender<()>,
+    form: Form,
+    dir: PathBuf,
+) -> Encoded {
+    let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, dir);
+    let check = Arc::clone(&shared.clone_check);
+    let state = shared.state.read().map_err(|_| io::Error::other("`apply` has panicked"))?;
+    if check.has_failed.load(SeqCst) {
+        let locked = Locked { state, _copying: copying };
+        let verdict = codec::write_state(locked, None, form, &mut spool)?;
+        return Ok((spool, verdict.err()));
+    }
+
+    // `clone` recurses too, and has no limit of its own.
+    let sample = match (!S::CLONE_IS_SHALLOW).then(|| codec::sample(&*state)).transpose() {
+        Ok(sample) => sample,
+        Err(too_deep) => return Ok((spool, Some(too_deep))),
+    };
+    let copy = Box::new(state.clone());
+    let changes = check.changes.load(SeqCst);
+    drop(state);
+    drop((shared, copying));
+
+    let has_changed = &|| check.changes.load(SeqCst) != changes;
+    let original = sample.map(|sample| Original { sample, has_changed });
+    let verdict = codec::write_state(copy, original, form, &mut spool)?;
+    Ok((spool, verdict.err()))
 }
 
 impl SnapshotView for View {
@@ -63,6 +118,11 @@ impl SnapshotView for View {
         let encoder =
             self.encoder.take().ok_or_else(|| io::Error::other("it was written before"))??;
         let (mut spool, fault) = encoder.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        if matches!(fault, Some(CodecError::Unfaithful)) {
+            self.clone_check.has_failed.store(true, SeqCst);
+            return Err(io::Error::other(UNFAITHFUL_CLONE));
+        }
+
         self.fault = fault;
         if !matches!(self.fault, None | Some(CodecError::Changed(_))) {
             return Err(io::Error::other(self.fault().unwrap_or_default()));

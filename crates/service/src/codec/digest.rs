@@ -18,11 +18,16 @@ use super::outline::{Field, Outline};
 /// `Option` and newtypes add no depth to MessagePack, but take stack. This limits all levels together.
 const MAX_LEVELS: usize = 512;
 
+/// How many bytes a sample takes from each end of a long string, outside and inside of a shared lock.
+const SAMPLED_END: usize = 32;
+const SAMPLED_END_IN_LOCK: usize = 4096;
+
 /// What the hash covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Detail {
-    /// Nothing: only the depth is checked.
-    None,
+    /// What is cheap enough to hash while commands wait. It leaves out the middle of long strings. Outside of a
+    /// [shared lock](is_shared_lock), it also leaves out the order of sequences, and values that `Display` formats.
+    Sample,
     /// Also the names of types and the widths of integers, which tell the variants of untagged enums apart. It leaves
     /// out the order of sequences, which decoding keeps for all but hash sets.
     Types,
@@ -40,7 +45,8 @@ pub(crate) fn digest<T: Serialize>(
 ) -> Result<u64, CodecError> {
     let field = outline.is_some().then_some(Outline::ROOT);
     let mut walk = Walk { detail, max_depth, outline };
-    Walker { walk: &mut walk, depth: 0, levels: 0, field, type_name: "" }.visit(value, field)
+    Walker { walk: &mut walk, depth: 0, levels: 0, field, type_name: "", is_in_lock: false }
+        .visit(value, field)
 }
 
 /// Separates the kinds of values. The numbers are part of [`Detail::Content`].
@@ -81,6 +87,19 @@ fn has_order(declared: &str) -> bool {
     name.starts_with('[') || lists.iter().any(|list| name.starts_with(outer(list)))
 }
 
+/// Whether `T` is an `Arc` around a lock of the standard library or of `parking_lot`, whose content clones share. Few
+/// correct states have one, so a sample can afford to look closer there.
+fn is_shared_lock<T: ?Sized>() -> bool {
+    let name = type_name::<T>();
+    name.starts_with("alloc::sync::Arc<std::sync::")
+        || name.starts_with("alloc::sync::Arc<lock_api::")
+}
+
+/// Whether a sequence of this type is a list, which may be in a lock.
+fn is_list(declared: &str) -> bool {
+    (declared.contains("Vec<") || declared.contains("VecDeque<")) && !declared.contains("Set<")
+}
+
 struct Walk<'o> {
     detail: Detail,
     max_depth: usize,
@@ -96,12 +115,14 @@ struct Walker<'w, 'o> {
     /// The value's place in the outline.
     field: Option<Field>,
     type_name: &'static str,
+    is_in_lock: bool,
 }
 
 type Hash = Result<u64, CodecError>;
 
 impl<'w, 'o> Walker<'w, 'o> {
     /// Hashes a value inside this one, and adds the hash to `field`.
+    #[inline]
     fn visit<T: Serialize + ?Sized>(&mut self, value: &T, field: Option<Field>) -> Hash {
         let hash = self.inner(value, field)?;
         if let (Some(outline), Some(field)) = (&mut self.walk.outline, field) {
@@ -110,6 +131,7 @@ impl<'w, 'o> Walker<'w, 'o> {
         Ok(hash)
     }
 
+    #[inline]
     fn inner<T: Serialize + ?Sized>(&mut self, value: &T, field: Option<Field>) -> Hash {
         if self.levels == MAX_LEVELS {
             return Err(CodecError::TooDeep { limit: MAX_LEVELS });
@@ -121,14 +143,17 @@ impl<'w, 'o> Walker<'w, 'o> {
             levels,
             field,
             type_name: type_name::<T>(),
+            is_in_lock: self.is_in_lock || is_shared_lock::<T>(),
         })
     }
 
+    #[inline]
     fn child(&mut self, name: &str) -> Option<Field> {
         self.walk.outline.as_mut()?.child(self.field?, name)
     }
 
     /// Enters an array or a map.
+    #[inline]
     fn nest(mut self) -> Result<Self, CodecError> {
         self.depth += 1;
         match self.depth > self.walk.max_depth {
@@ -137,27 +162,35 @@ impl<'w, 'o> Walker<'w, 'o> {
         }
     }
 
+    #[inline]
     fn bytes(&self, kind: Kind, bytes: &[u8]) -> u64 {
-        match self.walk.detail {
-            Detail::None => 0,
-            _ => mix(kind as u64, XxHash3_64::oneshot(bytes)),
+        let end = if self.is_in_lock { SAMPLED_END_IN_LOCK } else { SAMPLED_END };
+        if self.walk.detail != Detail::Sample || bytes.len() <= 2 * end {
+            return mix(kind as u64, XxHash3_64::oneshot(bytes));
         }
+        let first = XxHash3_64::oneshot(&bytes[..end]);
+        let last = XxHash3_64::oneshot(&bytes[bytes.len() - end..]);
+        mix(mix(bytes.len() as u64, first), last)
     }
 
+    #[inline]
     fn text(&self, text: &str) -> u64 {
         self.bytes(Kind::Text, text.as_bytes())
     }
 
+    #[inline]
     fn named(&self, type_name: &str, hash: u64) -> u64 {
         if self.walk.detail == Detail::Types { mix(self.text(type_name), hash) } else { hash }
     }
 
     /// `width` tells the integer types apart.
+    #[inline]
     fn integer(&self, width: u64, high: u64, low: u64) -> u64 {
         let width = if self.walk.detail == Detail::Types { width << 8 } else { 0 };
         mix(mix(width + Kind::Integer as u64, high), low)
     }
 
+    #[inline]
     fn compound(self, kind: Kind, name: &str, has_order: bool) -> Compounded<'w, 'o> {
         let head = if name.is_empty() { kind as u64 } else { self.named(name, kind as u64) };
         Ok(Compound { walker: self.nest()?, head, has_order, parts: 0, key: (0, None) })
@@ -177,6 +210,7 @@ type Compounded<'w, 'o> = Result<Compound<'w, 'o>, CodecError>;
 macro_rules! integers {
     ($($method:ident $type:ty, $width:literal;)*) => {$(
         #[allow(clippy::cast_lossless, clippy::cast_sign_loss, trivial_numeric_casts)]
+        #[inline]
         fn $method(self, value: $type) -> Hash {
             let value = value as u128; // extends the sign
             Ok(self.integer($width, (value >> 64) as u64, value as u64))
@@ -200,6 +234,7 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
         serialize_i8 i8, 6; serialize_i16 i16, 7; serialize_i32 i32, 8; serialize_i64 i64, 9; serialize_i128 i128, 10;
     }
 
+    #[inline]
     fn serialize_bool(self, value: bool) -> Hash {
         Ok(mix(Kind::Bool as u64, value.into()))
     }
@@ -217,6 +252,7 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
         Ok(self.named("char", self.text(value.encode_utf8(&mut [0; 4]))))
     }
 
+    #[inline]
     fn serialize_str(self, value: &str) -> Hash {
         if let Some(outline) = self.walk.outline.as_mut().filter(|_| self.type_name == "str") {
             value.clone_into(&mut outline.last_name);
@@ -272,7 +308,11 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Compounded<'w, 'o> {
-        let has_order = self.walk.detail == Detail::Content && has_order(self.type_name);
+        let has_order = match self.walk.detail {
+            Detail::Sample => self.is_in_lock && is_list(self.type_name),
+            Detail::Types => false,
+            Detail::Content => has_order(self.type_name),
+        };
         self.compound(Kind::Sequence, "", has_order)
     }
 
@@ -313,7 +353,8 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
     }
 
     fn collect_str<T: Display + ?Sized>(self, value: &T) -> Hash {
-        if self.walk.detail == Detail::None { Ok(0) } else { Ok(self.text(&value.to_string())) }
+        let is_left_out = self.walk.detail == Detail::Sample && !self.is_in_lock;
+        if is_left_out { Ok(0) } else { Ok(self.text(&value.to_string())) }
     }
 }
 
@@ -340,16 +381,19 @@ impl Compound<'_, '_> {
         self.parts = if self.has_order { part } else { self.parts.wrapping_add(part) };
     }
 
+    #[inline]
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
         let field = self.walker.child(Outline::ANY);
         self.walker.visit(value, field).map(|hash| self.add(hash))
     }
 
+    #[inline]
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), CodecError> {
         self.key = (self.walker.text(name), self.walker.child(name));
         self.value(value)
     }
 
+    #[inline]
     fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
         let (key, field) = self.key;
         self.walker.visit(value, field).map(|hash| self.add(mix(key, hash)))
@@ -391,6 +435,7 @@ impl ser::SerializeMap for Compound<'_, '_> {
     type Error = CodecError;
 
     /// A struct with `flatten` is a map with keys of the type `str`. Other keys are data, which no message may show.
+    #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), CodecError> {
         let hash = self.walker.inner(key, None)?;
         let field = match &mut self.walker.walk.outline {

@@ -153,7 +153,7 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
     assert_eq!(&encode_migration::<S>(2)[..], b"\x02\x02\0\0\0\x03\0\0\0");
     let snapshot = |migrated| {
         let mut spool = io::Cursor::new(Vec::new());
-        write_state(S::default(), Form { needed: 3, migrated, may_nest: true }, &mut spool)
+        write_state(&S::default(), None, Form { needed: 3, migrated, may_nest: true }, &mut spool)
             .expect("no disk")
             .expect("a sound state");
         let bytes = spool.into_inner();
@@ -219,12 +219,12 @@ fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion
     assert!(matches!(command(MAX_COMMAND_DEPTH + 1), Err(CodecError::TooDeep { .. })), "V3");
     let bytes = encode_answer(&tree(MAX_DEPTH), usize::MAX).expect("it is within the limit");
     decode_answer::<Tree>(&bytes).expect("what passes the walk passes the decoder");
-    check_depth(&tree(MAX_DEPTH + 1)).expect_err("the decoder would refuse it");
+    sample(&tree(MAX_DEPTH + 1)).expect_err("the decoder would refuse it");
 
     #[derive(Serialize)]
     struct List(Option<Box<Self>>);
     let list = (0..1_000_000).fold(List(None), |list, _| List(Some(Box::new(list))));
-    check_depth(&list).expect_err("it has no depth in MessagePack, but in the stack");
+    sample(&list).expect_err("it has no depth in MessagePack, but in the stack");
     std::mem::forget(list);
 }
 
@@ -445,7 +445,7 @@ fn nested_options_keep_their_bytes_and_wait_for_their_level() {
     let job = Job(Some(serde_json::Value::Null), Some(Some(())), None);
     let write = |migrated, may_nest| {
         let mut spool = io::Cursor::new(Vec::new());
-        let written = write_state(job.clone(), Form { needed: 0, migrated, may_nest }, &mut spool);
+        let written = write_state(&job, None, Form { needed: 0, migrated, may_nest }, &mut spool);
         written.expect("no disk").map(|()| spool.into_inner())
     };
     assert!(matches!(write(0, false), Err(CodecError::Nested)), "V4");
@@ -487,7 +487,7 @@ fn a_state_that_changes_is_stored_only_if_a_start_accepts_it() {
     {
         let (state, mut spool) =
             (State { number: Some(Number::Whole(whole)), rate }, io::Cursor::new(Vec::new()));
-        let verdict = write_state(state, Form::default(), &mut spool).expect("no disk");
+        let verdict = write_state(&state, None, Form::default(), &mut spool).expect("no disk");
         assert_eq!(matches!(verdict, Err(CodecError::Changed(_))), is_stored, "V4: {verdict:?}");
         assert_eq!(decode_state::<State>(spool.get_ref()).is_ok(), is_stored, "V4");
     }

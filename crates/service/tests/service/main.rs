@@ -12,6 +12,7 @@ mod own_data;
 mod processes;
 mod removed_migrations;
 mod rescue;
+mod shared_clones;
 mod simulation;
 mod snapshots;
 mod start;

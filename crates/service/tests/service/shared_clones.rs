@@ -1,0 +1,188 @@
+//! V4: a snapshot holds the state of its entry, even if `Clone` shares a part of the state.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex};
+
+use oarlock_service::raftnode::WaitError;
+use oarlock_service::{Node, Service};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::support::{BOUND, Sites, until};
+
+/// Runs when a clone is serialized, with the number of that pass. So commands arrive at known points of a snapshot.
+type Hook = Arc<Mutex<Option<Box<dyn FnMut(u32) + Send>>>>;
+
+/// The first field of a state, which calls the hook.
+#[derive(Default)]
+struct Probe {
+    hook: Hook,
+    /// `None` unless this is a clone.
+    passes: Option<Mutex<u32>>,
+}
+
+impl Clone for Probe {
+    fn clone(&self) -> Self {
+        Self { hook: Arc::clone(&self.hook), passes: Some(Mutex::new(0)) }
+    }
+}
+
+impl Serialize for Probe {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if let Some(passes) = &self.passes
+            && let Some(hook) = &mut *self.hook.lock().expect("no panic")
+        {
+            let mut passes = passes.lock().expect("no panic");
+            *passes += 1;
+            hook(*passes);
+        }
+        to.serialize_unit()
+    }
+}
+
+impl<'de> Deserialize<'de> for Probe {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        <()>::deserialize(from).map(|()| Self::default())
+    }
+}
+
+trait Part: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    fn step(&mut self);
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct State<P>(Probe, P);
+
+impl<P: Part> Service for State<P> {
+    type Command = ();
+    type Output = ();
+    fn apply(&mut self, (): ()) {
+        self.1.step();
+    }
+}
+
+/// Takes a snapshot, and applies one command before each of these passes over the clone.
+fn snapshot_under_load<P: Part>(
+    node: &Node<State<P>>,
+    passes: &'static [u32],
+) -> Result<(), WaitError> {
+    let hook = node.read(|state| Arc::clone(&state.0.hook)).wait().expect("it is confirmed");
+    let proposer = node.clone();
+    *hook.lock().expect("no panic") = Some(Box::new(move |pass| {
+        if passes.contains(&pass) {
+            proposer.propose(()).wait().expect("it is applied");
+        }
+    }));
+    let result = node.handle().snapshot_now(BOUND).wait();
+    *hook.lock().expect("no panic") = None;
+    result.map(drop)
+}
+
+/// Each command moves the first number to the end.
+#[derive(Clone, Serialize, Deserialize)]
+struct Turns(Arc<Mutex<Vec<u8>>>);
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(vec![1, 2])))
+    }
+}
+
+impl Part for Turns {
+    fn step(&mut self) {
+        self.0.lock().expect("no panic").rotate_left(1);
+    }
+}
+
+/// Each command changes the middle of a long text.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Text(Arc<Mutex<String>>);
+
+impl Part for Text {
+    fn step(&mut self) {
+        let mut text = self.0.lock().expect("no panic");
+        let middle = if text.contains('a') { 'b' } else { 'a' };
+        *text = format!("{0}{middle}{0}", "-".repeat(10_000));
+    }
+}
+
+fn assert_discarded_once<P: Part>(passes: &'static [u32]) {
+    let sites = Sites::new(1);
+    let node = sites.found::<State<P>>(1).remove(0);
+    node.propose(()).wait().expect("it is applied");
+    assert_eq!(snapshot_under_load(&node, passes), Err(WaitError::SnapshotFailed), "V4");
+    until("a later snapshot", || snapshot_under_load(&node, passes).ok());
+    assert_eq!(node.handle().status().snapshot_fault, None);
+
+    let text = |state: &State<P>| serde_json::to_string(state).expect("it encodes");
+    let expected = node.read(text).wait().expect("it is confirmed");
+    drop(node);
+    let restarted = sites.found::<State<P>>(1).remove(0);
+    assert_eq!(restarted.read(text).wait().ok(), Some(expected), "V4");
+}
+
+#[test]
+fn a_snapshot_of_a_shared_state_is_discarded_and_later_ones_are_right() {
+    assert_discarded_once::<Turns>(&[1]);
+    assert_discarded_once::<Turns>(&[2, 3]); // it differs only while it is encoded
+    assert_discarded_once::<Text>(&[2]);
+}
+
+/// Values whose clones or decoded copies differ in ways that do not matter.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Sound {
+    map: HashMap<u32, f64>,
+    reordered: Reordered,
+    text: Option<Arc<str>>,
+    #[serde(skip)]
+    steps: Arc<Mutex<u32>>,
+}
+
+/// Each clone and each pass has another order.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(into = "Listed", from = "Listed")]
+struct Reordered(HashSet<u32>);
+
+#[derive(Serialize, Deserialize)]
+struct Listed {
+    numbers: Vec<u32>,
+}
+
+impl Clone for Reordered {
+    fn clone(&self) -> Self {
+        Self(self.0.iter().copied().collect())
+    }
+}
+
+impl From<Reordered> for Listed {
+    fn from(set: Reordered) -> Self {
+        Self { numbers: set.0.into_iter().collect() }
+    }
+}
+
+impl From<Listed> for Reordered {
+    fn from(list: Listed) -> Self {
+        Self(list.numbers.into_iter().collect())
+    }
+}
+
+impl Part for Sound {
+    fn step(&mut self) {
+        let next = self.map.len() as u32;
+        self.map.extend((next..next + 30).zip([f64::NAN, -0.0, 0.1].into_iter().cycle()));
+        self.reordered.0.extend(next..next + 30);
+        self.text = Some("x".repeat(100 + self.map.len()).into());
+        *self.steps.lock().expect("no panic") += 1;
+    }
+}
+
+#[test]
+fn a_sound_state_is_encoded_while_commands_go_on() {
+    let sites = Sites::new(1);
+    let node = sites.found::<State<Sound>>(1).remove(0);
+    for _ in 0..2 {
+        node.propose(()).wait().expect("it is applied");
+        snapshot_under_load(&node, &[1, 2]).expect("it is written");
+    }
+    assert_eq!(node.read(|state| state.1.map.len()).wait().ok(), Some(6 * 30));
+}
