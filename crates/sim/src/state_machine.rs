@@ -29,8 +29,9 @@ pub trait MachineFixture {
     /// The view of a machine's state.
     fn state(&self, machine: &Self::Machine) -> Self::State;
 
-    /// For a machine that [keeps its own data](StateMachine::keeps_own_data): closes it without a flush, and opens its
-    /// data again. Defaults to `None`, which skips the checks that need this.
+    /// For a machine that stores anything, also behind a wrapper: closes it without a flush, and opens its data again.
+    /// Defaults to `None`, which leaves out the checks that need this. The suite names them, in a warning and on
+    /// standard error.
     fn reopen(&mut self, machine: Self::Machine) -> Option<Self::Machine> {
         drop(machine);
         None
@@ -82,6 +83,7 @@ pub fn state_machine_checks<F: MachineFixture>() -> Vec<Check<F>> {
         Check::new("data and index are committed together", own_data::commits_have_their_index),
         Check::new("a restore stores its index", own_data::a_restore_stores_its_index),
         Check::new("a restore is one atomic step", own_data::a_restore_is_one_atomic_step),
+        Check::new("data that outlasts a restart has an index", own_data::kept_data_has_an_index),
     ]
 }
 

@@ -1,5 +1,7 @@
 //! The duties of a state machine that keeps its own data (O36, O38). Every other state machine passes these checks.
 
+use std::io::{self, Write};
+
 use oarlock_core::StateMachine;
 use oarlock_logstore::SnapshotId;
 
@@ -105,6 +107,57 @@ pub(super) fn a_restore_stores_its_index<F: MachineFixture>(fixture: &mut F) {
 pub(super) fn a_restore_is_one_atomic_step<F: MachineFixture>(fixture: &mut F) {
     let content = snapshot(&mut after(fixture, SOME));
     assert_consistent_after(fixture, |_, machine| restore(machine, at(SOME), &content));
+}
+
+/// The node applies the whole log to a machine whose index is 0, whether or not it claims to keep its own data.
+///
+/// This check tries both restarts with every machine, so it also names the checks that are left out.
+pub(super) fn kept_data_has_an_index<F: MachineFixture>(fixture: &mut F) {
+    let can_reopen = assert_empty_without_index(fixture, F::reopen);
+    let can_crash = assert_empty_without_index(fixture, F::crash);
+
+    if !fixture.create().keeps_own_data() {
+        let restarts = if can_reopen || can_crash { "" } else { ", and all checks of restarts" };
+        return name_left_out(&format!(
+            "the checks of flushes and of the stored index{restarts}, because `keeps_own_data` is false. That is \
+             right for a state in memory; a wrapper of a database has to forward that method"
+        ));
+    }
+    if !can_reopen {
+        name_left_out(
+            "the checks that commits and restores keep their index through a restart, because \
+             `MachineFixture::reopen` returns `None`",
+        );
+    }
+    if !can_crash {
+        name_left_out(
+            "the checks that flushed data survives a crash, and that commits and restores are atomic in one, because \
+             `MachineFixture::crash` returns `None`",
+        );
+    }
+}
+
+/// Returns whether the fixture supports this kind of restart.
+fn assert_empty_without_index<F: MachineFixture>(
+    fixture: &mut F,
+    restart: fn(&mut F, F::Machine) -> Option<F::Machine>,
+) -> bool {
+    let machine = after(fixture, SOME);
+    let Some(machine) = restart(fixture, machine) else { return false };
+    let empty = fixture.create();
+    assert!(
+        machine.applied_index() > 0 || fixture.state(&machine) == fixture.state(&empty),
+        "the machine has data after a restart, but its `applied_index` is 0, so its commands would be applied twice. \
+         A wrapper has to forward every method of `StateMachine`, also those with a default"
+    );
+    true
+}
+
+fn name_left_out(checks: &str) {
+    let notice = format!("the suite for state machines leaves out {checks}");
+    log::warn!(target: "oarlock_raftnode::testing", "{notice}");
+    // The test harness would hide the output of `eprintln!`, since the test passes.
+    let _ = writeln!(io::stderr(), "{notice}");
 }
 
 /// Changes a flushed machine, and restarts it without another flush: once with a power cut, and once without.

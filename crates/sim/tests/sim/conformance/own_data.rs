@@ -20,9 +20,11 @@ enum Bug {
     RestoresTheIndexOfTheContent,
     RestoresInTwoCommits,
     FixtureHasOneFile,
+    /// As a wrapper that forwards only the required methods.
+    HidesItsData,
 }
 
-const BUGS: [(&str, Bug); 7] = [
+const BUGS: [(&str, Bug); 8] = [
     ("the fixture's machines share no data", Bug::FixtureHasOneFile),
     ("a flush stores its index", Bug::FlushIgnoresItsIndex),
     ("flushed data survives a crash", Bug::NeverSyncs),
@@ -30,6 +32,7 @@ const BUGS: [(&str, Bug); 7] = [
     ("data and index are committed together", Bug::CommitsWithoutIndex),
     ("a restore stores its index", Bug::RestoresTheIndexOfTheContent),
     ("a restore is one atomic step", Bug::RestoresInTwoCommits),
+    ("data that outlasts a restart has an index", Bug::HidesItsData),
 ];
 
 /// Whether this file has the bugs for a check.
@@ -85,11 +88,11 @@ impl StateMachine for Database {
     }
 
     fn applied_index(&self) -> u64 {
-        self.committed.index
+        if self.keeps_own_data() { self.committed.index } else { 0 }
     }
 
     fn keeps_own_data(&self) -> bool {
-        true
+        self.bug != Some(Bug::HidesItsData)
     }
 
     fn flush(&mut self, index: u64) -> Result<(), ApplyError> {
