@@ -1,7 +1,7 @@
 //! [`Group`]: a state machine's handle to its host.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use oarlock_host_core::members::{GroupMember, generation_of};
@@ -21,7 +21,15 @@ pub struct Group {
     /// The id of this host's member in it; see [`host_of`](crate::host_of).
     pub member: u64,
     /// `None` unless this value was passed to the state machine of a starting node.
-    host: Option<(Weak<dyn Fork>, Arc<Descriptor>)>,
+    attachment: Option<Arc<Attachment>>,
+}
+
+/// What a state machine's [`Group`] shares with the host, for one start of the member.
+pub(crate) struct Attachment {
+    pub(crate) host: Weak<dyn Fork>,
+    pub(crate) descriptor: Arc<Descriptor>,
+    /// The error of the first fork that has failed, after which the member must not continue (H9).
+    pub(crate) fork_error: OnceLock<String>,
 }
 
 /// The initial state of a forked group; `None` if its state machine stores that state itself.
@@ -47,12 +55,8 @@ impl Group {
     /// The longest [descriptor](Self::describe), in bytes.
     pub const MAX_DESCRIPTOR: usize = 16 << 10;
 
-    pub(crate) fn attached(
-        place: GroupMember,
-        host: Weak<dyn Fork>,
-        descriptor: Arc<Descriptor>,
-    ) -> Self {
-        Self { host: Some((host, descriptor)), ..place.into() }
+    pub(crate) fn attached(place: GroupMember, attachment: Arc<Attachment>) -> Self {
+        Self { attachment: Some(attachment), ..place.into() }
     }
 
     /// Whether [`Host::create`](crate::Host::create) has created this member, so that it begins with the group's
@@ -76,8 +80,8 @@ impl Group {
         if bytes.len() > Self::MAX_DESCRIPTOR {
             return Err(Error::LongDescriptor { group: self.id, bytes: bytes.len() });
         }
-        if let Some((_, own)) = self.host.as_ref() {
-            own.set(bytes);
+        if let Some(attachment) = &self.attachment {
+            attachment.descriptor.set(bytes);
         }
         Ok(())
     }
@@ -97,6 +101,24 @@ impl Group {
     /// child's member on this host was already started by an invitation, or was removed. Remove the part from this
     /// group's state in that case too, and keep only the data that belongs to another group on this host.
     ///
+    /// **If the part is removed only inside `make`, or only after `true`, it returns to this group at a restart.**
+    ///
+    /// ```
+    /// # use std::collections::BTreeMap;
+    /// # use oarlock_host::raftnode::{ApplyError, Committed};
+    /// # use oarlock_host::{Group, StateMachine};
+    /// # struct Range<S> { group: Group, keys: BTreeMap<u64, String>, new: fn(Group, BTreeMap<u64, String>) -> S }
+    /// # impl<S: StateMachine> Range<S> {
+    /// fn split(&mut self, entry: &Committed<'_>, at: u64, child: u64) -> Result<(), ApplyError> {
+    ///     let upper = self.keys.range(at..).map(|(key, value)| (*key, value.clone())).collect();
+    /// #   let new_range = self.new;
+    ///     self.group.fork(entry, child, |group| Ok(new_range(group, upper)))?;
+    ///     self.keys.retain(|key, _| *key < at); // after `true` and after `false`
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
     /// Hold no lock and no transaction of your store during the call, because the call may wait for
     /// [`Machines`](crate::Machines) on another thread, and opens the child on this one. So commit the open batch
     /// first.
@@ -107,20 +129,33 @@ impl Group {
     /// after that commit. Every other commit that changes bounds, after `false` or in a restore, needs a sync.
     ///
     /// # Errors
-    /// Return any error from `apply`, because this member cannot continue without the child. After
-    /// [`Error::ChildExists`], the member keeps its data, and waits for
-    /// [`Host::rename_child`](crate::Host::rename_child). After [`Error::ZeroId`] the member can never continue.
+    /// Return the error from `apply` at once, and commit nothing, because this member cannot continue without the
+    /// child. The host fails an `apply` that returns `Ok` instead. After [`Error::ChildExists`], the member keeps its
+    /// data, and waits for [`Host::rename_child`](crate::Host::rename_child).
+    ///
+    /// [`Error::ZeroId`] is the exception: all members get it alike, and would never continue if `apply` returned it.
+    /// Answer it as an invalid command, and keep the part.
     pub fn fork<S: StateMachine>(
         &self,
         entry: &Committed<'_>,
         child: u64,
         make: impl FnOnce(Self) -> Result<S, ApplyError>,
     ) -> Result<bool, Error> {
-        let (host, descriptor) = self.host.as_ref().ok_or(Error::NotFound { group: self.id })?;
-        descriptor.changes_at(entry.index);
+        let attachment = self.attachment.as_ref().ok_or(Error::NotFound { group: self.id })?;
+        attachment.descriptor.changes_at(entry.index);
+
         let parent = GroupMember { id: self.id, member: self.member };
         let make = Box::new(|group, level| first_state(make(group)?, level));
-        host.upgrade().ok_or(Error::Stopped)?.fork(parent, entry.index, child, make)
+        let host = attachment.host.upgrade().ok_or(Error::Stopped);
+        let forked = host.and_then(|host| host.fork(parent, entry.index, child, make));
+
+        // All members get `ZeroId` alike, so `apply` may answer it as an invalid command.
+        if let Err(error) = &forked
+            && !matches!(error, Error::ZeroId)
+        {
+            attachment.fork_error.get_or_init(|| format!("{error:?}"));
+        }
+        forked
     }
 }
 
@@ -143,7 +178,7 @@ pub(crate) fn first_state(
 
 impl From<GroupMember> for Group {
     fn from(GroupMember { id, member }: GroupMember) -> Self {
-        Self { id, member, host: None }
+        Self { id, member, attachment: None }
     }
 }
 

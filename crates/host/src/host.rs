@@ -22,6 +22,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The methods that create, restart, rename, [`remove`](Self::remove) or discard a group, or add or remove a host, wait
 /// for the disk. Do not call these methods, [`shutdown`](Self::shutdown) or [`wait_failure`](Self::wait_failure) on an
 /// async executor, because they block.
+#[must_use = "the host shuts down when its last clone is dropped"]
 pub struct Host<M: Machines>(Arc<Running<M>>);
 
 struct Running<M: Machines> {

@@ -9,16 +9,35 @@ use crate::Group;
 /// A closure `Fn(Group) -> S` implements this trait, for state machines that begin empty and keep no files. The methods
 /// may block. They are called on any thread. `open` and `destroy` are never called concurrently for the same group.
 ///
-/// To read a group's state, let `open` store a shared reference to the state in this `Machines` value, which you can
-/// get from [`Host::machines`](crate::Host::machines). Call [`read_index`](crate::NodeHandle::read_index) before each
-/// read. Files may be named by the group's id alone, and may lie in the host's directory, because a member is destroyed
-/// before its successor is opened.
+/// To read a group's state, let `open` make a new state, and store a shared reference to it in this `Machines` value,
+/// which you can get from [`Host::machines`](crate::Host::machines). Call [`read_index`](crate::NodeHandle::read_index)
+/// before each read. Files may be named by the group's id alone, and may lie in the host's directory, because a member
+/// is destroyed before its successor is opened.
 pub trait Machines: Send + Sync + 'static {
     /// The state machine of one group. If groups are of several kinds, use an enum.
     type Machine: StateMachine;
 
     /// Opens a group's state machine: when the group is created, and at each start. The previous state machine has been
     /// dropped by then. Only a [founder](Group::is_founder) begins with the group's initial state.
+    ///
+    /// **Make a new state in each call: one that is left in memory from an earlier start gets its commands twice.**
+    ///
+    /// ```
+    /// # use std::collections::BTreeMap;
+    /// # use std::sync::{Arc, Mutex};
+    /// # use oarlock_host::Group;
+    /// # use oarlock_host::raftnode::ApplyError;
+    /// # struct List(Arc<Mutex<Vec<u64>>>);
+    /// # struct Lists { for_reads: Mutex<BTreeMap<u64, Arc<Mutex<Vec<u64>>>>> }
+    /// # impl Lists {
+    /// fn open(&self, group: Group) -> Result<List, ApplyError> {
+    ///     let state = Arc::default();
+    ///     let mut for_reads = self.for_reads.lock().map_err(|_| "poisoned")?;
+    ///     for_reads.insert(group.id, Arc::clone(&state)); // not `entry(group.id).or_default()`
+    ///     Ok(List(state))
+    /// }
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// After an error, the group is [down](crate::Error::Down). Other groups are not affected.
@@ -38,6 +57,9 @@ pub trait Machines: Send + Sync + 'static {
     /// Whether this host accepts a new member whose state has this [descriptor](Group::describe). The host calls this
     /// when the member is invited, and before its first snapshot. After `false`, the host asks again later. The default
     /// accepts every member.
+    ///
+    /// **Accept a descriptor that overlaps only the group's own reservation, or its member never gets a snapshot.** The
+    /// descriptor is empty if the group has not described itself. A panic counts as `false`.
     ///
     /// The host itself defers a child whose parent on this host has yet to [fork](Group::fork). You need to implement
     /// this method if groups share their keys in one store. Refuse a descriptor that overlaps another group on this

@@ -15,6 +15,7 @@ use crate::{Host, Machines};
 /// Each method does one bounded piece of the work of one of a host's threads, and returns whether there was work. The
 /// methods may be called in any order. Do not call blocking methods of a [`NodeHandle`](crate::NodeHandle) on the same
 /// thread.
+#[must_use = "the host shuts down when it is dropped"]
 pub struct ManualHost<M: Machines> {
     host: Host<M>,
     groups: Arc<Groups<M>>,
@@ -33,7 +34,6 @@ impl<M: Machines> ManualHost<M> {
     }
 
     /// The host's usual interface. Its shutdown does not wait for the nodes.
-    #[must_use]
     pub const fn host(&self) -> &Host<M> {
         &self.host
     }

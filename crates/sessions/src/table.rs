@@ -31,6 +31,8 @@ pub type Record = ([u8; 16], Bytes);
 pub trait SessionStore {
     /// Adds a record, or replaces its value.
     ///
+    /// **Do not commit here: after a crash, the stored answer would make the member skip a command that it has lost.**
+    ///
     /// # Errors
     /// An error ends the node.
     fn put(&mut self, key: [u8; 16], value: &[u8]) -> Result<(), ApplyError>;
@@ -42,6 +44,8 @@ pub trait SessionStore {
     fn delete(&mut self, key: [u8; 16]) -> Result<(), ApplyError>;
 
     /// All records, in any order. Called at the start, and after each restore.
+    ///
+    /// **If a record is missing, also from a snapshot, this member refuses commands that the others apply.**
     ///
     /// # Errors
     /// An error keeps the node from starting, or ends a running node.

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
 use oarlock_host_core::members::{GroupMember, founders, generation_of, name_of};
@@ -19,7 +19,9 @@ use oarlock_raftnode::{
     SnapshotStore, StateMachine,
 };
 
+use super::fork_check::ForkChecked;
 use super::table::{Claim, Entry, Groups, State};
+use crate::group::Attachment;
 use crate::journal::Kind;
 use crate::machines::Output;
 use crate::peers::{Descriptor, Endpoint, Invitation};
@@ -475,9 +477,14 @@ impl<M: Machines> Claim<M> {
         if let Some(origin) = origin {
             descriptor.set_origin(origin);
         }
-        let machine =
-            (machines.open(Group::attached(group, host.clone(), Arc::clone(&descriptor))))
-                .map_err(|source| Error::Machine { group: group.id, source })?;
+        let attachment = Arc::new(Attachment {
+            host: host.clone(),
+            descriptor: Arc::clone(&descriptor),
+            fork_error: OnceLock::new(),
+        });
+        let machine = (machines.open(Group::attached(group, Arc::clone(&attachment))))
+            .map_err(|source| Error::Machine { group: group.id, source })?;
+        let machine = ForkChecked { machine, attachment };
         descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
         let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
             host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))

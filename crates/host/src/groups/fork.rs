@@ -52,7 +52,7 @@ impl<M: Machines> Fork for Groups<M> {
             Err(Error::ChildExists { .. }) => {
                 let (host, id) = (self.engine.guard.host, parent.id);
                 log::error!(
-                    "host {host} pauses group {id} and keeps its data, because its split names the id {child}, which \
+                    "host {host} pauses group {id} and keeps its log, because its split names the id {child}, which \
                      is taken here: call `Host::rename_child({id})`"
                 );
                 self.collisions.lock().insert(id, (cluster.id(), origin));

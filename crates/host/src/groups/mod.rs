@@ -9,6 +9,7 @@ pub(crate) use boot::Founding;
 mod deletion;
 mod drain;
 mod fork;
+mod fork_check;
 mod hand_over;
 
 mod hold;

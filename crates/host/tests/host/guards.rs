@@ -97,7 +97,8 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     drop(rolled_back);
     let again = sites.builder(3).start(sites.lists(3));
     assert!(matches!(again, Err(Error::RolledBack { .. })), "it has forgotten the refusal (H2)");
-    sites.builder(3).trust_directory().start(sites.lists(3)).expect("the operator knows better");
+    let trusting = sites.builder(3).trust_directory();
+    drop(trusting.start(sites.lists(3)).expect("the operator knows better"));
 }
 
 /// The host's own record is intact, so only the handshake between the members can notice.

@@ -99,6 +99,26 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     assert!(matches!(long, Err(Error::LongDescriptor { group: 2, .. })));
 }
 
+#[test]
+fn an_apply_that_ignores_the_error_of_its_fork_fails_unless_the_id_is_zero() {
+    let sites = Sites::new(1);
+    let host = sites.start(1);
+    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
+    sites.lists(1).set(1, Quirk::IgnoresForkError, true);
+    append(&host, 1, 5);
+    parent.propose(split(0)).wait().expect("all members refuse it alike");
+    parent.propose(split(2)).wait().expect_err("the child's keys would be lost (H9)");
+
+    // Nobody waits for the output when the entry is applied again.
+    let again = wait_for("it restarts", || host.restart(1).ok());
+    let end = again.until_end();
+    wait_until("it fails again (H9)", || end.is_ready());
+
+    let child = wait_for("it is renamed", || host.rename_child(1).ok());
+    wait_until("it has split", || host.group(child).is_ok());
+    assert_eq!([1, child].map(|group| append(&host, group, 9)), [2, 2]);
+}
+
 /// Appends one command to group 1, splits off child 2, and removes the child.
 fn host_with_a_removed_child(sites: &Sites) -> Host<Lists> {
     let host = sites.start(1);

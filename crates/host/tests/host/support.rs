@@ -32,6 +32,7 @@ pub(crate) enum Quirk {
     FailsToDestroy,
     FailsToWriteSnapshot,
     RefusesInvitation,
+    IgnoresForkError,
     /// Its snapshots have 4 MiB.
     IsLarge,
 }
@@ -155,7 +156,11 @@ impl StateMachine for List {
                 lists.0.commands.lock().insert(child.id, copy);
                 Ok(Self(lists.clone(), child.id, child))
             };
-            return Ok(host.fork(entry, u64::from_le_bytes(child.try_into()?), make)?.into());
+            let forked = host.fork(entry, u64::from_le_bytes(child.try_into()?), make);
+            if lists.has(*group, Quirk::IgnoresForkError) {
+                return Ok(0);
+            }
+            return Ok(forked?.into());
         }
         lists.hang(*group, Quirk::HangsInApply);
         assert!(!lists.has(*group, Quirk::PanicsInApply), "as the test asks");
