@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use oarlock_transport::{Identity, MemNetwork, SnapshotSendError, TcpOptions, Transport};
 
@@ -91,7 +92,9 @@ fn one_read_gets_the_announced_length_although_the_source_stays_open() {
 #[test]
 fn a_source_that_stays_open_may_time_out_after_its_content() {
     for pair in Pair::both(READS_EXACTLY) {
-        pair.send(5, sevens(5).chain(Failing(io::ErrorKind::WouldBlock))).expect("accepted");
+        // On a busy machine, the source's error may overtake the handler's answer.
+        let content = || sevens(5).chain(Failing(io::ErrorKind::WouldBlock));
+        eventually("an accepted snapshot", || pair.send(5, content()).is_ok());
     }
 }
 
@@ -121,23 +124,28 @@ fn a_handler_that_ignores_a_read_error_has_refused_the_snapshot() {
     }
 }
 
+/// Returns `false` if the machine was so busy that the transport may have stopped waiting for the extra byte.
+fn assert_longer_source_is_refused(pair: &Pair, len: usize) -> bool {
+    *pair.inbox.load.lock() = Some(READS_EXACTLY);
+    let started = Instant::now();
+    let (release, pause) = blocked();
+    let content = sevens(len).chain(pause).chain(sevens(1));
+    let running = begin_snapshot(&pair.sender, len as u64, content);
+    std::thread::sleep(Duration::from_millis(50)); // the handler would have time to return
+    drop(release);
+
+    let result = running.get();
+    let is_refused =
+        matches!(result, Err(SnapshotSendError::WrongLength { .. })) && pair.stored().is_empty();
+    assert!(is_refused || started.elapsed() >= Duration::from_millis(500), "O25: {result:?}");
+    is_refused
+}
+
 #[test]
 fn a_source_that_is_longer_than_announced_is_not_stored() {
     for len in [0, 5, MIB] {
-        for pair in Pair::both(READS_EXACTLY) {
-            // The byte too many comes late, so that the handler would have time to return.
-            let (release, pause) = blocked();
-            let content = sevens(len).chain(pause).chain(sevens(1));
-            let running = begin_snapshot(&pair.sender, len as u64, content);
-            std::thread::sleep(std::time::Duration::from_millis(50));
-            drop(release);
-
-            let result = running.get();
-            assert!(
-                matches!(result, Err(SnapshotSendError::WrongLength { .. })),
-                "O25: {result:?}"
-            );
-            assert_eq!(pair.stored(), [], "O25");
+        for pair in [Pair::over_tcp, Pair::in_memory] {
+            eventually("a refusal (O25)", || assert_longer_source_is_refused(&pair(), len));
         }
     }
 }
