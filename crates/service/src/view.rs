@@ -8,8 +8,8 @@
 //! restart.
 //!
 //! The same traversal takes a sample, with which the snapshot is compared (V4). If `Clone` shares a part of the state,
-//! later commands would otherwise be in the snapshot, and be applied to it again. After the first difference, the member
-//! encodes the state itself, while commands wait.
+//! later commands would otherwise be in the snapshot, and be applied to it again. After the first difference, the
+//! member encodes the state itself, while commands wait.
 
 use std::io::{self, BufReader, Seek};
 use std::ops::Deref;
