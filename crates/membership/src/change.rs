@@ -70,11 +70,13 @@ impl Change {
         if id == 0 {
             return Err(ReadFault::NoNode);
         }
+
         let StepContext { member, is_promote } = context;
         // A change may have no context. If it has one, the context must name the same node.
         if member.id != 0 && member.id != id {
             return Err(ReadFault::ForeignContext { node: id, context: member.id });
         }
+
         Ok(match step.kind()? {
             ConfChangeType::RemoveNode => Self::Remove(id),
             ConfChangeType::AddNode if is_promote => Self::Promote(id),
@@ -169,6 +171,7 @@ impl ChangeEntry {
         if also.len() > change.changes.len().saturating_sub(1) {
             return Err(ReadFault::Steps { steps: change.changes.len(), contexts: also.len() + 1 });
         }
+
         let contexts =
             std::iter::once(first).chain(also).chain(std::iter::repeat_with(StepContext::default));
         let changes =

@@ -314,7 +314,7 @@ impl Cluster {
     /// run and another member reported it. If a member finds a number here that is not its own, or any number before
     /// its first start, it has lost the votes and entries of the earlier directory.
     ///
-    /// Always `None` in the applied membership, and in reports of the first release.
+    /// Always `None` in the applied membership, and in reports of preview 1.
     #[must_use]
     #[doc(alias = "data_dir_id")]
     pub fn birth(&self, id: u64) -> Option<u64> {
@@ -386,12 +386,14 @@ impl Cluster {
                 }
             });
         }
+
         // Checked for the whole entry, because a joint change may replace the only voter.
         let removal = entry.changes.iter().rfind(|change| matches!(change, Change::Remove(_)));
         if let (None, Some(removal)) = (next.voters().next(), removal) {
             return Err(ChangeError::LastVoter { id: removal.id() });
         }
         let configuration = configuration.changed(&entry.to_v2())?;
+
         next.epoch = next.epoch.max(entry.rescue.unwrap_or(0));
         *self = next;
         Ok(AppliedEntry { configuration, applied })
@@ -441,6 +443,7 @@ impl Cluster {
         if self.is_removed(id) {
             return Err(ChangeError::Removed { id });
         }
+
         match (change, self.member(id)) {
             (Change::AddVoter(_) | Change::AddLearner(_), Some(_)) => {
                 Err(ChangeError::Exists { id })
@@ -507,6 +510,7 @@ impl Cluster {
         if id == 0 {
             return Err(ChangeError::ZeroId);
         }
+
         Ok(match (change, self.member(id)) {
             (Change::AddVoter(_), Some(_)) => self.apply_checked(&Change::Promote(id)),
             (Change::AddLearner(_), Some(_)) => Applied::Unchanged,

@@ -223,6 +223,7 @@ impl Configuration {
         if self.contains(0) {
             return Err(ConfigurationError::ZeroId);
         }
+
         if let Some(&id) = self.learners.iter().find(|id| votes(id)) {
             return Err(ConfigurationError::VoterAndLearner { id });
         }

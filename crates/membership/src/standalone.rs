@@ -301,6 +301,7 @@ impl StandalonePlan {
         if id == 0 {
             return Err(PlanError::ZeroId);
         }
+
         let before = survivor.hard_state;
         let proven = before.commit.max(survivor.snapshot_index);
         let mut log = Replay::start(survivor)?;
@@ -330,6 +331,7 @@ impl StandalonePlan {
                 log.replay(&entry, &mut on_normal, apply)?;
             }
         }
+
         if before.commit > last_index {
             return Err(PlanError::CommitBeyondLog { commit: before.commit, last: last_index });
         }
@@ -348,6 +350,7 @@ impl StandalonePlan {
             let (kind, data) = order.ordered_by_rescue(epoch).encode();
             appended.push(PlannedEntry { index, term, kind, data });
         }
+
         Ok(Self {
             id,
             epoch,
@@ -399,6 +402,7 @@ fn orders(configuration: &Configuration, member: &Member) -> (Vec<ChangeEntry>, 
         // Raft refuses every other change while the configuration is joint.
         orders.push(ChangeEntry::leave_joint());
     }
+
     // When the joint configuration is left, `learners_next` become learners, and other outgoing voters have no role.
     let learners = configuration.learners() | configuration.learners_next();
     // Add the survivor before removing the others: raft never removes the last voter.
@@ -407,6 +411,7 @@ fn orders(configuration: &Configuration, member: &Member) -> (Vec<ChangeEntry>, 
     } else if !configuration.voters().contains(&id) {
         orders.push(ChangeEntry::new(Change::AddVoter(member.clone())));
     }
+
     let all_ids: BTreeSet<u64> = configuration.voters() | &learners;
     let removed: Vec<u64> = all_ids.into_iter().filter(|&other| other != id).collect();
     orders.extend(removed.iter().map(|&other| ChangeEntry::new(Change::Remove(other))));

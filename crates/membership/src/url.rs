@@ -56,12 +56,14 @@ pub(crate) fn normal(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let scheme = scheme.to_ascii_lowercase();
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+
     // Skips the colons inside an address in brackets.
     let port_at = match authority.rfind(':') {
         Some(at) if !authority[at..].contains(']') => at,
         _ => authority.len(),
     };
     let (host, port) = authority.split_at(port_at);
+
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = match bracketed.and_then(ipv6) {
         Some((address, Some(zone))) => format!("[{address}%25{zone}]"),

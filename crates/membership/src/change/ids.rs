@@ -35,6 +35,7 @@ pub fn ids_from<'a>(
 ) -> Result<Configuration, UnreadableChange> {
     let mut configuration = Configuration::from_conf_state(conf)
         .map_err(|error| UnreadableChange { index: 0, fault: error.into() })?;
+
     for entry in entries {
         let index = entry.index;
         let Some(change) =

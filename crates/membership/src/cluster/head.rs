@@ -48,7 +48,7 @@ pub enum HeadError {
 crate::debug::debug_as_message!(HeadError);
 
 /// The parts of a cluster that a [`ClusterRecord`] does not have. These fields follow those of the record in the same
-/// bytes, take no space while they are empty, and are skipped by the first release.
+/// bytes, take no space while they are empty, and are skipped by preview 1.
 #[derive(Clone, PartialEq, Message)]
 struct Extension {
     #[prost(btree_map = "fixed64, fixed64", tag = "16")]
@@ -116,6 +116,7 @@ impl TryFrom<ClusterRecord> for Cluster {
         if version == 0 || version > ClusterRecord::VERSION {
             return Err(HeadError::Version { version });
         }
+
         let mut cluster =
             Self { removed: removed.into_iter().collect(), max_learners, epoch, ..Self::new(id) };
         for member in members {
@@ -131,6 +132,7 @@ impl TryFrom<ClusterRecord> for Cluster {
                 return Err(HeadError::Twice { id });
             }
         }
+
         if !cluster.members.is_empty() && cluster.voters().next().is_none() {
             return Err(HeadError::NoVoters);
         }

@@ -105,6 +105,7 @@ pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
     if rest.contains(['/', '?', '#']) {
         return Err(UrlFault::Path);
     }
+
     let (host, port) = rest.rsplit_once(':').ok_or(UrlFault::HostPort)?;
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_host = match bracketed {
@@ -114,6 +115,7 @@ pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
     if !is_host || host.len() > 255 || host.contains(|c: char| c.is_whitespace() || c == '@') {
         return Err(UrlFault::HostPort);
     }
+
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(1..) if digits => Ok(()),
@@ -169,6 +171,7 @@ where
         if urls.is_empty() {
             return Err(InitialError::NoUrl { name: name.to_string() });
         }
+
         for url in urls.iter().map(AsRef::as_ref) {
             check_peer_url(url).map_err(|fault| InitialError::BadUrl {
                 name: name.to_string(),
@@ -181,6 +184,7 @@ where
                 return Err(InitialError::DuplicateUrl { url: url.to_string() });
             }
         }
+
         let member = Member::founding(name, urls.iter().map(AsRef::as_ref), token);
         if let Some(first) = ids_seen.insert(member.id, name.to_string()) {
             return Err(InitialError::DuplicateId {

@@ -83,6 +83,7 @@ where
     if listed.len() != members.len() {
         return Err(JoinError::Count { listed: listed.len(), present: members.len() });
     }
+
     let mut own = None;
     // No URL is listed twice, so different listed members match different present ones. The numbers are equal, so all
     // match.

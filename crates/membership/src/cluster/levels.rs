@@ -11,7 +11,7 @@ use crate::Cluster;
 /// entries and snapshots its members may write.
 ///
 /// A level is raised when every member can read its formats, and is never lowered. Levels 0 and 0 are the formats of
-/// the first release.
+/// preview 1.
 ///
 /// ```
 /// use oarlock_membership::Levels;
@@ -29,7 +29,7 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// The levels of the first release.
+    /// The levels of preview 1.
     pub const ZERO: Self = Self { library: 0, machine: 0 };
 
     /// Higher than all others: covers everything.

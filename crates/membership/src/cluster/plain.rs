@@ -34,6 +34,7 @@ impl Cluster {
         if entry.rescue.is_some() {
             return Ok(self.apply_entry(configuration, entry)?.configuration);
         }
+
         let mut next = self.clone();
         let mut last_voter = None;
         for change in &entry.changes {
@@ -54,6 +55,7 @@ impl Cluster {
             return Err(ChangeError::LastVoter { id });
         }
         let configuration = configuration.changed(&entry.to_v2())?;
+
         *self = next;
         Ok(configuration)
     }

@@ -197,6 +197,7 @@ impl ChangeRequest {
         if self.is_plain() {
             return self.entry.encode();
         }
+
         let mut change = self.entry.to_v2();
         // A context is an object with at least one field.
         let fields = change.context.strip_suffix(b"}").unwrap_or_default();
@@ -272,12 +273,14 @@ impl Cluster {
         {
             return Err(ChangeError::PromotionNotAwaited { id });
         }
+
         if let Some(id) = request.demoted() {
             self.check_demotion(id)?;
             let configuration = configuration.changed(&request.entry.to_v2())?;
             self.known(id)?.is_learner = true;
             return Ok(configuration);
         }
+
         let applied = self.apply_entry(configuration, &request.entry)?;
         self.future_voters.extend(request.subject(Intent::PromoteLater));
         Ok(applied.configuration)

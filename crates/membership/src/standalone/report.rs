@@ -105,6 +105,7 @@ impl fmt::Display for StandalonePlan {
         {
             writeln!(f, "  {title:12} {}/{} {}", entry.index, entry.term, entry.describe())?;
         }
+
         writeln!(f, "  hard state   {} (was: {})", self.hard_state, self.previous_hard_state)?;
         if self.cluster_id == self.previous_cluster_id {
             writeln!(f, "  cluster id   {:x}, kept", self.cluster_id)
