@@ -50,18 +50,15 @@ impl Change {
     }
 
     fn context(&self) -> StepContext {
-        let id_only = |id| Member { id, ..Member::default() };
         match self {
-            Self::AddVoter(member) => StepContext {
-                member: Member { is_learner: false, ..member.clone() },
-                is_promote: false,
-            },
-            Self::AddLearner(member) => StepContext {
-                member: Member { is_learner: true, ..member.clone() },
-                is_promote: false,
-            },
-            Self::Promote(id) => StepContext { member: id_only(*id), is_promote: true },
-            Self::Remove(id) => StepContext { member: id_only(*id), is_promote: false },
+            Self::AddVoter(member) => {
+                StepContext::new(Member { is_learner: false, ..member.clone() })
+            }
+            Self::AddLearner(member) => {
+                StepContext::new(Member { is_learner: true, ..member.clone() })
+            }
+            Self::Promote(id) => StepContext::promotion(*id),
+            Self::Remove(id) => StepContext::new(Member { id: *id, ..Member::default() }),
         }
     }
 
@@ -174,8 +171,8 @@ impl ChangeEntry {
 
         let contexts =
             std::iter::once(first).chain(also).chain(std::iter::repeat_with(StepContext::default));
-        let changes =
-            change.changes.iter().zip(contexts).map(|(step, context)| Change::read(*step, context));
+        let steps = change.changes.iter().zip(contexts);
+        let changes = steps.map(|(step, context)| Change::read(*step, context));
         Ok(Some(Self {
             changes: changes.collect::<Result<_, _>>()?,
             transition: change.mode()?,
@@ -220,9 +217,9 @@ impl ChangeEntry {
     fn context(&self) -> Bytes {
         let mut steps = self.changes.iter().map(Change::context);
         let first = steps.next().unwrap_or_default();
-        ChangeContext { first, also: steps.collect(), rescue: self.rescue, proposal: self.proposal }
-            .to_json()
-            .into()
+        let also = steps.collect();
+        let context = ChangeContext { first, also, rescue: self.rescue, proposal: self.proposal };
+        context.to_json().into()
     }
 }
 

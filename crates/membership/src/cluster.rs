@@ -378,18 +378,20 @@ impl Cluster {
         let mut next = self.clone();
         let mut applied = Vec::with_capacity(entry.changes.len());
         for change in &entry.changes {
-            applied.push(match entry.rescue {
-                Some(_) => next.apply_rescue_order(change)?,
-                None => {
-                    next.check_step(change)?;
-                    next.apply_checked(change)
-                }
-            });
+            let effect = if entry.rescue.is_some() {
+                next.apply_rescue_order(change)?
+            } else {
+                next.check_step(change)?;
+                next.apply_checked(change)
+            };
+            applied.push(effect);
         }
 
         // Checked for the whole entry, because a joint change may replace the only voter.
         let removal = entry.changes.iter().rfind(|change| matches!(change, Change::Remove(_)));
-        if let (None, Some(removal)) = (next.voters().next(), removal) {
+        if next.voters().next().is_none()
+            && let Some(removal) = removal
+        {
             return Err(ChangeError::LastVoter { id: removal.id() });
         }
         let configuration = configuration.changed(&entry.to_v2())?;
@@ -451,9 +453,7 @@ impl Cluster {
             (Change::AddVoter(member), None) => self.check_urls_free(id, &member.peer_urls),
             (Change::AddLearner(member), None) => {
                 self.check_urls_free(id, &member.peer_urls)?;
-                let max = self.max_learners;
-                let full = self.learners().count() as u64 >= max;
-                if full { Err(ChangeError::TooManyLearners { max }) } else { Ok(()) }
+                self.check_room_for_learner()
             }
             (Change::Promote(_) | Change::Remove(_), None) => Err(ChangeError::Unknown { id }),
             (Change::Promote(_), Some(member)) if !member.is_learner => {
@@ -463,12 +463,19 @@ impl Cluster {
         }
     }
 
+    fn check_room_for_learner(&self) -> Result<(), ChangeError> {
+        let max = self.max_learners;
+        if self.learners().count() as u64 >= max {
+            return Err(ChangeError::TooManyLearners { max });
+        }
+        Ok(())
+    }
+
     /// Compares URLs as text, as every version does, because all members must judge an entry alike.
     fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ChangeError> {
         for url in peer_urls {
-            if let Some(owner) =
-                self.members().find(|other| other.id != id && other.peer_urls.contains(url))
-            {
+            let mut others = self.members().filter(|member| member.id != id);
+            if let Some(owner) = others.find(|other| other.peer_urls.contains(url)) {
                 return Err(ChangeError::UrlInUse { url: url.clone(), owner: owner.id });
             }
         }

@@ -66,12 +66,11 @@ impl Configuration {
     /// # Errors
     /// If the record breaks a rule of raft. raft-rs refuses to start with such a record, and panics on some of them.
     pub fn from_conf_state(state: &ConfState) -> Result<Self, ConfigurationError> {
-        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let configuration = Self {
-            voters: set(&state.voters),
-            learners: set(&state.learners),
-            voters_outgoing: set(&state.voters_outgoing),
-            learners_next: set(&state.learners_next),
+            voters: state.voters.iter().copied().collect(),
+            learners: state.learners.iter().copied().collect(),
+            voters_outgoing: state.voters_outgoing.iter().copied().collect(),
+            learners_next: state.learners_next.iter().copied().collect(),
             auto_leave: state.auto_leave,
         };
         configuration.check()?;
@@ -81,12 +80,11 @@ impl Configuration {
     /// The record of this configuration, every list ascending.
     #[must_use]
     pub fn to_conf_state(&self) -> ConfState {
-        let list = |ids: &BTreeSet<u64>| ids.iter().copied().collect();
         ConfState {
-            voters: list(&self.voters),
-            learners: list(&self.learners),
-            voters_outgoing: list(&self.voters_outgoing),
-            learners_next: list(&self.learners_next),
+            voters: self.voters.iter().copied().collect(),
+            learners: self.learners.iter().copied().collect(),
+            voters_outgoing: self.voters_outgoing.iter().copied().collect(),
+            learners_next: self.learners_next.iter().copied().collect(),
             auto_leave: self.auto_leave,
         }
     }
@@ -204,8 +202,11 @@ impl Configuration {
                 ConfChangeType::AddLearnerNode => {
                     self.forget(id);
                     // An outgoing voter cannot become a learner yet, because it would have both roles.
-                    let outgoing = self.voters_outgoing.contains(&id);
-                    if outgoing { &mut self.learners_next } else { &mut self.learners }.insert(id);
+                    if self.voters_outgoing.contains(&id) {
+                        self.learners_next.insert(id);
+                    } else {
+                        self.learners.insert(id);
+                    }
                 }
             }
         }
@@ -218,13 +219,17 @@ impl Configuration {
         self.learners_next.remove(&id);
     }
 
+    /// Whether the node is a voter in either half.
+    fn has_vote(&self, id: u64) -> bool {
+        self.voters.contains(&id) || self.voters_outgoing.contains(&id)
+    }
+
     fn check(&self) -> Result<(), ConfigurationError> {
-        let votes = |id: &u64| self.voters.contains(id) || self.voters_outgoing.contains(id);
         if self.contains(0) {
             return Err(ConfigurationError::ZeroId);
         }
 
-        if let Some(&id) = self.learners.iter().find(|id| votes(id)) {
+        if let Some(&id) = self.learners.iter().find(|id| self.has_vote(**id)) {
             return Err(ConfigurationError::VoterAndLearner { id });
         }
         if let Some(&id) = self.learners_next.iter().find(|id| self.voters.contains(id)) {
@@ -233,8 +238,9 @@ impl Configuration {
         if let Some(&id) = self.learners_next.iter().find(|id| !self.voters_outgoing.contains(id)) {
             return Err(ConfigurationError::StrayLearnerNext { id });
         }
-        if self.voters.is_empty() && !(self.learners.is_empty() && self.voters_outgoing.is_empty())
-        {
+
+        let has_others = !self.learners.is_empty() || !self.voters_outgoing.is_empty();
+        if self.voters.is_empty() && has_others {
             return Err(ConfigurationError::NoVoters);
         }
         if self.auto_leave && !self.is_joint() {

@@ -305,25 +305,18 @@ impl StandalonePlan {
         let before = survivor.hard_state;
         let proven = before.commit.max(survivor.snapshot_index);
         let mut log = Replay::start(survivor)?;
-        let (mut kept, mut discarded) = (None, None);
-        let (mut last_index, mut last_term) = (survivor.snapshot_index, survivor.snapshot_term);
+        let mut kept = None;
+        let mut discarded = None;
+        let mut last_index = survivor.snapshot_index;
+        let mut last_term = survivor.snapshot_term;
         for entry in entries {
             if entry.index <= survivor.snapshot_index {
                 continue;
             }
-            let expected =
-                last_index.checked_add(1).ok_or_else(|| exhausted("index", last_index))?;
-            if entry.index != expected {
-                return Err(PlanError::Gap { expected, found: entry.index });
-            }
-            if entry.term < last_term {
-                return Err(PlanError::TermFalls {
-                    index: entry.index,
-                    term: entry.term,
-                    before: last_term,
-                });
-            }
-            (last_index, last_term) = (entry.index, entry.term);
+            check_follows(&entry, last_index, last_term)?;
+            last_index = entry.index;
+            last_term = entry.term;
+
             if uncommitted_tail == UncommittedTail::Discard && entry.index > proven {
                 extend(&mut discarded, &entry);
             } else {
@@ -339,9 +332,10 @@ impl StandalonePlan {
             return Err(PlanError::NotNewer { epoch, newest: log.newest_epoch });
         }
 
-        let kept_to = kept.map_or(survivor.snapshot_index, |span| span.last);
         let highest_term = before.term.max(last_term);
         let term = highest_term.checked_add(1).ok_or_else(|| exhausted("term", highest_term))?;
+
+        let kept_to = kept.map_or(survivor.snapshot_index, |span| span.last);
         let (orders, removed) = orders(&log.configuration, survivor.member);
         let mut appended = Vec::with_capacity(orders.len());
         let mut index = kept_to;
@@ -379,6 +373,19 @@ impl StandalonePlan {
     }
 }
 
+/// Checks that `entry` can directly follow the entry at `last_index`, of `last_term`.
+fn check_follows(entry: &EntryView<'_>, last_index: u64, last_term: u64) -> Result<(), PlanError> {
+    let EntryView { index, term, .. } = *entry;
+    let expected = last_index.checked_add(1).ok_or_else(|| exhausted("index", last_index))?;
+    if index != expected {
+        return Err(PlanError::Gap { expected, found: index });
+    }
+    if term < last_term {
+        return Err(PlanError::TermFalls { index, term, before: last_term });
+    }
+    Ok(())
+}
+
 fn exhausted(what: &'static str, highest: u64) -> PlanError {
     PlanError::Exhausted { what, highest }
 }
@@ -390,7 +397,8 @@ fn extend(span: &mut Option<LogSpan>, entry: &EntryView<'_>) {
         last_term: entry.term,
         conf_changes: 0,
     });
-    (span.last, span.last_term) = (entry.index, entry.term);
+    span.last = entry.index;
+    span.last_term = entry.term;
     span.conf_changes += u64::from(entry.kind != EntryKind::Normal);
 }
 
@@ -450,25 +458,20 @@ impl Replay {
         on_normal: &mut impl FnMut(&mut Cluster, &EntryView<'e>),
         apply: Apply,
     ) -> Result<(), PlanError> {
-        let next = match &mut self.cluster {
-            Some(cluster) => match ChangeRequest::read(entry)? {
-                None => {
-                    on_normal(cluster, entry);
-                    return Ok(());
-                }
-                Some(request) => {
-                    self.newest_epoch = self.newest_epoch.max(request.entry().rescue.unwrap_or(0));
-                    apply(cluster, &self.configuration, &request).ok()
-                }
-            },
-            _ => {
-                let index = entry.index;
-                let change = raft_change(entry)
-                    .map_err(|error| UnreadableChange { index, fault: error.into() })?;
-                let Some(change) = change else { return Ok(()) };
-                self.configuration.changed(&change).ok()
-            }
+        let next = if let Some(cluster) = &mut self.cluster {
+            let Some(request) = ChangeRequest::read(entry)? else {
+                on_normal(cluster, entry);
+                return Ok(());
+            };
+            self.newest_epoch = self.newest_epoch.max(request.entry().rescue.unwrap_or(0));
+            apply(cluster, &self.configuration, &request).ok()
+        } else {
+            let change = raft_change(entry)
+                .map_err(|error| UnreadableChange::new(entry.index, error.into()))?;
+            let Some(change) = change else { return Ok(()) };
+            self.configuration.changed(&change).ok()
         };
+
         match next {
             Some(next) => self.configuration = next,
             None => self.refused.push(entry.index),

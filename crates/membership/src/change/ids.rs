@@ -38,11 +38,10 @@ pub fn ids_from<'a>(
 
     for entry in entries {
         let index = entry.index;
-        let Some(change) =
-            raft_change(&entry).map_err(|error| UnreadableChange { index, fault: error.into() })?
-        else {
-            continue;
-        };
+        let change =
+            raft_change(&entry).map_err(|error| UnreadableChange { index, fault: error.into() })?;
+        let Some(change) = change else { continue };
+
         match configuration.changed(&change) {
             Ok(next) => configuration = next,
             Err(ConfigurationError::Record(error)) => {

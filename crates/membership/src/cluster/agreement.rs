@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::record::ConfState;
-use crate::{Cluster, Configuration, ConfigurationError, Member};
+use crate::{Cluster, Configuration, ConfigurationError};
 
 /// The members and raft's configuration differ. The cause is a bug in this crate or in the apply loop, never an
 /// operator.
@@ -48,26 +48,24 @@ impl Cluster {
     /// # Errors
     /// [`Disagreement`], with every id that differs.
     pub fn agrees_with(&self, conf: &ConfState) -> Result<(), Disagreement> {
-        let none =
-            Disagreement { members_only: vec![], raft_only: vec![], roles: vec![], illegal: None };
+        let no_difference = Disagreement::new(Vec::new(), Vec::new(), Vec::new());
         let raft = Configuration::from_conf_state(conf)
-            .map_err(|error| Disagreement { illegal: Some(error), ..none.clone() })?;
-
-        let ids = |members: &mut dyn Iterator<Item = &Member>| {
-            members.map(|member| member.id).collect::<BTreeSet<u64>>()
-        };
-        let (voters, learners) = (ids(&mut self.voters()), ids(&mut self.learners()));
+            .map_err(|error| Disagreement { illegal: Some(error), ..no_difference.clone() })?;
         let raft_learners = raft.learners() | raft.learners_next();
-        let all = &voters | &learners;
         let raft_all = raft.voters() | &raft_learners;
+
+        let voters: BTreeSet<u64> = self.voters().map(|member| member.id).collect();
+        let learners: BTreeSet<u64> = self.learners().map(|member| member.id).collect();
+        let all = &voters | &learners;
+
+        let voters_as_learners = &voters & &raft_learners;
+        let learners_as_voters = &learners & raft.voters();
         let found = Disagreement {
-            members_only: (&all - &raft_all).into_iter().collect(),
-            raft_only: (&raft_all - &all).into_iter().collect(),
-            roles: (&(&voters & &raft_learners) | &(&learners & raft.voters()))
-                .into_iter()
-                .collect(),
+            members_only: all.difference(&raft_all).copied().collect(),
+            raft_only: raft_all.difference(&all).copied().collect(),
+            roles: voters_as_learners.union(&learners_as_voters).copied().collect(),
             illegal: None,
         };
-        if found == none { Ok(()) } else { Err(found) }
+        if found == no_difference { Ok(()) } else { Err(found) }
     }
 }

@@ -90,8 +90,8 @@ impl Cluster {
         let Extension { births, profiles, future_voters, history, rescue_proof } =
             Extension::decode(bytes)?;
         let future_voters = future_voters.into_iter().collect();
-        Ok(Self { births, profiles, future_voters, history, ..cluster }
-            .with_rescue_proof(rescue_proof))
+        let cluster = Self { births, profiles, future_voters, history, ..cluster };
+        Ok(cluster.with_rescue_proof(rescue_proof))
     }
 }
 

@@ -116,9 +116,9 @@ pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
         return Err(UrlFault::HostPort);
     }
 
-    let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
     match port.parse::<u16>() {
-        Ok(1..) if digits => Ok(()),
+        Ok(1..) if is_digits => Ok(()),
         _ => Err(UrlFault::Port),
     }
 }
@@ -164,7 +164,8 @@ where
     let mut ids_seen: BTreeMap<u64, String> = BTreeMap::new();
     let mut members: Vec<Member> = Vec::with_capacity(list.len());
     for (name, urls) in list {
-        let (name, urls) = (name.as_ref(), urls.as_ref());
+        let name = name.as_ref();
+        let urls = urls.as_ref();
         if members.iter().any(|member| member.name == name) {
             return Err(InitialError::DuplicateName { name: name.to_string() });
         }
@@ -217,18 +218,15 @@ impl Cluster {
     /// replays the log could elect itself.
     #[must_use]
     pub fn founding_entries(&self) -> Vec<PlannedEntry> {
-        let entry = |(index, member): (u64, &Member)| {
-            let change = ConfChange {
-                context: json(member).into(),
-                ..ConfChange::new(ConfChangeType::AddNode, member.id)
-            };
-            PlannedEntry {
-                index,
-                term: 1,
-                kind: EntryKind::ConfChange,
-                data: Bytes::from(change.encode_to_vec()),
-            }
-        };
-        (1..).zip(self.members()).map(entry).collect()
+        (1..).zip(self.members()).map(|(index, member)| founding_entry(index, member)).collect()
     }
+}
+
+fn founding_entry(index: u64, member: &Member) -> PlannedEntry {
+    let change = ConfChange {
+        context: json(member).into(),
+        ..ConfChange::new(ConfChangeType::AddNode, member.id)
+    };
+    let data = Bytes::from(change.encode_to_vec());
+    PlannedEntry { index, term: 1, kind: EntryKind::ConfChange, data }
 }

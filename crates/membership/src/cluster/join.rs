@@ -96,13 +96,12 @@ where
             own = Some(member);
         }
     }
-    match own {
-        None => Err(JoinError::NotListed { name: name.to_string() }),
-        Some(member) if member.is_started() => {
-            Err(JoinError::AlreadyStarted { id: member.id, name: member.name.clone() })
-        }
-        Some(member) => Ok(member.clone()),
+
+    let member = own.ok_or_else(|| JoinError::NotListed { name: name.to_string() })?;
+    if member.is_started() {
+        return Err(JoinError::AlreadyStarted { id: member.id, name: member.name.clone() });
     }
+    Ok(member.clone())
 }
 
 #[cfg(test)]

@@ -50,15 +50,13 @@ impl Levels {
     /// The lower library level and the lower state machine level of the two.
     #[must_use]
     pub fn lower(self, other: Self) -> Self {
-        let (library, machine) = (self.library.min(other.library), self.machine.min(other.machine));
-        Self { library, machine }
+        Self { library: self.library.min(other.library), machine: self.machine.min(other.machine) }
     }
 
     /// The higher library level and the higher state machine level of the two.
     #[must_use]
     pub fn higher(self, other: Self) -> Self {
-        let (library, machine) = (self.library.max(other.library), self.machine.max(other.machine));
-        Self { library, machine }
+        Self { library: self.library.max(other.library), machine: self.machine.max(other.machine) }
     }
 }
 
@@ -80,12 +78,13 @@ impl std::str::FromStr for Levels {
     type Err = ParseLevelsError;
 
     fn from_str(text: &str) -> Result<Self, ParseLevelsError> {
-        let parse = || {
-            let (library, machine) = text.split_once('.')?;
-            Some(Self { library: library.parse().ok()?, machine: machine.parse().ok()? })
-        };
-        parse().ok_or_else(|| ParseLevelsError(text.to_owned()))
+        parse_levels(text).ok_or_else(|| ParseLevelsError(text.to_owned()))
     }
+}
+
+fn parse_levels(text: &str) -> Option<Levels> {
+    let (library, machine) = text.split_once('.')?;
+    Some(Levels { library: library.parse().ok()?, machine: machine.parse().ok()? })
 }
 
 impl Cluster {

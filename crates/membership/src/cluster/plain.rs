@@ -40,18 +40,23 @@ impl Cluster {
         for change in &entry.changes {
             let id = change.id();
             match (change, next.members.get_mut(&id)) {
-                (Change::AddVoter(_), Some(_)) => drop(next.apply_checked(&Change::Promote(id))),
+                (Change::AddVoter(_), Some(_)) => {
+                    next.apply_checked(&Change::Promote(id));
+                }
                 (Change::AddLearner(_), Some(member)) => member.is_learner = true,
                 _ => {
                     next.check_step(change)?;
                     next.apply_checked(change);
                 }
             }
-            if self.member(id).is_some_and(|member| !member.is_learner) {
+            if self.member(id).is_some_and(|member| member.is_voter()) {
                 last_voter = Some(id);
             }
         }
-        if let (None, Some(id)) = (next.voters().next(), last_voter) {
+
+        if next.voters().next().is_none()
+            && let Some(id) = last_voter
+        {
             return Err(ChangeError::LastVoter { id });
         }
         let configuration = configuration.changed(&entry.to_v2())?;

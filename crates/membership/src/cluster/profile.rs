@@ -74,10 +74,9 @@ impl Profile {
     fn check_size(&self) -> Result<(), ChangeError> {
         let bytes = self.labels().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > Self::MAX_LABEL_BYTES {
-            Err(ChangeError::LabelsTooLarge { bytes })
-        } else {
-            Ok(())
+            return Err(ChangeError::LabelsTooLarge { bytes });
         }
+        Ok(())
     }
 }
 

@@ -105,7 +105,9 @@ impl Cluster {
             return Ok(());
         }
         let remaining = self.voters().filter(|voter| voter.id != id);
-        majority(remaining.clone().count(), remaining.filter(|voter| counts(voter)).count())
+        let voters = remaining.clone().count();
+        let counting = remaining.filter(|voter| counts(voter)).count();
+        majority(voters, counting)
     }
 
     /// Checks whether a learner may become a voter: the available voters, including the learner if it is available,
@@ -121,8 +123,9 @@ impl Cluster {
         counts: impl Fn(&Member) -> bool,
     ) -> Result<(), NotReady> {
         let others = self.voters().filter(|voter| voter.id != id);
-        let after = others.clone().count() + 1;
-        majority(after, others.chain(self.member(id)).filter(|member| counts(member)).count())
+        let voters = others.clone().count() + 1;
+        let counting = others.chain(self.member(id)).filter(|member| counts(member)).count();
+        majority(voters, counting)
     }
 }
 

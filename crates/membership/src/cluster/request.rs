@@ -61,6 +61,20 @@ enum Intent {
     Demote,
 }
 
+impl Intent {
+    /// Whether `entry` is the single, requested step that this intent refines.
+    fn fits(self, entry: &ChangeEntry) -> bool {
+        let [change] = entry.changes.as_slice() else { return false };
+        if entry.transition != ConfChangeTransition::Auto || entry.rescue.is_some() {
+            return false;
+        }
+        match self {
+            Self::PromoteLater | Self::Demote => matches!(change, Change::AddLearner(_)),
+            Self::PromoteAwaited => matches!(change, Change::Promote(_)),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Roles {
     voters: BTreeSet<u64>,
@@ -143,7 +157,8 @@ impl ChangeRequest {
         voters: impl IntoIterator<Item = u64>,
         learners: impl IntoIterator<Item = u64>,
     ) -> Self {
-        let (voters, learners) = (voters.into_iter().collect(), learners.into_iter().collect());
+        let voters = voters.into_iter().collect();
+        let learners = learners.into_iter().collect();
         self.additions.expected = Some(Roles { voters, learners });
         self
     }
@@ -188,7 +203,10 @@ impl ChangeRequest {
     }
 
     fn subject(&self, intent: Intent) -> Option<u64> {
-        self.entry.changes.first().filter(|_| self.additions.intent == Some(intent)).map(Change::id)
+        if self.additions.intent != Some(intent) {
+            return None;
+        }
+        self.entry.changes.first().map(Change::id)
     }
 
     /// The kind and data of the entry. A [plain](Self::is_plain) request has the bytes of its [`ChangeEntry`].
@@ -222,18 +240,12 @@ fn read_additions(view: &EntryView<'_>, entry: &ChangeEntry) -> Result<Additions
     if !context.starts_with(b"{") {
         return Ok(Additions::default());
     }
+
     let additions = serde_json::from_slice::<Context>(&context)?.request;
-    let is_single = entry.transition == ConfChangeTransition::Auto && entry.rescue.is_none();
-    match (additions.intent, entry.changes.as_slice()) {
-        (None, _) => Ok(additions),
-        (Some(Intent::PromoteLater | Intent::Demote), [Change::AddLearner(_)])
-        | (Some(Intent::PromoteAwaited), [Change::Promote(_)])
-            if is_single =>
-        {
-            Ok(additions)
-        }
-        _ => Err(ReadFault::Intent),
+    if additions.intent.is_some_and(|intent| !intent.fits(entry)) {
+        return Err(ReadFault::Intent);
     }
+    Ok(additions)
 }
 
 impl Cluster {
@@ -291,9 +303,6 @@ impl Cluster {
         if self.member(id).is_some_and(|member| member.is_learner) {
             return Err(ChangeError::NotVoter { id });
         }
-        if self.learners().count() as u64 >= self.max_learners {
-            return Err(ChangeError::TooManyLearners { max: self.max_learners });
-        }
-        Ok(())
+        self.check_room_for_learner()
     }
 }

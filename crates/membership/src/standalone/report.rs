@@ -24,7 +24,10 @@ impl fmt::Display for ChangeEntry {
             return f.write_str("leave the joint configuration");
         };
         write!(f, "{first}")?;
-        rest.iter().try_for_each(|change| write!(f, ", {change}"))
+        for change in rest {
+            write!(f, ", {change}")?;
+        }
+        Ok(())
     }
 }
 
@@ -35,15 +38,22 @@ impl fmt::Display for Configuration {
         if self.voters().is_empty() {
             f.write_str(" none")?;
         }
-        self.voters().iter().try_for_each(|id| write!(f, " {id:x}"))?;
-        for (name, ids) in [
+        for id in self.voters() {
+            write!(f, " {id:x}")?;
+        }
+
+        let other_roles = [
             ("learners", self.learners()),
             ("outgoing voters", self.voters_outgoing()),
             ("learners after that", self.learners_next()),
-        ] {
-            if !ids.is_empty() {
-                write!(f, ", {name}")?;
-                ids.iter().try_for_each(|id| write!(f, " {id:x}"))?;
+        ];
+        for (name, ids) in other_roles {
+            if ids.is_empty() {
+                continue;
+            }
+            write!(f, ", {name}")?;
+            for id in ids {
+                write!(f, " {id:x}")?;
             }
         }
         Ok(())
@@ -79,13 +89,11 @@ impl PlannedEntry {
 /// The output of `--dry-run`, with one fact in each line.
 impl fmt::Display for StandalonePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let span = |span: &Option<LogSpan>| {
-            span.map_or_else(|| "nothing".to_string(), |span| span.to_string())
-        };
         writeln!(f, "standalone restart of member {:x}, rescue {}", self.id, self.epoch)?;
         writeln!(f, "  log ends at  term {}, index {}", self.last_term, self.last_index)?;
         writeln!(f, "  members      {}", self.configuration)?;
-        writeln!(f, "  kept         {}", span(&self.kept))?;
+
+        writeln!(f, "  kept         {}", describe_span(self.kept))?;
         if self.kept_uncommitted > 0 {
             writeln!(
                 f,
@@ -93,16 +101,13 @@ impl fmt::Display for StandalonePlan {
                 self.kept_uncommitted
             )?;
         }
-        writeln!(f, "  discarded    {}", span(&self.discarded))?;
+        writeln!(f, "  discarded    {}", describe_span(self.discarded))?;
+
         let removed: Vec<String> = self.removed.iter().map(|id| format!("{id:x}")).collect();
-        writeln!(
-            f,
-            "  removed      {}",
-            if removed.is_empty() { "nobody".to_string() } else { removed.join(" ") }
-        )?;
-        for (entry, title) in
-            self.appended.iter().zip(std::iter::once("appended").chain(std::iter::repeat("")))
-        {
+        let removed = if removed.is_empty() { "nobody".to_string() } else { removed.join(" ") };
+        writeln!(f, "  removed      {removed}")?;
+        for (number, entry) in self.appended.iter().enumerate() {
+            let title = if number == 0 { "appended" } else { "" };
             writeln!(f, "  {title:12} {}/{} {}", entry.index, entry.term, entry.describe())?;
         }
 
@@ -117,4 +122,8 @@ impl fmt::Display for StandalonePlan {
             )
         }
     }
+}
+
+fn describe_span(span: Option<LogSpan>) -> String {
+    span.map_or_else(|| "nothing".to_string(), |span| span.to_string())
 }
