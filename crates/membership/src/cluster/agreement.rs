@@ -39,6 +39,7 @@ fn invalid(error: Option<&ConfigurationError>) -> String {
     error.map(|error| format!("; {error}")).unwrap_or_default()
 }
 
+/// # Comparing with raft's configuration
 impl Cluster {
     /// Checks that the members are those of raft's configuration, in the same roles.
     ///

@@ -63,6 +63,7 @@ struct Extension {
     rescue_proof: Option<RescueProof>,
 }
 
+/// # Encoding and decoding
 impl Cluster {
     /// Encodes this cluster as a [`ClusterRecord`], for the head (metadata) of a snapshot. Equal clusters give equal
     /// bytes. Profiles, awaited promotions and the history follow the record. In a report, so do the [ids of data

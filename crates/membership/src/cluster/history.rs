@@ -1,5 +1,6 @@
-//! The random id that tells two clusters with the same configuration apart.
+//! What tells clusters with the same configuration apart: the random id of their history, and their rescues.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::Cluster;
@@ -61,19 +62,8 @@ impl RescueProof {
     }
 }
 
+/// # History and rescues
 impl Cluster {
-    /// The proof in the report of a member that was rescued. Always `None` in the applied membership.
-    #[must_use]
-    pub fn rescue_proof(&self) -> Option<&RescueProof> {
-        self.rescue_proof.as_deref()
-    }
-
-    /// The same cluster as the report of a member with this proof.
-    #[must_use]
-    pub fn with_rescue_proof(self, proof: Option<RescueProof>) -> Self {
-        Self { rescue_proof: proof.map(Box::new), ..self }
-    }
-
     /// The history in force, as of the last entry applied. A cluster has one from library level 5 on.
     #[must_use]
     pub const fn history(&self) -> Option<History> {
@@ -84,5 +74,49 @@ impl Cluster {
     #[must_use]
     pub fn with_history(self, history: Option<History>) -> Self {
         Self { history, ..self }
+    }
+
+    /// The number of the newest rescue whose entries were applied; 0 if there was none.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Changes the cluster's id after a rescue: see [`StandalonePlan::cluster_id`](crate::StandalonePlan).
+    pub fn set_id(&mut self, id: u64) {
+        self.id = id;
+    }
+}
+
+/// # What only a member's report holds
+impl Cluster {
+    /// The *birth id*: the random number that the member's data directory got when it was created, if the member has
+    /// run and another member reported it. If a member finds a number here that is not its own, or any number before
+    /// its first start, it has lost the votes and entries of the earlier directory.
+    ///
+    /// Always `None` in the applied membership, and in reports of preview 1.
+    #[must_use]
+    #[doc(alias = "data_dir_id")]
+    pub fn birth(&self, id: u64) -> Option<u64> {
+        self.births.get(&id).copied()
+    }
+
+    /// Adds the [random ids of the members' data directories](Self::birth), which a member's report carries in addition
+    /// to the membership.
+    #[must_use]
+    pub fn with_births(self, births: BTreeMap<u64, u64>) -> Self {
+        Self { births, ..self }
+    }
+
+    /// The proof in the report of a member that was rescued. Always `None` in the applied membership.
+    #[must_use]
+    pub fn rescue_proof(&self) -> Option<&RescueProof> {
+        self.rescue_proof.as_deref()
+    }
+
+    /// The same cluster as the report of a member with this proof.
+    #[must_use]
+    pub fn with_rescue_proof(self, proof: Option<RescueProof>) -> Self {
+        Self { rescue_proof: proof.map(Box::new), ..self }
     }
 }

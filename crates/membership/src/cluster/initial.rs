@@ -1,13 +1,14 @@
 //! Founds a cluster: parses and checks the list of initial members, and creates the first entries of the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::levels::leveled_id;
 use crate::change::context::json;
 use crate::record::{ConfChange, ConfChangeType};
-use crate::{Cluster, EntryKind, Member, PlannedEntry};
+use crate::{Cluster, DEFAULT_MAX_LEARNERS, EntryKind, Levels, Member, PlannedEntry, cluster_id};
 
 /// Why the list of initial members is invalid. The error is in the flags; nothing was written.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -199,7 +200,68 @@ where
     if members.is_empty() { Err(InitialError::Empty) } else { Ok(members) }
 }
 
+/// # Creating a cluster
 impl Cluster {
+    /// A cluster without members, before its first entry.
+    #[must_use]
+    pub fn new(id: u64) -> Self {
+        Self {
+            id,
+            members: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            max_learners: DEFAULT_MAX_LEARNERS,
+            epoch: 0,
+            levels: Levels::ZERO,
+            births: BTreeMap::new(),
+            profiles: BTreeMap::new(),
+            future_voters: BTreeSet::new(),
+            history: None,
+            rescue_proof: None,
+        }
+    }
+
+    /// The cluster that is bootstrapped from a list of names and peer URLs, such as that of `--initial-cluster`. Ids
+    /// are derived as in etcd, and all members are voters.
+    ///
+    /// The result already contains all members. The applied membership starts with [`Cluster::new`], and reaches the
+    /// same state when [`Cluster::founding_entries`] are applied.
+    ///
+    /// # Errors
+    /// [`InitialError`]: an empty list; a name, URL or id that occurs twice; a member without a URL; a malformed URL.
+    pub fn from_initial<N, L, U>(token: &str, members: &[(N, L)]) -> Result<Self, InitialError>
+    where
+        N: AsRef<str>,
+        L: AsRef<[U]>,
+        U: AsRef<str>,
+    {
+        let members = founding_members(token, members)?;
+        let id = cluster_id(members.iter().map(|member| member.id));
+        let members = members.into_iter().map(|member| (member.id, Box::new(member))).collect();
+        Ok(Self { members, ..Self::new(id) })
+    }
+
+    /// Sets how many learners the cluster allows at a time, for changes that
+    /// [carry no limit](crate::ChangeRequest::with_max_learners) themselves.
+    ///
+    /// The limit decides which changes are refused when they are applied, so it must be the same on every member. Set
+    /// it when the cluster is bootstrapped, and never change it.
+    ///
+    /// `oarlock-raftnode` does not take the limit from the cluster that you bootstrap with. Instead, set it on
+    /// `Recovered::cluster` before the first start of every initial member. The limit is stored with the log. A later
+    /// start with another limit is refused, and so is a peer with another limit.
+    #[must_use]
+    pub fn with_max_learners(self, max_learners: u64) -> Self {
+        Self { max_learners, ..self }
+    }
+
+    /// The same initial members, bootstrapped at these levels instead of 0 and 0. All initial members must use the same
+    /// levels. The levels are part of the cluster's id, so members with different levels refuse each other.
+    #[must_use]
+    pub fn founded_at(self, levels: Levels) -> Self {
+        let id = if levels == Levels::ZERO { self.id } else { leveled_id(self.id, levels) };
+        Self { id, levels, ..self }
+    }
+
     /// The same initial members, with state machines that start from the content of a backup instead of an empty state.
     /// `hash` is the SHA-256 of that content. It becomes part of the cluster's id, so initial members with different
     /// backups refuse each other, and so do the members of the cluster that the backup was taken from.

@@ -87,6 +87,7 @@ fn parse_levels(text: &str) -> Option<Levels> {
     Some(Levels { library: library.parse().ok()?, machine: machine.parse().ok()? })
 }
 
+/// # Levels
 impl Cluster {
     /// The levels in force, as of the last entry applied.
     #[must_use]
@@ -99,19 +100,11 @@ impl Cluster {
     pub fn raise_levels(&mut self, to: Levels) {
         self.levels = self.levels.higher(to);
     }
-
-    /// The same initial members, bootstrapped at these levels instead of 0 and 0. All initial members must use the same
-    /// levels. The levels are part of the cluster's id, so members with different levels refuse each other.
-    #[must_use]
-    pub fn founded_at(self, levels: Levels) -> Self {
-        let id = if levels == Levels::ZERO { self.id } else { leveled_id(self.id, levels) };
-        Self { id, levels, ..self }
-    }
 }
 
 /// The first eight bytes of SHA-1 over the id without levels (8 bytes), the level of the library and that of the state
 /// machine (4 bytes each), all big-endian.
-fn leveled_id(id: u64, levels: Levels) -> u64 {
+pub(super) fn leveled_id(id: u64, levels: Levels) -> u64 {
     let mut hash = Sha1::new();
     hash.update(id.to_be_bytes());
     hash.update(levels.library.to_be_bytes());

@@ -2,6 +2,7 @@
 
 use crate::{Change, ChangeEntry, ChangeError, Cluster, Configuration};
 
+/// # Changes of a plain raft-rs loop
 impl Cluster {
     /// As [`apply_entry`](Self::apply_entry), for a loop that changes roles as raft-rs does: `AddNode` promotes a
     /// learner, `AddLearnerNode` demotes a voter, and adding a member in the role that it has changes nothing. The

@@ -80,6 +80,7 @@ impl Profile {
     }
 }
 
+/// # Profiles
 impl Cluster {
     /// The profile that a member has published; an empty one if there is none.
     #[must_use]

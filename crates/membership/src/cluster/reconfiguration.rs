@@ -38,6 +38,8 @@ impl fmt::Display for NotReady {
     }
 }
 
+/// # Preparing a change
+///
 /// Strict reconfiguration: checks that a majority is available *after* the change.
 ///
 /// The caller says which members are available. With [`Member::is_started`], the methods are etcd's static checks

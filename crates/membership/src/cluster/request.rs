@@ -248,6 +248,7 @@ fn read_additions(view: &EntryView<'_>, entry: &ChangeEntry) -> Result<Additions
     Ok(additions)
 }
 
+/// # Requests with conditions
 impl Cluster {
     /// Whether this learner is to become a voter when it has caught up.
     #[must_use]
