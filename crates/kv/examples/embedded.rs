@@ -35,6 +35,7 @@ fn set(store: &mut Store, key: &str, value: &str, seen: i64) -> Result<bool, Ref
         success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         ..Default::default()
     };
+
     check_txn(&txn, MAX_TXN_OPS)?; // before a command enters a log, if there is one
     match store.apply(&Op::Txn(txn), Answer::Wanted)? {
         Reply::Txn(answer) => Ok(answer.succeeded),
@@ -57,6 +58,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let key = String::from_utf8_lossy(change.key());
         println!("revision {}: {key:?} changed", change.revision());
     }
+
     let mut image = Vec::new(); // or a file
     store.write_image(0, &mut image)?;
     let (copy, _) = Store::read_image(&mut &image[..])?;

@@ -85,6 +85,7 @@ impl Entry {
             Ok(action) => action,
             Err(refusal) => return Ok(Err(refusal)),
         };
+
         let mut caller = Identity::Anonymous;
         if level > Level::Latest {
             let Envelope { user, users_revision, only_in_term: only } = Envelope::decode(entry)?;
@@ -139,7 +140,7 @@ pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
 
 /// Decodes `entry`, which was appended in `term` to the log of a store at `level`. A refusal is the entry's outcome on
 /// every copy of the store: [`Refusal::OtherTerm`] for a command that is bound to another term
-/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for a command that the first release
+/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for a command that preview 1
 /// accepted but could not decode.
 ///
 /// # Errors

@@ -468,6 +468,7 @@ impl SharedImage {
                 Ok(())
             }
         }
+
         let mut hashed = Hashed(Xxh3::new());
         self.write_to(&mut hashed)?;
         Ok(hashed.0.finish())

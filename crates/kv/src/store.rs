@@ -227,6 +227,7 @@ impl Store {
             Op::Txn(txn) => Reply::Txn(Write::new(self, answer).txn(txn)?),
             Op::Revoke(revoke) => Reply::Done(Write::new(self, answer).revoke(revoke.id)?),
         };
+
         if self.level == Level::Latest {
             self.keep_latest(self.table.size.history_bytes.saturating_sub(history_bytes));
         }
@@ -244,6 +245,7 @@ impl Store {
         if revision > self.revision {
             return Err(Refusal::FutureRevision);
         }
+
         let is_much = self.table.replaces_more(revision, KEPT_BY_COMPACTED);
         let changes = self.table.changes_since(revision, 0);
         let dropped = changes.take_while(|change| is_much && change.modified == revision);

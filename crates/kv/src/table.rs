@@ -27,7 +27,7 @@ pub(crate) mod pages;
 pub(crate) mod version;
 mod versions;
 
-/// Bytes that a live key costs beside its own and its value's, as the first release counts them for its quota.
+/// Bytes that a live key costs beside its own and its value's, as preview 1 counts them for its quota.
 const KEY_OVERHEAD: u64 = 128;
 /// Bytes that an old version costs beside its value's.
 const VERSION_OVERHEAD: u64 = 160;
@@ -237,6 +237,7 @@ impl Table {
         if held.is_none() && matches!(change, Change::Delete) {
             return None;
         }
+
         let (created, count) = held.map_or((revision, 0), |held| (held.created, held.version));
         let version = |key| match change {
             Change::Put(value, lease) => Version {
@@ -281,6 +282,7 @@ impl Table {
         let value = value.share();
         self.subtract_newest(id);
         self.versions.remove(former);
+
         let value = Value::whole(&value);
         self.set_newest(
             id,
@@ -322,6 +324,7 @@ impl Table {
             (false, true) => self.size.history_bytes -= deleted,
             _ => {}
         }
+
         self.order.touch(position, version.modified);
         if live != was_live {
             self.order.set_live(position, live, version.modified);
@@ -439,6 +442,7 @@ impl Table {
                 return;
             }
         }
+
         if deleted && key.newest == event {
             let position = self.order.seek(&self.keys[id].name, &self.keys);
             self.order.remove(position);

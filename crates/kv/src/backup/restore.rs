@@ -79,6 +79,7 @@ pub fn read_with(
         }
         verify(from, len)?;
     }
+
     let buckets = database.buckets()?;
     let mut loader = Loader::new(policy);
     let mut known = vec![schema::AUTH, schema::META, schema::LEASE, schema::ALARM, schema::KEY];
@@ -175,6 +176,7 @@ impl Loader {
             if !(0..=MAX_REVISION).contains(&compacted) {
                 return Err("a revision is beyond the limit");
             }
+
             // etcd finishes a scheduled compaction at its next start, so that compaction counts as done.
             let store = &mut self.store;
             store.compacted = store.compacted.max(compacted);
@@ -208,6 +210,7 @@ impl Loader {
         if !(1..=MAX_REVISION).contains(&revision) {
             return Err("a revision is beyond the limit"); // a negative one comes last, and would count as compacted
         }
+
         let is_compacted = revision <= self.store.compacted;
         if is_mark && is_compacted {
             return Ok(());
@@ -218,6 +221,7 @@ impl Loader {
         if !is_deletion && mod_revision != revision {
             return Err("a key says that it was changed at another revision");
         }
+
         let sub_revision = if is_compacted { 0 } else { self.follow(made)? };
         let table = &mut self.store.table;
         let lookup = table.find(&key);
@@ -256,6 +260,7 @@ impl Loader {
                 sub_revision,
             }
         });
+
         let newest = table.keys[id].newest;
         if is_compacted {
             table.forget_before(newest);
@@ -277,6 +282,7 @@ impl Loader {
         if !is_next {
             return Err("a change is missing before it");
         }
+
         let sub_revision =
             u32::try_from(made.sub_revision).map_err(|_| "a revision has too many changes")?;
         self.last =
@@ -295,6 +301,7 @@ impl Loader {
         let lost: Vec<Id> = store.table.keys.iter().map(|(id, _)| id).filter(is_lost).collect();
         let moved: BTreeMap<Id, Id> = lost.iter().map(|id| store.table.detach(*id)).collect();
         store.attach_all();
+
         let table = &mut store.table;
         for version in changes {
             let version = moved.get(&version).copied().unwrap_or(version);

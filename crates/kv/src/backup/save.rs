@@ -121,6 +121,7 @@ impl Contents {
         }
         writer.put(b"term", &origin.term.to_be_bytes())?;
         writer.end_bucket(schema::META)?;
+
         let len = writer.finish()?;
         to.flush()?;
         Ok(len)
@@ -151,6 +152,7 @@ fn append_checksum(file: &mut dyn File, len: u64) -> io::Result<u64> {
         hash.update(piece);
         at += next;
     }
+
     let sum = hash.finalize();
     file.write_all(&sum)?;
     file.flush()?;

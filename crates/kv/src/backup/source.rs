@@ -80,6 +80,7 @@ pub(super) fn verify(source: &dyn Source, len: u64) -> Result<(), BackupError> {
         hash.update(piece);
         at += next;
     }
+
     let mut expected = [0; CHECKSUM as usize];
     source.read_at(len, &mut expected)?;
     if hash.finalize()[..] == expected { Ok(()) } else { Err(BackupError::WrongChecksum) }

@@ -49,6 +49,7 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
         (false, BackupError::NoChecksum) => {} // copied from a data directory
         (false, error) => return Err(error),
     }
+
     let mut status = Status { total_size: database.size(), has_checksum, ..Status::default() };
     let (mut hash, mut live) = (CRC_32C.digest(), BTreeSet::new());
     for (name, bucket) in database.buckets()? {

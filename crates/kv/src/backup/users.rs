@@ -53,6 +53,7 @@ pub(super) fn write(writer: &mut Writer<'_>, users: &Users) -> io::Result<()> {
         writer.put(schema::AUTH_REVISION, &users.revision().to_be_bytes())?;
     }
     writer.end_bucket(schema::AUTH)?;
+
     for (name, role) in users.roles() {
         let permissions = role.permissions().iter().map(|permission| PermissionEntry {
             access: permission.access as i32,
@@ -63,6 +64,7 @@ pub(super) fn write(writer: &mut Writer<'_>, users: &Users) -> io::Result<()> {
         writer.put(name.as_bytes(), &entry.encode_to_vec())?;
     }
     writer.end_bucket(schema::ROLES)?;
+
     for (name, user) in users.users() {
         let entry = UserEntry {
             name: name.to_owned(),
@@ -104,6 +106,7 @@ impl UsersLoader {
         let entry = RoleEntry::decode(value).ok().filter(|role| is_named(&role.name, key));
         let RoleEntry { name, permissions } =
             entry.ok_or("it is not a role of this name, in UTF-8")?;
+
         let valid = permissions.iter().filter_map(|PermissionEntry { access, key, range_end }| {
             Some(Permission::new(Access::from_number(*access)?, key, range_end))
         });

@@ -114,6 +114,7 @@ impl Versions {
             found.truncate(self.sorted);
             *dropped = true;
         }
+
         if is_complete {
             found.sort_unstable();
             self.last_sorted = found.last().copied().or(self.last_sorted);

@@ -55,6 +55,7 @@ fn check_shape(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(Refusal::EmptyKey);
     }
+
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(range)) => check_range(range)?,

@@ -4,7 +4,7 @@
 //! limit of its own: every member of every version refuses a deeper command. This module measures the depth without
 //! decoding (S1).
 
-/// The limit of nested messages in a command, without the command itself. It is the limit of the first release's
+/// The limit of nested messages in a command, without the command itself. It is the limit of preview 1's
 /// decoder (`prost` 0.14). Entries must keep their meaning, so the number never changes.
 pub(crate) const MAX_DEPTH: usize = 100;
 
@@ -16,7 +16,7 @@ const START_GROUP: u64 = 3;
 const END_GROUP: u64 = 4;
 const FIXED_32: u64 = 5;
 
-/// The messages that the first version knew in a command, each with the fields that it knew (see `proto`). Never
+/// The messages that preview 1 knew in a command, each with the fields that it knew (see `proto`). Never
 /// extended: a field that was added later counts as that version counted it, as one level more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -83,6 +83,7 @@ impl Walk<'_> {
                 self.open.pop();
                 continue;
             }
+
             let key = self.varint(end)?;
             let (number, wire_type) = (key >> 3, key & 7);
             if wire_type == END_GROUP {
@@ -92,10 +93,12 @@ impl Walk<'_> {
                 self.open.pop();
                 continue;
             }
+
             let field = kind.field(number);
             if !matches!(field, Field::Value) && self.open.len() > MAX_DEPTH {
                 return Some(true);
             }
+
             let len = match wire_type {
                 VARINT => self.varint(end).map(|_| 0)?,
                 FIXED_64 => 8,
@@ -186,7 +189,7 @@ mod tests {
     }
 
     proptest! {
-        /// A command is too deep exactly if the first release's decoder refuses it for its depth. If this fails after
+        /// A command is too deep exactly if preview 1's decoder refuses it for its depth. If this fails after
         /// an update of `prost`, the decoder has changed: keep the rule as it is.
         #[test]
         fn the_count_agrees_with_the_decoder(

@@ -44,6 +44,7 @@ impl<'a> Input<'a> {
         if len > MAX_LEN {
             return Err(io::Error::new(ErrorKind::InvalidData, "a length is beyond the limit"));
         }
+
         let len = len as usize;
         while self.filled - self.taken < len {
             if !self.fill()? {
@@ -75,6 +76,7 @@ impl<'a> Input<'a> {
         } else if self.filled == self.buffer.len() {
             self.buffer.resize(2 * self.filled, 0);
         }
+
         loop {
             match self.from.read(&mut self.buffer[self.filled..]) {
                 Ok(len) => {

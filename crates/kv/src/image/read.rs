@@ -100,6 +100,7 @@ impl Store {
         };
         let revision = input.i64()?;
         let note = input.u64()?;
+
         let mut store = Self::new(level);
         store.revision = revision;
         let mut loader = Loader {
@@ -116,6 +117,7 @@ impl Store {
         } else {
             loader.history(&mut input)?;
         }
+
         let Loader { store, keys, .. } = loader;
         let expected = input.checksum();
         if u32::from_le_bytes(input.array()?) != expected {
@@ -262,6 +264,7 @@ impl Loader {
             (lease.grant, lease.end) = (input.u64()?, input.u64()?);
         }
         self.check(lease.grant <= self.store.leases.clock.grants, "a grant was not counted")?;
+
         let is_next = match self.last {
             LastRecord::None => true,
             LastRecord::Lease(last) => last < id,
@@ -304,6 +307,7 @@ impl Loader {
             created == first && version == count + 1
         };
         self.check(follows, "the versions of a key contradict each other")?;
+
         self.names_leases |= lease != 0;
         let value = Value::from(value);
         if value.is_long() {
@@ -352,6 +356,7 @@ impl Loader {
             _ => return, // `before` has refused it
         };
         self.last = LastRecord::Version(id);
+
         let key = &table.keys[id];
         let (modified, sub_revision) = table.versions.made(key.newest);
         if modified >= self.store.first_change {
@@ -363,6 +368,7 @@ impl Loader {
     /// Sorts the changes, and makes the checks that need the whole store.
     fn finish(&mut self, digest: u64) -> Result<(), ImageError> {
         self.check(!matches!(self.last, LastRecord::Key(_)), "a key has no version")?;
+
         self.events.sort_unstable_by_key(|(modified, sub_revision, ..)| (*modified, *sub_revision));
         let (mut revision, mut next) = (self.store.first_change.max(2) - 1, 0);
         for (modified, sub_revision, version, hash) in &self.events {
@@ -374,6 +380,7 @@ impl Loader {
             self.store.table.events.push(*version, revision, *hash);
         }
         self.check(revision == self.store.revision, "the last changes are missing")?;
+
         let attached = !self.names_leases || self.store.attach_all();
         self.check(attached, "a key has a lease that is not there")?;
         self.check(self.store.digest() == digest, "the digest does not match")

@@ -116,6 +116,7 @@ impl Image {
             piece.push(tag::END);
             piece.extend(self.digest.to_le_bytes());
         }
+
         self.crc.update(piece);
         if matches!(self.position, Position::End) {
             piece.extend(self.crc.clone().finalize().to_le_bytes());
@@ -139,6 +140,7 @@ impl Image {
             out.extend(self.keys.to_le_bytes());
             return;
         }
+
         out.extend(self.compacted.to_le_bytes());
         out.extend(self.first_change.to_le_bytes());
         if format >= CHECKPOINTS {
@@ -152,6 +154,7 @@ impl Image {
                 out.extend(&key[..]);
             }
         }
+
         for (id, lease) in self.leases.iter() {
             out.push(tag::LEASE);
             out.extend(id.to_le_bytes());
@@ -161,6 +164,7 @@ impl Image {
                 out.extend(lease.end.to_le_bytes());
             }
         }
+
         for alarm in self.alarms.iter() {
             out.push(tag::ALARM);
             out.extend(alarm.member_id.to_le_bytes());
@@ -186,6 +190,7 @@ impl Image {
             if looks >= VISITS_PER_PIECE {
                 return Ok(Some(ResumePoint { key: name.to_bytes(), after }));
             }
+
             for version in table.history(id, from, after) {
                 if out.len() >= PIECE || looks > VISITS_PER_PIECE {
                     return Ok(Some(ResumePoint { key: name.to_bytes(), after }));
@@ -194,6 +199,7 @@ impl Image {
                 if version.modified > self.revision {
                     break;
                 }
+
                 if self.level == Level::Latest {
                     latest(name, &version, out)?;
                 } else {
@@ -221,6 +227,7 @@ impl Image {
             out.extend(sub_revision.to_le_bytes());
             return Ok(());
         }
+
         out.push(tag::PUT);
         out.extend(length(&version.value)?.to_le_bytes());
         out.extend(version.created.to_le_bytes());

@@ -132,6 +132,7 @@ impl Lessor {
         }
         let cleared: Vec<_> =
             std::iter::from_fn(|| state.outdated.pop_first()).take(batch).collect();
+
         let is_clock_due = state.aging.is_some()
             && state.recorded > 0
             && now.saturating_sub(state.last) >= CLOCK_INTERVAL;

@@ -698,8 +698,8 @@ pub struct AlarmChange {
     #[prost(bool, tag = "2")]
     pub raised: bool,
 }
-/// What an entry of the log holds: one change of the store. It is on disk, so numbers are never reused. The first
-/// release knows put, delete_range and txn.
+/// What an entry of the log holds: one change of the store. It is on disk, so numbers are never reused.
+/// Preview 1 knows put, delete_range and txn.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
     /// Which change. A member that does not know the kind stops rather than guess.

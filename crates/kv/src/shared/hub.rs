@@ -171,6 +171,7 @@ impl Hub {
         if inner.pin.is_none() {
             inner.pin = Some(HistoryPin::new(&mut pins.lock(), store.first_change(), u64::MAX));
         }
+
         inner.unpinned.insert(stream);
         let mailbox = Arc::clone(&inner.streams[&stream]);
         let watch = inner.watches.insert(Watch { stream, mailbox, id });
@@ -202,6 +203,7 @@ impl Hub {
             }
             return Vec::new();
         }
+
         let first_change = store.first_change();
         let mut pins = pins.lock();
         let woken = inner.notify(store, &pins);
@@ -223,6 +225,7 @@ impl HubState {
             return woken;
         }
         self.seen = store.revision();
+
         let mut notify = |watch: &Watch, revision| {
             if watch.mailbox.notify(watch.id, revision) {
                 self.unpinned.insert(watch.stream);
@@ -271,6 +274,7 @@ impl HubState {
             }
             !is_kept && needed < i64::MAX
         });
+
         self.pin = Some(HistoryPin::new(pins, first_change, u64::MAX));
         if let Some(kept) = former {
             pins.remove(kept.pin);

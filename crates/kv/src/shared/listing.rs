@@ -183,6 +183,7 @@ impl Iterator for Listing {
         if self.keys.long_value.is_some() || self.remaining() == 0 {
             return self.keys.long_value.take().map(Ok);
         }
+
         let mut piece = std::mem::take(&mut self.keys.before);
         if self.keys.len > 0 {
             piece.reserve_exact(
@@ -200,6 +201,7 @@ impl Iterator for Listing {
                 }
             }
         }
+
         if self.keys.len == 0 && self.keys.long_value.is_none() {
             piece.append(&mut self.tail);
         }
@@ -231,6 +233,7 @@ impl Keys {
                 self.span.from = name.to_bytes();
                 return Ok(is_complete);
             }
+
             if let Some(version) = version {
                 self.len = self.len.saturating_sub(len);
                 self.add(name, &version, piece);
@@ -251,6 +254,7 @@ impl Keys {
         put_number(field::CREATED, version.created, piece);
         put_number(field::MODIFIED, version.modified, piece);
         put_number(field::VERSION, version.version, piece);
+
         if !version.value.is_empty() {
             put_length(field::VALUE, version.value.len(), piece);
         }

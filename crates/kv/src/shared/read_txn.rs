@@ -120,6 +120,7 @@ impl<'a> Comparisons<'a> {
                 let Some(outcome) = comparison.step(table, &mut budget) else { break };
                 (holds, self.holding, self.comparison) = (outcome, self.holding + 1, None);
             }
+
             if !holds || self.holding == txn.compare.len() {
                 let branch = if holds { &txn.success } else { &txn.failure };
                 self.open.pop();

@@ -51,6 +51,7 @@ impl Alarms {
         if self.is_raised(AlarmType::Corrupt) {
             return Err(Refusal::Corrupt);
         }
+
         let adds = match op {
             Op::Put(_) | Op::Grant(_) => true,
             Op::Txn(txn) => puts(txn),

@@ -27,6 +27,7 @@ impl ChangedRanges {
         let mut keys: Vec<&[u8]> = keys.map(bound).collect();
         keys.sort_unstable();
         keys.dedup();
+
         // A range ends where a key has the shortest prefix in common with the next one.
         let common =
             |pair: &[&[u8]]| pair[0].iter().zip(pair[1]).take_while(|(a, b)| a == b).count();

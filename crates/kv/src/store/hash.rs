@@ -85,6 +85,7 @@ impl PartialFingerprint {
             let Some(made) = table.events.get(event).map(|id| table.versions.get(id)) else {
                 continue;
             };
+
             let hash = digest::change(&table.keys[made.key].name, &made);
             self.changes = if is_missing {
                 self.changes.wrapping_add(hash)

@@ -181,6 +181,7 @@ fn leases_of(op: &Op) -> Vec<i64> {
             }
         }
     }
+
     let mut leases = Vec::new();
     match op {
         Op::Put(put) if put.lease != 0 => leases.push(put.lease),

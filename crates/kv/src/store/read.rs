@@ -91,6 +91,7 @@ impl Read {
             looked: 0,
             undone: None,
         };
+
         let stops_early = request.count_only || read.first_keys().is_some();
         if stops_early && read.span.end != End::Here {
             read.count_back(table);
@@ -170,6 +171,7 @@ impl Read {
         if self.is_counted && self.request.count_only {
             return true;
         }
+
         let (mut at, end) = table.positions(&self.span);
         for visited in 0..keys {
             let enough = self.is_counted && self.has_enough();
@@ -182,6 +184,7 @@ impl Read {
                 at = next;
                 continue;
             }
+
             table.prefetch_keys(at, end, visited);
             if let Some(version) = table.at_moment(id, self.moment) {
                 self.take(version, &table.keys[id].name, table.short_values(self.bytes));
@@ -205,6 +208,7 @@ impl Read {
                 kv.value = Bytes::new();
             }
         }
+
         RangeResponse {
             header: Some(ResponseHeader { revision: self.header, ..Default::default() }),
             kvs: self.found,
@@ -218,6 +222,7 @@ impl Read {
         if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
             return;
         }
+
         self.passed += 1;
         if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
             version.value = Value::default();
@@ -226,12 +231,14 @@ impl Read {
         if is_beyond && is_in_key_order(&self.request) {
             return;
         }
+
         if let Some(len) = &mut self.measured {
             let more = proto_len::encoded_len(key, &version);
             *len += more;
             (self.measured_keys, self.longest) = (self.measured_keys + 1, self.longest.max(more));
             return;
         }
+
         let kv = version.to_key_value_with(key.to_bytes(), short);
         self.bytes += size(&kv);
         self.found.push(kv);
@@ -377,6 +384,7 @@ impl Store {
     pub fn measure(&self, request: &RangeRequest, keys: usize) -> Result<Part, Refusal> {
         let revision = self.revision_of(request)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+
         let (mut at, end) = self.table.positions(&Span::new(&request.key, &request.range_end));
         let mut part = Part::default();
         for _ in 0..keys {
@@ -392,6 +400,7 @@ impl Store {
             }
             at = self.table.order.after(at);
         }
+
         let next = self.table.order.get(at).filter(|_| at < end);
         part.next = next.map(|id| self.table.keys[id].name.to_bytes());
         Ok(part)

@@ -45,6 +45,7 @@ impl<'a> Write<'a> {
     pub(crate) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let table = &self.store.table;
         let shown = self.answer == Answer::Wanted && request.prev_kv;
+
         let (mut at, end) = table.positions(&Span::new(&request.key, &request.range_end));
         let (mut to_delete, mut prev_kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(id) = table.order.get(at).filter(|_| at < end) {
@@ -57,6 +58,7 @@ impl<'a> Write<'a> {
             }
             at = table.order.after(at);
         }
+
         for name in to_delete.iter() {
             self.delete(name);
         }
@@ -99,11 +101,13 @@ impl<'a> Write<'a> {
         let held = self.store.table.live(lookup);
         let shown = held.filter(|_| self.answer == Answer::Wanted && request.prev_kv);
         let prev_kv = shown.map(|held| held.to_key_value(request.key.clone()));
+
         let kept = held.filter(|_| request.ignore_value).map(|held| held.value.share());
         // The store copies the request's value, which may be a slice that would keep a whole segment in memory.
         let value = kept.as_ref().map_or(Value::from(&request.value[..]), Value::whole);
         let from = held.map_or(0, |held| held.lease);
         let lease = if request.ignore_lease { from } else { request.lease };
+
         self.change(lookup, &request.key, Change::Put(value, lease), from, lease);
         PutResponse { header: self.header(), prev_kv }
     }
@@ -145,6 +149,7 @@ impl<'a> Write<'a> {
             };
             responses.push(ResponseOp { response });
         }
+
         let header = header_of_txn(self.store.revisions(), outermost);
         TxnResponse { header, succeeded: path.succeeded, responses }
     }
@@ -157,7 +162,7 @@ fn read_within(store: &Store, request: &RangeRequest) -> Response {
     Response::ResponseRange(read.run(&store.table))
 }
 
-/// As in etcd, the header of a nested transaction is empty; the first release filled it in.
+/// As in etcd, the header of a nested transaction is empty; preview 1 filled it in.
 pub(crate) fn header_of_txn(at: Revisions, outermost: bool) -> Option<ResponseHeader> {
     let revision = if outermost || at.level == Level::Latest { at.latest } else { 0 };
     Some(ResponseHeader { revision, ..Default::default() })
@@ -186,7 +191,7 @@ impl Path {
         if self.succeeded { &request.success } else { &request.failure }
     }
 
-    /// Checks every operation on the path, and returns the first refusal. At the first release's level, nested
+    /// Checks every operation on the path, and returns the first refusal. At preview 1's level, nested
     /// transactions are checked last.
     pub(crate) fn check(
         &self,
@@ -200,7 +205,7 @@ impl Path {
             match &op.request {
                 Some(Request::RequestRange(range)) => match range.revision {
                     0 => {}
-                    ..0 if at.level == Level::Latest => {} // the first release read the latest
+                    ..0 if at.level == Level::Latest => {} // preview 1 read the latest
                     revision => at.check(revision)?,
                 },
                 Some(Request::RequestPut(put)) => check_put(put)?,
@@ -262,6 +267,7 @@ impl<'a> Comparison<'a> {
             Some(TargetUnion::Value(value)) => 1 + (value.len() >> 10),
             _ => 1,
         };
+
         let (mut at, end) = table.positions(&self.rest);
         while let Some(id) = table.order.get(at).filter(|_| at < end) {
             if *budget == 0 {
@@ -309,19 +315,20 @@ fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool
             TargetUnion::Lease(lease) => Some(*lease),
             _ => None,
         })),
-        // In etcd an unknown target compares as equal. The first release compared the version.
+        // In etcd an unknown target compares as equal. Preview 1 compared the version.
         Err(_) if level == Level::Latest => {
             let known = Compare { target: CompareTarget::Version.into(), ..compare.clone() };
             return version_holds(version, &known, level);
         }
         Err(_) => Ordering::Equal,
     };
+
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order == Ordering::Equal,
         Ok(CompareResult::Greater) => order == Ordering::Greater,
         Ok(CompareResult::Less) => order == Ordering::Less,
         Ok(CompareResult::NotEqual) => order != Ordering::Equal,
-        // In etcd an unknown operator always holds. The first release treated it as "equal".
+        // In etcd an unknown operator always holds. Preview 1 treated it as "equal".
         Err(_) => level != Level::Latest || order == Ordering::Equal,
     }
 }

@@ -38,6 +38,8 @@ impl Abbreviations {
             let is_tied = rest.first() == Some(&part);
             high += 1 + if is_tied { rest.partition_point(|other| *other == part) } else { 0 };
         }
+
+        // Only the names whose abbreviation equals the key's have to be read.
         while low < high {
             let middle = low.midpoint(high);
             if *name(middle) < *key { low = middle + 1 } else { high = middle }

@@ -69,6 +69,7 @@ impl KeyIndex {
             let block = after.checked_sub(1)?;
             Some((block, self.blocks[block].abbreviations.search(key?)))
         });
+
         for _ in 0..Search::rounds(BLOCK) {
             for (_, search) in searches.iter().flatten() {
                 search.load();
@@ -158,6 +159,7 @@ impl KeyIndex {
         block.modified = block.modified.max(modified);
         block.live_since = block.live_since.max(modified);
         block.live += usize::from(keys[id].live);
+
         if !block.abbreviations.insert(position.at, name) {
             block.abbreviations = Abbreviations::new(block.ids.iter().map(|id| &*keys[*id].name));
         }

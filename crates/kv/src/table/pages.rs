@@ -112,6 +112,7 @@ impl Pages {
         let page = &mut self.pages[number];
         page.slots[id as usize % SLOTS] = Slot::FREE;
         page.waste += len;
+
         if page.waste == page.bytes.len() {
             page.take_records(0);
         }
@@ -145,6 +146,7 @@ impl Pages {
         if self.pages.is_empty() {
             self.pages.push(Page::default()); // grows with its records, so that a small store stays small
         }
+
         let slots = &mut self.pages[self.open.page].slots;
         let slot = &mut self.open.slot;
         *slot += slots[*slot..].iter().take_while(|slot| **slot != Slot::FREE).count();
@@ -161,6 +163,7 @@ impl Pages {
         });
         self.pages[page].is_reusable = false;
         let bytes = self.pages[page].take_records(PAGE_BYTES);
+
         let mut full = std::mem::replace(&mut self.open, OpenPage { page, bytes, slot: 0 });
         if full.bytes.capacity() - full.bytes.len() > MAX_SPARE {
             full.bytes.shrink_to_fit();
@@ -194,6 +197,7 @@ impl Page {
         for slot in self.slots.iter_mut().filter(|slot| **slot != Slot::FREE) {
             *slot = Slot::append(&mut new, [&old[slot.range()], &[]]);
         }
+
         if new.is_empty() {
             self.slots = Vec::new();
         }

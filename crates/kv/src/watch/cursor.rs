@@ -122,6 +122,7 @@ impl Cursor {
             }
             (walk, None) => walk.unwrap_or_else(|| Walk::through_history(self.next)),
         };
+
         let reserved = if draft.measured.is_some() { usize::MAX } else { reserved };
         let is_prepared = walk.prepare(&store.table, PIECE);
         let until = is_prepared.then(|| self.gather(store, &mut walk, draft, reserved)).flatten();
@@ -129,12 +130,14 @@ impl Cursor {
             draft.walk = Some(walk);
             return Piece::Within; // a revision comes whole (E3)
         };
+
         draft.events.truncate(draft.size.events);
         if draft.events.len() < draft.size.events {
             let measured = Measured { size: draft.size, until, is_by_keys: walk.last().is_some() };
             *draft = Draft { measured: Some(measured), ..Draft::default() };
             return Piece::Within;
         }
+
         self.next = self.next.max(until);
         if self.next <= store.revision() {
             return Piece::Part;
@@ -164,6 +167,7 @@ impl Cursor {
     ) -> Option<i64> {
         let (table, until) = (&store.table, draft.measured.map(|measured| measured.until));
         let end = until.unwrap_or(walk.last().unwrap_or(store.revision()) + 1);
+
         let mut changes = walk.changes(table);
         for _ in 0..PIECE {
             let Some(version) = changes.next().filter(|it| it.modified < end) else {
@@ -178,6 +182,7 @@ impl Cursor {
             draft.looked_at += 1;
             self.add(table, version, draft, reserved);
         }
+
         // Whole revisions do not wait for one that takes further pieces.
         let is_ready = until.is_none() && draft.whole.events > 0;
         is_ready.then(|| {
@@ -196,6 +201,7 @@ impl Cursor {
         if !(if version.is_live() { self.wants_puts } else { self.wants_deletions }) {
             return;
         }
+
         let has_previous = self.wants_previous && version.created != version.modified;
         let previous = has_previous.then(|| table.at(version.key, version.modified - 1)).flatten();
         let versions = [Some(version), previous].into_iter().flatten();

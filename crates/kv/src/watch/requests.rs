@@ -92,6 +92,7 @@ impl Stream {
             Some((*id, deny(&span.from, span.range_end())?))
         });
         let denied: Vec<(i64, String)> = denied.collect();
+
         let revision = self.shared.with(Store::revision);
         let cancel = |(id, reason)| {
             self.parts.retain(|part| part.watch_id != id);
@@ -118,6 +119,7 @@ impl Stream {
         let [key, end] = [key, &request.range_end].map(Bytes::copy_from_slice);
         let key_bytes = key.len() + end.len();
         let span = Span::new(&key, &end);
+
         let id = match self.check(request, &span, key_bytes) {
             Ok(id) => id,
             Err(refused) => return self.push_refusal(refused.to_string(), store.revision()),
@@ -128,6 +130,7 @@ impl Stream {
             created: true,
             ..Default::default()
         });
+
         let start = match request.start_revision {
             0 => 0,
             start => store.first_needed(&span, start),
@@ -139,6 +142,7 @@ impl Stream {
             self.watches.insert(id, None);
             return;
         }
+
         let next = if start == 0 { store.revision() + 1 } else { start };
         let hub = &self.shared.0.hub;
         let number = hub.add(self.number, id, &span, store, &self.shared.0.pins);
@@ -176,6 +180,7 @@ impl Stream {
         {
             return Err(WatchRejection::TooMany);
         }
+
         match request.watch_id {
             ..0 => Err(WatchRejection::NegativeId),
             0 => {

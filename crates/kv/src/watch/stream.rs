@@ -234,6 +234,7 @@ impl Stream {
         if let Some(response) = waiting {
             return Next::Response(response);
         }
+
         self.tick(now);
         let shared = self.shared.clone();
         for _ in 0..PIECES {
@@ -244,6 +245,7 @@ impl Stream {
             {
                 return Next::Response(progress);
             }
+
             let Some((_, &id)) = self.behind.first_key_value() else {
                 self.release(&store);
                 return Next::Idle;
@@ -257,6 +259,7 @@ impl Stream {
                 None => {}
             }
         }
+
         (self.mailbox.wake)(); // there is more to read, after a pause for others
         Next::Idle
     }
@@ -334,6 +337,7 @@ impl Stream {
             self.end(id);
             return Some(Next::Response(compacted_response(id, store))); // the watch has fallen behind a compaction (E5)
         }
+
         watch.is_behind = match watch.cursor.read(store, &mut self.draft, reserved) {
             Piece::Within => return None,
             Piece::Needs(bytes) => return Some(Next::Needs(bytes)),
@@ -346,6 +350,7 @@ impl Stream {
             watch.ticket = self.next_ticket;
             self.behind.insert(watch.ticket, id);
         }
+
         let events = std::mem::take(&mut self.draft).events;
         if events.is_empty() {
             return None;
@@ -366,12 +371,14 @@ impl Stream {
         let next = |id| Some(self.watches.get(id)?.as_ref()?.cursor.next);
         let from = self.behind.values().filter_map(next).min().unwrap_or(i64::MAX);
         self.mailbox.behind_from.store(from, Ordering::Relaxed);
+
         let Some(kept) = self.kept.filter(|kept| kept.from < from) else { return };
         let mut pins = self.shared.0.pins.lock();
         let is_needed = from < store.first_change() && kept.keeps(from, &pins);
         self.kept = is_needed.then(|| HistoryPin::new(&mut pins, from, self.shared.0.allowance));
         pins.remove(kept.pin);
         drop(pins);
+
         self.mailbox.pending.lock().kept = self.kept;
         if self.kept.is_none() && from < i64::MAX {
             self.shared.0.hub.mark_unpinned(self.number);
@@ -426,6 +433,7 @@ impl Drop for Stream {
         for id in ids {
             self.end(id);
         }
+
         self.shared.0.hub.close(self.number);
         let kept = self.mailbox.pending.lock().kept.take();
         if let Some(kept) = kept {

@@ -70,6 +70,7 @@ impl Walk {
                 at = next;
                 continue;
             }
+
             if table.versions.modified(table.keys[id].newest) >= from {
                 keys.push(table.history(id, from, None).find(|version| version.modified >= from));
             }

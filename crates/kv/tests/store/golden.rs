@@ -75,7 +75,7 @@ fn replay(mut store: Store, examples: &str) -> (usize, usize) {
     (entries, images)
 }
 
-/// `golden/level-0.txt` was written by the state machine of the first release of `oarlock`. The first entries are
+/// `golden/level-0.txt` was written by the state machine of preview 1 of `oarlock`. The first entries are
 /// named, the others random.
 #[test]
 fn commands_of_the_first_release_mean_what_they_meant() {

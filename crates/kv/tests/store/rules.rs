@@ -1,4 +1,4 @@
-//! etcd's documented behaviour, as tables, at the level of the first release.
+//! etcd's documented behaviour, as tables, at the level of preview 1.
 
 use bytes::Bytes;
 use oarlock_kv::{

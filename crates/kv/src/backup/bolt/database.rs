@@ -60,6 +60,7 @@ impl<'a> Database<'a> {
             if bucket.len() < BUCKET {
                 return Err(damaged(root, "a bucket is too short"));
             }
+
             let bucket = match u64_at(bucket, 0) {
                 0 => Bucket::Inline(bucket[BUCKET..].to_vec()),
                 page => Bucket::Page(page),
@@ -94,6 +95,7 @@ impl<'a> Database<'a> {
             bytes: Vec<u8>,
             position: Position,
         }
+
         let mut last = Vec::new();
         let mut path: Vec<Branch> = Vec::new();
         let (mut id, mut first) = (root, Vec::new());
@@ -109,6 +111,8 @@ impl<'a> Database<'a> {
             } else {
                 path.push(Branch { id, bytes, position: Position::default() });
             }
+
+            // Finds the next child of the lowest branch that has one left.
             loop {
                 let Some(branch) = path.last_mut() else { return Ok(()) };
                 let page = Page::new(&branch.bytes).map_err(|what| damaged(branch.id, what))?;
@@ -129,6 +133,7 @@ impl<'a> Database<'a> {
         if !(2..self.meta.pages).contains(&id) {
             return Err(damaged(id, "there is no such page"));
         }
+
         let page_size = u64::from(self.meta.page_size);
         let mut header = [0; HEADER];
         self.source.read_at(id * page_size, &mut header)?;
@@ -139,6 +144,7 @@ impl<'a> Database<'a> {
         if pages > self.meta.pages - id {
             return Err(damaged(id, "it continues after the end"));
         }
+
         for page in id..id + pages {
             let (word, bit) = (&mut self.seen[(page / 64) as usize], 1 << (page % 64));
             if *word & bit != 0 {
@@ -146,6 +152,7 @@ impl<'a> Database<'a> {
             }
             *word |= bit;
         }
+
         let mut bytes = vec![0; (pages * page_size) as usize];
         self.source.read_at(id * page_size, &mut bytes)?;
         Ok(bytes)
@@ -163,6 +170,7 @@ fn leaf(
     if !page.is_leaf {
         return Err(damaged(id, "a branch has no place here"));
     }
+
     let mut position = Position::default();
     while let Some(entry) = page.next(&mut position).map_err(|what| damaged(id, what))? {
         if entry.key <= &last[..] {
@@ -179,6 +187,7 @@ fn leaf(
 fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
     let mut latest: Option<Meta> = None;
     let mut format = None;
+
     // The second meta is at the start of the second page. Only the first meta has the page size, so all sizes are
     // tried.
     let sizes = PAGE_BITS.map(|bits| 1_u64 << bits);
@@ -188,6 +197,7 @@ fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
             break;
         }
         source.read_at(offset, &mut bytes)?;
+
         match Meta::decode(&array(&bytes, HEADER)) {
             Ok(meta) => {
                 let is_possible = meta.page_size.is_power_of_two()
@@ -202,6 +212,7 @@ fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
             Err(_) => {}
         }
     }
+
     latest.ok_or_else(|| format.map_or(BackupError::NotADatabase, BackupError::UnknownFormat))
 }
 

@@ -83,6 +83,7 @@ impl Meta {
         if fnv(&bytes[..META - 8]) != u64_at(bytes, META - 8) {
             return Err(MetaError::Other);
         }
+
         Ok(Self {
             page_size: u32_at(bytes, 8),
             root: u64_at(bytes, 16),

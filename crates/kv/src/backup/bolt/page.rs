@@ -47,6 +47,7 @@ impl<'a> Page<'a> {
             kind::BRANCH => false,
             _ => return Err("a page of a bucket is neither a branch nor a leaf"),
         };
+
         let page = Self { bytes, is_leaf, count: u16_at(bytes, 10).into() };
         if page.elements_end() > bytes.len() {
             return Err("a page has more elements than room");

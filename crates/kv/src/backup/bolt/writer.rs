@@ -55,6 +55,7 @@ impl<'a> Writer<'a> {
     pub(in crate::backup) fn finish(mut self) -> io::Result<u64> {
         let root = self.root.finish(&mut self.pages)?;
         self.pages.flush()?;
+
         let pages = self.pages.next;
         let mut first = vec![0; RESERVED_PAGES as usize * PAGE as usize];
         for (transaction, page) in (0..).zip(first.chunks_exact_mut(PAGE as usize)) {
@@ -68,6 +69,7 @@ impl<'a> Writer<'a> {
             let meta = Meta { page_size: PAGE, root, free: FREELIST_PAGE, pages, transaction };
             page[HEADER..HEADER + META].copy_from_slice(&meta.encode());
         }
+
         self.pages.to.seek(SeekFrom::Start(0))?;
         self.pages.to.write_all(&first)?;
         Ok(pages * u64::from(PAGE))
@@ -158,6 +160,7 @@ impl Tree {
             if branch.last.len_with(&child.first, &[]) <= PAGE as usize || branch.last.count() < 2 {
                 return branch.last.add_child(&child);
             }
+
             let mut last = Node::branch();
             last.add_child(&child)?;
             let full = std::mem::replace(&mut branch.last, last);
@@ -185,6 +188,7 @@ impl Tree {
         }
         let leaf = std::mem::take(&mut self.leaf);
         self.add_page(0, leaf, pages)?;
+
         let mut level = 0;
         loop {
             let Branch { full, mut last } = std::mem::take(&mut self.branches[level]);

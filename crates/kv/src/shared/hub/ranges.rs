@@ -73,6 +73,7 @@ impl Ranges {
             }));
             return;
         };
+
         match span.cmp(&node.span) {
             Ordering::Less => node.left.insert(span, id),
             Ordering::Equal => _ = node.ids.insert(id),

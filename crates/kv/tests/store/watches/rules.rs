@@ -181,7 +181,7 @@ fn limits_are_refused_and_leave_room_when_watches_end() {
     assert!(stream.has_room());
 }
 
-/// In a cluster with members of the first release, every revision but the latest counts as compacted.
+/// In a cluster with members of preview 1, every revision but the latest counts as compacted.
 #[test]
 fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
     let shared = Shared::new(Store::new(Level::Latest), u64::MAX);
