@@ -204,14 +204,13 @@ pub fn redact(entry: Bytes) -> Bytes {
 }
 
 fn describe_op(op: Op) -> String {
-    let key = |key: &Bytes| format!("{:?}", String::from_utf8_lossy(key));
     match op {
-        Op::Put(put) => format!("put {}, {} bytes", key(&put.key), put.value.len()),
+        Op::Put(put) => format!("put {}, {} bytes", quoted(&put.key), put.value.len()),
         Op::DeleteRange(delete) if delete.range_end.is_empty() => {
-            format!("delete {}", key(&delete.key))
+            format!("delete {}", quoted(&delete.key))
         }
         Op::DeleteRange(delete) => {
-            format!("delete {} to {}", key(&delete.key), key(&delete.range_end))
+            format!("delete {} to {}", quoted(&delete.key), quoted(&delete.range_end))
         }
         Op::Txn(txn) => format!(
             "txn, {} compares, {} operations if they hold, {} if not",
@@ -228,4 +227,8 @@ fn describe_op(op: Op) -> String {
             format!("{verb} alarm {} of member {:x}", alarm.alarm().as_str_name(), alarm.member_id)
         }
     }
+}
+
+fn quoted(key: &[u8]) -> String {
+    format!("{:?}", String::from_utf8_lossy(key))
 }

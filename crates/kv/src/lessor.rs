@@ -90,6 +90,15 @@ struct Deadline {
     is_recorded: bool,
 }
 
+impl Deadline {
+    /// The deadline that a leader gives `lease` when its term begins at `now`.
+    fn at_start_of_term(lease: &Lease, now: Duration) -> Self {
+        let left = lease.remaining.map_or(Duration::MAX, |left| left.max(MAX_EXTENSION));
+        let end = now.saturating_add(left.min(length(lease.ttl)));
+        Self { ttl: lease.ttl, end, is_ending: false, is_recorded: lease.remaining.is_some() }
+    }
+}
+
 /// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -109,13 +118,10 @@ impl Lessor {
     /// Tracks the deadlines of `leases` for the leader of `term`. From `now` on, each lease has its full TTL, or its
     /// [remaining time](Lease::remaining) but at least 30 s.
     pub fn new(term: u64, leases: impl IntoIterator<Item = Lease>, now: Duration) -> Self {
-        let running = |lease: Lease| {
-            let Lease { id, ttl, remaining } = lease;
-            let left = remaining.map_or(Duration::MAX, |left| left.max(MAX_EXTENSION));
-            let end = now.saturating_add(left.min(length(ttl)));
-            (id, Deadline { ttl, end, is_ending: false, is_recorded: remaining.is_some() })
-        };
-        let leases: BTreeMap<_, _> = leases.into_iter().map(running).collect();
+        let leases: BTreeMap<_, _> = leases
+            .into_iter()
+            .map(|lease| (lease.id, Deadline::at_start_of_term(&lease, now)))
+            .collect();
         let ends = leases.iter().map(|(id, lease)| (lease.end, *id)).collect();
         let recorded = leases.values().filter(|lease| lease.is_recorded).count();
         Self { term, leases, ends, checkpoints: Checkpoints::new(now, recorded) }
@@ -152,15 +158,15 @@ impl Lessor {
     /// renewal arrives, so that the lease does not expire while the renewal waits for the leadership to be confirmed.
     /// It promises the client nothing: only [`renew`](Self::renew) does.
     pub fn prolong(&mut self, id: i64, now: Duration) {
-        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ending) {
-            self.ends.remove(&(lease.end, id));
-            self.checkpoints.remove(id, lease);
-            lease.end = end(lease.ttl, now);
-            self.ends.insert((lease.end, id));
-            self.checkpoints.insert(id, lease);
-            if lease.is_recorded {
-                self.checkpoints.outdate(id);
-            }
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ending) else { return };
+        self.ends.remove(&(lease.end, id));
+        self.checkpoints.remove(id, lease);
+
+        lease.end = end(lease.ttl, now);
+        self.ends.insert((lease.end, id));
+        self.checkpoints.insert(id, lease);
+        if lease.is_recorded {
+            self.checkpoints.outdate(id);
         }
     }
 
@@ -202,7 +208,8 @@ impl Lessor {
     pub fn put_off(&mut self, id: i64, until: Duration) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.is_ending) {
             self.checkpoints.remove(id, lease);
-            (lease.end, lease.is_ending) = (until, false);
+            lease.end = until;
+            lease.is_ending = false;
             self.checkpoints.insert(id, lease);
             self.ends.insert((until, id));
         }

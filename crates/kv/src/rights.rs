@@ -59,12 +59,15 @@ pub fn txn(rights: &Rights<'_>, request: &TxnRequest) -> Result<(), AuthError> {
     for compare in &request.compare {
         rights.check(Access::Read, &compare.key, &compare.range_end)?;
     }
-    both_branches(request).try_for_each(|operation| match operation {
-        Request::RequestRange(request) => range(rights, request),
-        Request::RequestPut(request) => put(rights, request),
-        Request::RequestDeleteRange(request) => delete_range(rights, request),
-        Request::RequestTxn(nested) => txn(rights, nested),
-    })
+    for operation in both_branches(request) {
+        match operation {
+            Request::RequestRange(request) => range(rights, request)?,
+            Request::RequestPut(request) => put(rights, request)?,
+            Request::RequestDeleteRange(request) => delete_range(rights, request)?,
+            Request::RequestTxn(nested) => txn(rights, nested)?,
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn both_branches(txn: &TxnRequest) -> impl Iterator<Item = &Request> {

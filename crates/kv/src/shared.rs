@@ -112,13 +112,16 @@ impl Shared {
 
     fn change<R>(&self, apply: impl FnOnce(&mut Store) -> R) -> R {
         let mut store = self.writable();
-        let (before, users) = ((store.revision(), store.compacted()), store.users.generation());
+        let revision = store.revision();
+        let compacted = store.compacted();
+        let generation = store.users.generation();
         let reply = apply(&mut store);
-        if users != store.users.generation() {
+
+        if generation != store.users.generation() {
             self.0.users_generation.fetch_add(1, Ordering::SeqCst);
             drop(store);
             self.0.hub.wake_all();
-        } else if before != (store.revision(), store.compacted()) {
+        } else if revision != store.revision() || compacted != store.compacted() {
             self.notify(store);
         }
         reply
@@ -153,8 +156,7 @@ impl Shared {
     ) -> Result<(), AuthError> {
         let mut next = Some(Id::MIN);
         while let Some(from) = next {
-            next =
-                self.with(|store| store.check_lease_keys(caller, (lease, access), from, PIECE))?;
+            next = self.with(|store| store.check_lease_keys(caller, lease, access, from, PIECE))?;
         }
         Ok(())
     }
@@ -368,8 +370,11 @@ impl Pinned {
         if self.shared.0.pins.lock().state(self.pin) == PinState::Held {
             return;
         }
-        let has_them = |store: &Store| store.first_change() <= revision && last <= store.revision();
-        if let (true, pinned) = self.shared.pin_store(|store| (has_them(store), revision)) {
+        let (has_changes, pinned) = self.shared.pin_store(|store| {
+            let has_changes = store.first_change() <= revision && last <= store.revision();
+            (has_changes, revision)
+        });
+        if has_changes {
             *self = pinned;
         }
     }
@@ -439,16 +444,17 @@ impl SharedImage {
     pub fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         self.image.rewind();
         let mut piece = Vec::new();
-        while self
-            .pinned
-            .with_table(|table| self.image.step(table, &mut piece))
-            .map_err(io::Error::other)??
-        {
+        loop {
+            let step = self.pinned.with_table(|table| self.image.step(table, &mut piece));
+            let has_piece = step.map_err(io::Error::other)??;
+            if !has_piece {
+                return Ok(());
+            }
+
             self.image.seal(&mut piece)?;
             to.write_all(&piece)?;
             piece.clear();
         }
-        Ok(())
     }
 
     /// A hash of what [`write_to`](Self::write_to) writes. Equal stores with equal notes have equal hashes, however

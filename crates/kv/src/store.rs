@@ -186,12 +186,9 @@ impl Store {
     /// the revision. To compare at a revision, use [`hash`](Self::hash).
     #[must_use]
     pub fn digest(&self) -> u64 {
-        let (leases, alarms) = (self.leases.digest(), self.alarms.digest());
-        self.table
-            .digest
-            .wrapping_add(leases)
-            .wrapping_add(alarms)
-            .wrapping_add(self.users.digest())
+        let parts =
+            [self.table.digest, self.leases.digest(), self.alarms.digest(), self.users.digest()];
+        parts.into_iter().fold(0, u64::wrapping_add)
     }
 
     /// Carries out the command `op` without checking permissions. For those checks, see
@@ -203,13 +200,14 @@ impl Store {
     /// # Errors
     /// The refusal of a command that has no effect.
     pub fn apply(&mut self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
-        if self.level == Level::Latest
-            && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_))
-        {
+        let needs_history = !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
+        if self.level == Level::Latest && needs_history {
             return Err(Refusal::LevelTooLow);
         }
         self.alarms.allow(op)?;
-        let (history_bytes, events) = (self.table.size.history_bytes, self.table.events.next());
+
+        let history_bytes = self.table.size.history_bytes;
+        let events = self.table.events.next();
         let reply = match op {
             Op::Compaction(compaction) => {
                 self.compact(compaction.revision)?;
@@ -249,7 +247,9 @@ impl Store {
         let is_much = self.table.replaces_more(revision, KEPT_BY_COMPACTED);
         let changes = self.table.changes_since(revision, 0);
         let dropped = changes.take_while(|change| is_much && change.modified == revision);
-        self.changed_ranges = ChangedRanges::new(dropped.map(|it| &*self.table.keys[it.key].name));
+        let dropped_keys = dropped.map(|change| &*self.table.keys[change.key].name);
+        self.changed_ranges = ChangedRanges::new(dropped_keys);
+
         self.compacted = revision;
         self.first_change = self.first_change.max(revision + i64::from(is_much));
         Ok(())
@@ -269,7 +269,8 @@ impl Store {
     pub(crate) fn forget_history(&mut self) {
         if self.revision > 1 {
             self.changed_ranges = ChangedRanges::default();
-            (self.compacted, self.first_change) = (self.revision, self.revision + 1);
+            self.compacted = self.revision;
+            self.first_change = self.revision + 1;
         }
     }
 

@@ -172,19 +172,23 @@ impl Table {
         after: Option<(i64, u32)>,
     ) -> impl Iterator<Item = Version<'_>> {
         let key = &self.keys[id];
-        let (older, len) = (&key.older[..], key.older.len());
-        // Counts the key's versions that were made up to a revision and sub-revision.
-        let count = |until: (i64, u32)| match self.versions.made(key.newest) <= until {
-            true => len + 1,
-            false => older.partition_point(|id| self.versions.made(*id) <= until),
-        };
-        let before = count((revision.saturating_sub(1), u32::MAX)).saturating_sub(1);
-        let seen = after.map_or(0, count);
+        let before =
+            self.count_until(key, (revision.saturating_sub(1), u32::MAX)).saturating_sub(1);
+        let seen = after.map_or(0, |after| self.count_until(key, after));
         let from = before.max(seen);
-        let newest = (from <= len).then_some(&key.newest);
-        let ids = older[from.min(len)..].iter().chain(newest);
-        let versions = ids.map(|id| self.versions.get(*id));
+
+        let older = key.older.get(from..).unwrap_or_default();
+        let newest = (from <= key.older.len()).then_some(&key.newest);
+        let versions = older.iter().chain(newest).map(|id| self.versions.get(*id));
         versions.filter(move |version| version.modified >= revision || version.is_live())
+    }
+
+    /// The number of the key's versions that were made up to the revision and sub-revision `until`.
+    fn count_until(&self, key: &Key, until: (i64, u32)) -> usize {
+        if self.versions.made(key.newest) <= until {
+            return key.older.len() + 1;
+        }
+        key.older.partition_point(|id| self.versions.made(*id) <= until)
     }
 
     /// The versions of all keys from `revision` on, the oldest first, without the first `skipped`.
@@ -239,7 +243,7 @@ impl Table {
         }
 
         let (created, count) = held.map_or((revision, 0), |held| (held.created, held.version));
-        let version = |key| match change {
+        let id = self.enter(lookup, name, |key| match change {
             Change::Put(value, lease) => Version {
                 value,
                 created,
@@ -250,8 +254,8 @@ impl Table {
                 sub_revision,
             },
             Change::Delete => Version::deletion(key, revision, sub_revision),
-        };
-        let id = self.enter(lookup, name, version);
+        });
+
         let Key { newest, hash, .. } = self.keys[id];
         self.events.push(newest, revision, digest::change_of(name, hash, revision, sub_revision));
         Some(id)
@@ -313,7 +317,9 @@ impl Table {
 
     /// Gives the key `id`, which is at `position`, a new version.
     pub(crate) fn replace(&mut self, position: KeyPosition, id: Id, version: Version<'_>) {
-        let (was_live, live) = (self.keys[id].live, version.is_live());
+        let was_live = self.keys[id].live;
+        let live = version.is_live();
+
         self.size.history_bytes += VERSION_OVERHEAD + self.subtract_newest(id);
         let key = &mut self.keys[id];
         key.older.push(key.newest);
@@ -334,7 +340,8 @@ impl Table {
     /// Stores the newest version of the key `id`, and adds it to the size and the digest of the live keys.
     fn set_newest(&mut self, id: Id, version: &Version<'_>) {
         let key = &mut self.keys[id];
-        (key.newest, key.live) = (self.versions.insert(version), version.is_live());
+        key.newest = self.versions.insert(version);
+        key.live = version.is_live();
         key.hash = digest::version(&key.name, version);
         if key.live {
             self.size.keys += 1;
@@ -416,20 +423,19 @@ impl Table {
     pub(crate) fn replaces_more(&self, revision: i64, mut bytes: u64) -> bool {
         let first = self.events.seek(revision, &self.versions);
         let events = (first..self.events.next()).filter_map(|event| self.events.get(event));
-        let mut made = events.take_while(|event| self.versions.modified(*event) == revision);
-        made.any(|event| match bytes.checked_sub(self.replaced_bytes(event)) {
-            Some(rest) => {
-                bytes = rest;
-                false
-            }
-            None => true,
-        })
+        for event in events.take_while(|event| self.versions.modified(*event) == revision) {
+            let Some(rest) = bytes.checked_sub(self.replaced_bytes(event)) else { return true };
+            bytes = rest;
+        }
+        false
     }
 
     /// Frees the versions that `event` replaced, and the event's own version if it is a deletion.
     pub(crate) fn forget_before(&mut self, event: Id) {
         let made = self.versions.get(event);
-        let (id, deleted) = (made.key, !made.is_live());
+        let id = made.key;
+        let deleted = !made.is_live();
+
         let key = &mut self.keys[id];
         while let Some(&oldest) = key.older.first() {
             let reached = oldest == event;

@@ -44,11 +44,8 @@ impl Origin {
 
     /// The members as etcd stores Raft's configuration (`raftpb.ConfState`).
     pub(super) fn conf_state(&self) -> String {
-        let ids = |learners| {
-            let members = self.members.iter().filter(|member| member.is_learner == learners);
-            members.map(|member| member.id.to_string()).collect::<Vec<_>>().join(",")
-        };
-        let (voters, learners) = (ids(false), ids(true));
+        let voters = id_list(self.members.iter().filter(|member| !member.is_learner));
+        let learners = id_list(self.members.iter().filter(|member| member.is_learner));
         let learners =
             if learners.is_empty() { learners } else { format!(r#""learners":[{learners}],"#) };
         format!(r#"{{"voters":[{voters}],{learners}"auto_leave":false}}"#)
@@ -64,11 +61,7 @@ impl Member {
 
     /// The member as etcd stores it (`membership.Member`).
     pub(super) fn to_json(&self) -> String {
-        let list = |urls: &[String]| {
-            let urls: Vec<_> = urls.iter().map(|url| quoted(url)).collect();
-            format!("[{}]", urls.join(","))
-        };
-        let mut json = format!(r#"{{"id":{},"peerURLs":{}"#, self.id, list(&self.peer_urls));
+        let mut json = format!(r#"{{"id":{},"peerURLs":{}"#, self.id, url_array(&self.peer_urls));
         if self.is_learner {
             json.push_str(r#","isLearner":true"#);
         }
@@ -76,10 +69,22 @@ impl Member {
             json = format!(r#"{json},"name":{}"#, quoted(&self.name));
         }
         if !self.client_urls.is_empty() {
-            json = format!(r#"{json},"clientURLs":{}"#, list(&self.client_urls));
+            json = format!(r#"{json},"clientURLs":{}"#, url_array(&self.client_urls));
         }
         json + "}"
     }
+}
+
+/// The ids of `members`, separated by commas.
+fn id_list<'a>(members: impl Iterator<Item = &'a Member>) -> String {
+    let ids: Vec<_> = members.map(|member| member.id.to_string()).collect();
+    ids.join(",")
+}
+
+/// `urls` as an array of JSON.
+fn url_array(urls: &[String]) -> String {
+    let urls: Vec<_> = urls.iter().map(|url| quoted(url)).collect();
+    format!("[{}]", urls.join(","))
 }
 
 /// `text` as a string of JSON.

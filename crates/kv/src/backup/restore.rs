@@ -91,21 +91,8 @@ pub fn read_with(
             loader.bucket(&mut database, name, bucket)?;
         }
     }
-    let mut left_out = Vec::new();
-    for (name, bucket) in &buckets {
-        let mut others = known.iter().chain(&[schema::CLUSTER, schema::MEMBERS, schema::REMOVED]);
-        if others.any(|known| known.as_bytes() == name) {
-            continue;
-        }
-        let mut entries = 0;
-        database.each(bucket, &mut |_, _| {
-            entries += 1;
-            Ok(())
-        })?;
-        if entries > 0 {
-            left_out.push((String::from_utf8_lossy(name).into_owned(), entries));
-        }
-    }
+    let left_out = count_left_out(&mut database, &buckets, &known)?;
+
     let users = std::mem::take(&mut loader.users);
     let applied_index = loader.applied_index;
     let (mut store, detached) = loader.finish();
@@ -115,6 +102,31 @@ pub fn read_with(
         store.users = users;
     }
     Ok(Restored { store, left_out, detached, void_permissions, applied_index })
+}
+
+/// The names and numbers of entries of the buckets that hold data, and are not among the `loaded` ones.
+fn count_left_out(
+    database: &mut Database<'_>,
+    buckets: &[(Vec<u8>, Bucket)],
+    loaded: &[&str],
+) -> Result<Vec<(String, u64)>, BackupError> {
+    let mut left_out = Vec::new();
+    for (name, bucket) in buckets {
+        let mut known = loaded.iter().chain(&[schema::CLUSTER, schema::MEMBERS, schema::REMOVED]);
+        if known.any(|known| known.as_bytes() == name) {
+            continue;
+        }
+
+        let mut entries = 0;
+        database.each(bucket, &mut |_, _| {
+            entries += 1;
+            Ok(())
+        })?;
+        if entries > 0 {
+            left_out.push((String::from_utf8_lossy(name).into_owned(), entries));
+        }
+    }
+    Ok(left_out)
 }
 
 /// A store that is being read.
@@ -131,8 +143,14 @@ struct Loader {
 
 impl Loader {
     fn new(policy: UsersPolicy) -> Self {
-        let (store, users) = Default::default();
-        Self { store, last: (1, 0), changes: Vec::new(), policy, users, applied_index: 0 }
+        Self {
+            store: Store::default(),
+            last: (1, 0),
+            changes: Vec::new(),
+            policy,
+            users: UsersLoader::default(),
+            applied_index: 0,
+        }
     }
 
     fn bucket(
@@ -157,12 +175,10 @@ impl Loader {
                 schema::KEY => self.change(key, value),
                 _ => Ok(()),
             };
+
+            taken.map_err(|what| BackupError::Contradiction { bucket: name, entry, what })?;
             entry += 1;
-            taken.map_err(|what| BackupError::Contradiction {
-                bucket: name,
-                entry: entry - 1,
-                what,
-            })
+            Ok(())
         })
     }
 
@@ -227,25 +243,24 @@ impl Loader {
         let lookup = table.find(&key);
         let before = table.live(lookup).map(|before| (before.created, before.version));
         if is_deletion {
-            if before.is_none() {
-                // A compaction may have freed the deleted version already.
-                return if is_compacted {
-                    Ok(())
-                } else {
-                    Err("a key that is not there is deleted")
-                };
+            match before {
+                Some(_) => {}
+                None if is_compacted => return Ok(()), // a compaction may have freed the deleted version already
+                None => return Err("a key that is not there is deleted"),
             }
         } else if is_compacted {
-            if !(2..=revision).contains(&create_revision) || !(1..=MAX_REVISION).contains(&version)
-            {
+            let is_possible =
+                (2..=revision).contains(&create_revision) && (1..=MAX_REVISION).contains(&version);
+            if !is_possible {
                 return Err("the numbers of a key are impossible");
             }
         } else {
             let (created, count) = before.unwrap_or((revision, 0));
-            if (create_revision, version) != (created, count + 1) {
+            if create_revision != created || version != count + 1 {
                 return Err("the versions of a key contradict each other");
             }
         }
+
         let id = table.enter(lookup, &key, |key| {
             if is_deletion {
                 return Version::deletion(key, revision, sub_revision);
@@ -285,8 +300,8 @@ impl Loader {
 
         let sub_revision =
             u32::try_from(made.sub_revision).map_err(|_| "a revision has too many changes")?;
-        self.last =
-            (made.revision, sub_revision.checked_add(1).ok_or("a revision has too many changes")?);
+        let next = sub_revision.checked_add(1).ok_or("a revision has too many changes")?;
+        self.last = (made.revision, next);
         self.store.revision = made.revision;
         Ok(sub_revision)
     }
@@ -294,11 +309,8 @@ impl Loader {
     /// The store, and how many keys were detached from a lease that is not there.
     fn finish(self) -> (Store, u64) {
         let Self { mut store, changes, .. } = self;
-        let is_lost = |id: &Id| {
-            let lease = store.table.versions.get(store.table.keys[*id].newest).lease;
-            lease != 0 && !store.leases.contains(lease)
-        };
-        let lost: Vec<Id> = store.table.keys.iter().map(|(id, _)| id).filter(is_lost).collect();
+        let ids = store.table.keys.iter().map(|(id, _)| id);
+        let lost: Vec<Id> = ids.filter(|id| has_lost_lease(&store, *id)).collect();
         let moved: BTreeMap<Id, Id> = lost.iter().map(|id| store.table.detach(*id)).collect();
         store.attach_all();
 
@@ -311,4 +323,10 @@ impl Loader {
         }
         (store, lost.len() as u64)
     }
+}
+
+/// Whether the key `id` is attached to a lease that the store does not have.
+fn has_lost_lease(store: &Store, id: Id) -> bool {
+    let lease = store.table.versions.get(store.table.keys[id].newest).lease;
+    lease != 0 && !store.leases.contains(lease)
 }

@@ -77,7 +77,9 @@ impl Contents {
         let version = (b"clusterVersion".to_vec(), origin.version.clone());
         bucket(&mut writer, schema::CLUSTER, vec![version])?;
 
-        let (mut piece, mut more, mut last) = (Piece::default(), true, 0);
+        let mut piece = Piece::default();
+        let mut more = true;
+        let mut last = 0;
         while more {
             versions.sort();
             more = look(&mut |table| versions.step(table, &mut piece))?;
@@ -90,10 +92,8 @@ impl Contents {
         if last < revision && revision == compacted {
             // etcd's tools take the revision from the last entry. `etcdutl snapshot restore --bump-revision` writes the
             // same mark.
-            writer.put(
-                &RevisionKey { revision, sub_revision: 0, is_deletion: false }.encode(),
-                &[],
-            )?;
+            let mark = RevisionKey { revision, sub_revision: 0, is_deletion: false };
+            writer.put(&mark.encode(), &[])?;
         }
         writer.end_bucket(schema::KEY)?;
 
@@ -105,10 +105,9 @@ impl Contents {
         }
         writer.end_bucket(schema::LEASE)?;
 
-        let name = |id: u64| format!("{id:x}").into_bytes();
-        let members = origin.members.iter().map(|member| (name(member.id), member.to_json()));
+        let members = origin.members.iter().map(|member| (member_key(member.id), member.to_json()));
         bucket(&mut writer, schema::MEMBERS, members.collect())?;
-        let removed = origin.removed.iter().map(|id| (name(*id), "removed".to_owned()));
+        let removed = origin.removed.iter().map(|id| (member_key(*id), "removed".to_owned()));
         bucket(&mut writer, schema::REMOVED, removed.collect())?;
 
         writer.put(b"confState", origin.conf_state().as_bytes())?;
@@ -128,6 +127,10 @@ impl Contents {
     }
 }
 
+fn member_key(id: u64) -> Vec<u8> {
+    format!("{id:x}").into_bytes()
+}
+
 /// Writes a bucket with few entries, in any order.
 fn bucket(
     writer: &mut Writer<'_>,
@@ -143,7 +146,9 @@ fn bucket(
 
 /// Appends the SHA-256 of all `len` bytes of `file`. Returns the new length.
 fn append_checksum(file: &mut dyn File, len: u64) -> io::Result<u64> {
-    let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; 64 << 10], 0);
+    let mut hash = Sha256::new();
+    let mut piece = vec![0; 64 << 10];
+    let mut at = 0;
     file.seek(SeekFrom::Start(0))?;
     while at < len {
         let next = (len - at).min(piece.len() as u64);

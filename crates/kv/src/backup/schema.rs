@@ -47,19 +47,16 @@ impl RevisionKey {
     /// Reads a key of [`KEY`]: both numbers in big-endian order, with `_` between them.
     pub(super) fn decode(key: &[u8]) -> Option<Self> {
         let (numbers, end) = key.split_at_checked(17)?;
-        let (revision, sub_revision) = numbers.split_at(8);
-        let number = |bytes: &[u8]| Some(i64::from_be_bytes(bytes.try_into().ok()?));
+        let (revision, rest) = numbers.split_at(8);
+        let sub_revision = rest.strip_prefix(b"_")?;
         let is_deletion = match end {
             [] => false,
             [DELETION] => true,
             _ => return None,
         };
-        if sub_revision[0] != b'_' {
-            return None;
-        }
         Some(Self {
-            revision: number(revision)?,
-            sub_revision: number(&sub_revision[1..])?,
+            revision: i64::from_be_bytes(revision.try_into().ok()?),
+            sub_revision: i64::from_be_bytes(sub_revision.try_into().ok()?),
             is_deletion,
         })
     }
@@ -79,26 +76,28 @@ impl RevisionKey {
 ///
 /// This avoids a prost message, which would clone the key and the value. They take more memory once they are shared.
 pub(super) fn encode_key_value(name: &[u8], version: &Version<'_>, out: &mut Vec<u8>) {
-    let bytes = |tag: u8, bytes: &[u8], out: &mut Vec<u8>| {
-        if !bytes.is_empty() {
-            out.push(tag << 3 | 2);
-            encode_varint(bytes.len() as u64, out);
-            out.extend_from_slice(bytes);
-        }
-    };
-    let number = |tag: u8, number: i64, out: &mut Vec<u8>| {
-        if number != 0 {
-            out.push(tag << 3);
-            encode_varint(number.cast_unsigned(), out);
-        }
-    };
-    bytes(1, name, out);
+    put_bytes(1, name, out);
     if version.is_live() {
-        number(2, version.created, out);
-        number(3, version.modified, out);
-        number(4, version.version, out);
-        bytes(5, &version.value, out);
-        number(6, version.lease, out);
+        put_number(2, version.created, out);
+        put_number(3, version.modified, out);
+        put_number(4, version.version, out);
+        put_bytes(5, &version.value, out);
+        put_number(6, version.lease, out);
+    }
+}
+
+fn put_bytes(field: u8, bytes: &[u8], out: &mut Vec<u8>) {
+    if !bytes.is_empty() {
+        out.push(field << 3 | 2);
+        encode_varint(bytes.len() as u64, out);
+        out.extend_from_slice(bytes);
+    }
+}
+
+fn put_number(field: u8, number: i64, out: &mut Vec<u8>) {
+    if number != 0 {
+        out.push(field << 3);
+        encode_varint(number.cast_unsigned(), out);
     }
 }
 

@@ -72,7 +72,9 @@ pub(super) fn without_checksum(len: u64) -> BackupError {
 
 /// Checks the first `len` bytes against the checksum that follows them.
 pub(super) fn verify(source: &dyn Source, len: u64) -> Result<(), BackupError> {
-    let (mut hash, mut piece, mut at) = (Sha256::new(), vec![0; PIECE], 0);
+    let mut hash = Sha256::new();
+    let mut piece = vec![0; PIECE];
+    let mut at = 0;
     while at < len {
         let next = (len - at).min(PIECE as u64);
         let piece = &mut piece[..next as usize];

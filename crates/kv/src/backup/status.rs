@@ -51,7 +51,8 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
     }
 
     let mut status = Status { total_size: database.size(), has_checksum, ..Status::default() };
-    let (mut hash, mut live) = (CRC_32C.digest(), BTreeSet::new());
+    let mut hash = CRC_32C.digest();
+    let mut live = BTreeSet::new();
     for (name, bucket) in database.buckets()? {
         hash.update(&name);
         let mut entry = 0;
@@ -62,26 +63,28 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
             if name == schema::META.as_bytes() && key == schema::STORAGE_VERSION {
                 status.version = Some(String::from_utf8_lossy(value).into_owned());
             }
-            if name == schema::KEY.as_bytes() {
-                let (made, key) = RevisionKey::decode(key)
-                    .zip(KeyValue::decode(value).ok())
-                    .ok_or(BackupError::Contradiction {
-                        bucket: schema::KEY,
-                        entry,
-                        what: "it is not a change of a key",
-                    })?;
-                status.revision = made.revision;
-                if made.is_deletion {
-                    live.remove(&key.key);
-                } else if !value.is_empty() {
-                    // An empty entry only marks a revision.
-                    live.insert(key.key);
-                }
-                entry += 1;
+            if name != schema::KEY.as_bytes() {
+                return Ok(());
             }
+
+            let what = "it is not a change of a key";
+            let no_change = BackupError::Contradiction { bucket: schema::KEY, entry, what };
+            let Some(made) = RevisionKey::decode(key) else { return Err(no_change) };
+            let Ok(change) = KeyValue::decode(value) else { return Err(no_change) };
+
+            status.revision = made.revision;
+            if made.is_deletion {
+                live.remove(&change.key);
+            } else if !value.is_empty() {
+                // An empty entry only marks a revision.
+                live.insert(change.key);
+            }
+            entry += 1;
             Ok(())
         })?;
     }
-    (status.hash, status.total_keys) = (hash.finalize(), live.len() as u64);
+
+    status.hash = hash.finalize();
+    status.total_keys = live.len() as u64;
     Ok(status)
 }

@@ -109,7 +109,8 @@ impl Versions {
     pub(super) fn sort(&mut self) {
         let Position::Gather { next, found, dropped } = &mut self.position else { return };
         let is_complete = *next == self.end;
-        if found.len() > 2 * self.sorted || is_complete && found.len() > self.sorted {
+        let limit = if is_complete { self.sorted } else { 2 * self.sorted };
+        if found.len() > limit {
             found.select_nth_unstable(self.sorted);
             found.truncate(self.sorted);
             *dropped = true;
@@ -118,8 +119,8 @@ impl Versions {
         if is_complete {
             found.sort_unstable();
             self.last_sorted = found.last().copied().or(self.last_sorted);
-            let (rest, dropped) = (std::mem::take(found).into_iter(), *dropped);
-            self.position = Position::Write { rest, dropped };
+            let rest = std::mem::take(found).into_iter();
+            self.position = Position::Write { rest, dropped: *dropped };
         }
     }
 
@@ -129,59 +130,83 @@ impl Versions {
     /// [`ReadError::TooSlow`] if the store has freed pinned versions.
     pub(super) fn step(&mut self, table: &Table, piece: &mut Piece) -> Result<bool, ReadError> {
         match std::mem::replace(&mut self.position, Position::Changes(self.first_event)) {
-            Position::Gather { mut next, mut found, dropped } => {
+            Position::Gather { next, mut found, dropped } => {
                 let end = self.end.min(next.saturating_add(VISITS_PER_PIECE as Id));
-                found.extend((next..end).filter_map(|key| {
-                    let version = self.old(table, key)?;
-                    let is_ordered = version.modified >= self.first_change;
-                    let sub_revision = if is_ordered { version.sub_revision } else { 0 };
-                    let old = OldVersion { revision: version.modified, sub_revision, key };
-                    (Some(old) > self.last_sorted).then_some(old)
-                }));
-                next = end;
-                self.position = Position::Gather { next, found, dropped };
+                found.extend((next..end).filter_map(|key| self.unsorted(table, key)));
+                self.position = Position::Gather { next: end, found, dropped };
+                Ok(true)
             }
             Position::Write { mut rest, dropped } => {
-                for old in rest.by_ref().take(VISITS_PER_PIECE) {
-                    let version = self.old(table, old.key).ok_or(ReadError::TooSlow)?;
-                    let (revision, sub_revision) = self.last;
-                    self.last = if old.revision >= self.first_change {
-                        (old.revision, old.sub_revision.into())
-                    } else if old.revision == revision {
-                        (revision, sub_revision + 1)
-                    } else {
-                        (old.revision, 0)
-                    };
-                    piece.push(table, &version, self.last);
-                    if piece.bytes.len() >= PIECE {
-                        break;
-                    }
-                }
+                self.write_old(table, &mut rest, piece)?;
                 if rest.len() > 0 {
                     self.position = Position::Write { rest, dropped };
                 } else if dropped {
                     self.position = Position::Gather { next: 0, found: Vec::new(), dropped: false };
                 }
+                Ok(true)
             }
-            Position::Changes(mut next) => {
-                if next < table.events.first() {
-                    return Err(ReadError::TooSlow);
-                }
-                for _ in 0..VISITS_PER_PIECE {
-                    let version = table.events.get(next).map(|version| table.versions.get(version));
-                    let Some(version) = version.filter(|made| made.modified <= self.revision)
-                    else {
-                        return Ok(false);
-                    };
-                    piece.push(table, &version, (version.modified, version.sub_revision.into()));
-                    next += 1;
-                    if piece.bytes.len() >= PIECE {
-                        break;
-                    }
-                }
-                self.position = Position::Changes(next);
+            Position::Changes(next) => self.write_changes(table, next, piece),
+        }
+    }
+
+    /// The key's old version, unless it has none or an earlier pass has sorted it.
+    fn unsorted(&self, table: &Table, key: Id) -> Option<OldVersion> {
+        let version = self.old(table, key)?;
+        let is_ordered = version.modified >= self.first_change;
+        let sub_revision = if is_ordered { version.sub_revision } else { 0 };
+        let old = OldVersion { revision: version.modified, sub_revision, key };
+        (Some(old) > self.last_sorted).then_some(old)
+    }
+
+    /// Moves the next versions from `sorted` to `piece`.
+    fn write_old(
+        &mut self,
+        table: &Table,
+        sorted: &mut impl Iterator<Item = OldVersion>,
+        piece: &mut Piece,
+    ) -> Result<(), ReadError> {
+        for old in sorted.take(VISITS_PER_PIECE) {
+            let version = self.old(table, old.key).ok_or(ReadError::TooSlow)?;
+            let (revision, sub_revision) = self.last;
+            self.last = if old.revision >= self.first_change {
+                (old.revision, old.sub_revision.into())
+            } else if old.revision == revision {
+                (revision, sub_revision + 1)
+            } else {
+                (old.revision, 0)
+            };
+
+            piece.push(table, &version, self.last);
+            if piece.bytes.len() >= PIECE {
+                break;
             }
         }
+        Ok(())
+    }
+
+    /// Adds the changes from the event `next` on to `piece`. Returns whether more follow.
+    fn write_changes(
+        &mut self,
+        table: &Table,
+        mut next: u64,
+        piece: &mut Piece,
+    ) -> Result<bool, ReadError> {
+        if next < table.events.first() {
+            return Err(ReadError::TooSlow);
+        }
+
+        for _ in 0..VISITS_PER_PIECE {
+            let version = table.events.get(next).map(|version| table.versions.get(version));
+            let Some(version) = version.filter(|made| made.modified <= self.revision) else {
+                return Ok(false);
+            };
+            piece.push(table, &version, (version.modified, version.sub_revision.into()));
+            next += 1;
+            if piece.bytes.len() >= PIECE {
+                break;
+            }
+        }
+        self.position = Position::Changes(next);
         Ok(true)
     }
 

@@ -78,11 +78,11 @@ struct Writes {
 impl Writes {
     /// Adds a put. Refuses it if the key is already put or deleted.
     fn put(&mut self, key: Bytes) -> Result<(), Refusal> {
-        if self.deletes.contains(&key) || !self.puts.insert(key) {
-            Err(Refusal::DuplicateKey)
-        } else {
-            Ok(())
+        if self.deletes.contains(&key) {
+            return Err(Refusal::DuplicateKey);
         }
+        let is_new = self.puts.insert(key);
+        if is_new { Ok(()) } else { Err(Refusal::DuplicateKey) }
     }
 }
 
@@ -136,22 +136,28 @@ impl Ranges {
 /// transaction, of which only one is taken.
 fn writes(ops: &[RequestOp]) -> Result<Writes, Refusal> {
     let mut all = Writes::default();
-    let requests = || ops.iter().filter_map(|op| op.request.as_ref());
-    for request in requests() {
+    let requests = ops.iter().filter_map(|op| op.request.as_ref());
+
+    for request in requests.clone() {
         if let Request::RequestDeleteRange(delete) = request {
             all.deletes.add(&delete.key, &delete.range_end);
         }
     }
-    for request in requests() {
+
+    for request in requests.clone() {
         let Request::RequestTxn(txn) = request else { continue };
-        let (then, otherwise) = (writes(&txn.success)?, writes(&txn.failure)?);
+        let then = writes(&txn.success)?;
+        let otherwise = writes(&txn.failure)?;
         // The branches may write the same keys: only one of them is taken.
         let both: BTreeSet<Bytes> = then.puts.into_iter().chain(otherwise.puts).collect();
-        both.into_iter().try_for_each(|key| all.put(key))?;
+        for key in both {
+            all.put(key)?;
+        }
         all.deletes.extend(then.deletes);
         all.deletes.extend(otherwise.deletes);
     }
-    for request in requests() {
+
+    for request in requests {
         if let Request::RequestPut(put) = request {
             all.put(put.key.clone())?;
         }

@@ -85,7 +85,8 @@ impl Walk<'_> {
             }
 
             let key = self.varint(end)?;
-            let (number, wire_type) = (key >> 3, key & 7);
+            let number = key >> 3;
+            let wire_type = key & 7;
             if wire_type == END_GROUP {
                 if kind != Kind::Group(number) {
                     return None;

@@ -162,6 +162,24 @@ struct PutFields {
     lease: i64,
 }
 
+impl PutFields {
+    fn read(input: &mut Input<'_>) -> io::Result<Self> {
+        Ok(Self {
+            created: input.i64()?,
+            modified: input.i64()?,
+            sub_revision: input.u32()?,
+            version: input.i64()?,
+            lease: input.i64()?,
+        })
+    }
+}
+
+/// Reads the first or the last key of a changed range.
+fn read_bound(input: &mut Input<'_>) -> io::Result<Bytes> {
+    let len = input.u32()?;
+    input.bytes(len).map(Bytes::copy_from_slice)
+}
+
 impl Loader {
     fn check(&self, holds: bool, what: &'static str) -> Result<(), ImageError> {
         if holds { Ok(()) } else { Err(ImageError::Damaged { keys: self.keys, what }) }
@@ -170,98 +188,126 @@ impl Loader {
     fn latest(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
         self.store.forget_history();
         for _ in 0..input.u64()? {
-            let (key, value) = (input.u32()?, input.u32()?);
-            let (created, modified, version) = (input.i64()?, input.i64()?, input.i64()?);
-            let fields = PutFields { created, modified, sub_revision: 0, version, lease: 0 };
-            let key = input.bytes(key)?;
-            self.key(key)?;
-            let value = input.bytes(value)?;
-            self.put(fields, value)?;
+            let key_len = input.u32()?;
+            let value_len = input.u32()?;
+            let fields = PutFields {
+                created: input.i64()?,
+                modified: input.i64()?,
+                sub_revision: 0,
+                version: input.i64()?,
+                lease: 0,
+            };
+            self.key(input.bytes(key_len)?)?;
+            self.put(fields, input.bytes(value_len)?)?;
         }
         Ok(())
     }
 
     fn history(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
-        let (compacted, first) = (input.i64()?, input.i64()?);
-        let is_possible = -1 <= compacted
-            && compacted <= self.store.revision
-            && (first == compacted || compacted >= 0 && first == compacted + 1);
-        self.check(is_possible, "its revisions contradict each other")?;
-        (self.store.compacted, self.store.first_change) = (compacted, first);
-        if self.store.level >= Level::LeaseCheckpoints {
-            self.store.leases.clock = LeaseClock { millis: input.u64()?, grants: input.u64()? };
-        }
-        let mut ranges: Vec<(Bytes, Bytes)> = Vec::new();
+        self.history_header(input)?;
+
+        let mut ranges = Vec::new();
         loop {
             match input.array::<1>()?[0] {
                 tag::CHANGED_RANGE if self.store.level >= Level::ChangedRanges => {
-                    let mut key = || {
-                        let len = input.u32()?;
-                        input.bytes(len).map(Bytes::copy_from_slice)
-                    };
-                    let (from, to) = (key()?, key()?);
-                    let is_next = matches!(self.last, LastRecord::None)
-                        && ranges.last().is_none_or(|(_, before)| *before < from);
-                    let fits = ranges.len() < MAX_RANGES && from.len().max(to.len()) <= MAX_BOUND;
-                    let is_possible = is_next && fits && from <= to && first > compacted;
-                    self.check(is_possible, "the ranges of the compacted revision are impossible")?;
-                    ranges.push((from, to));
+                    self.changed_range(input, &mut ranges)?;
                 }
                 tag::LEASE => self.lease(input)?,
-                tag::ALARM => {
-                    let alarm =
-                        AlarmMember { member_id: input.u64()?, alarm: input.u32()?.cast_signed() };
-                    let is_next = match self.last {
-                        LastRecord::None | LastRecord::Lease(_) => true,
-                        LastRecord::Alarm(last) => {
-                            (last.member_id, last.alarm) < (alarm.member_id, alarm.alarm)
-                        }
-                        _ => false,
-                    };
-                    let change = AlarmChange { alarm: Some(alarm), raised: true };
-                    let is_known = is_next && self.store.alarms.change(&change).is_some();
-                    self.check(is_known, "alarms are out of order or unknown")?;
-                    self.last = LastRecord::Alarm(alarm);
-                }
+                tag::ALARM => self.alarm(input)?,
                 tag::KEY => {
                     let len = input.u32()?;
-                    let key = input.bytes(len)?;
-                    self.key(key)?;
+                    self.key(input.bytes(len)?)?;
                 }
                 tag::PUT => {
                     let len = input.u32()?;
-                    let (created, modified, sub_revision) =
-                        (input.i64()?, input.i64()?, input.u32()?);
-                    let fields = PutFields {
-                        created,
-                        modified,
-                        sub_revision,
-                        version: input.i64()?,
-                        lease: input.i64()?,
-                    };
-                    let value = input.bytes(len)?;
-                    self.put(fields, value)?;
+                    let fields = PutFields::read(input)?;
+                    self.put(fields, input.bytes(len)?)?;
                 }
                 tag::DELETION => {
-                    let (modified, sub_revision) = (input.i64()?, input.u32()?);
+                    let modified = input.i64()?;
+                    let sub_revision = input.u32()?;
                     self.delete(modified, sub_revision)?;
                 }
-                tag::USERS if self.store.level >= Level::Users => break self.users(input)?,
+                tag::USERS if self.store.level >= Level::Users => {
+                    self.users(input)?;
+                    break;
+                }
                 tag::END => {
-                    break self.check(self.store.level < Level::Users, "the users are missing")?;
+                    self.check(self.store.level < Level::Users, "the users are missing")?;
+                    break;
                 }
                 _ => return self.check(false, "a record is of an unknown kind"),
             }
         }
+
         self.store.changed_ranges = ChangedRanges(ranges.into());
         self.finish(input.u64()?)
+    }
+
+    /// Reads the fields that follow the note, from format 2 on.
+    fn history_header(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
+        let compacted = input.i64()?;
+        let first_change = input.i64()?;
+        let is_possible = match compacted {
+            -1 => first_change == -1,
+            0.. if compacted <= self.store.revision => {
+                (compacted..=compacted + 1).contains(&first_change)
+            }
+            _ => false,
+        };
+        self.check(is_possible, "its revisions contradict each other")?;
+        self.store.compacted = compacted;
+        self.store.first_change = first_change;
+
+        if self.store.level >= Level::LeaseCheckpoints {
+            self.store.leases.clock = LeaseClock { millis: input.u64()?, grants: input.u64()? };
+        }
+        Ok(())
+    }
+
+    /// Reads a range of keys that the compacted revision changed, and adds it to `ranges`.
+    fn changed_range(
+        &self,
+        input: &mut Input<'_>,
+        ranges: &mut Vec<(Bytes, Bytes)>,
+    ) -> Result<(), ImageError> {
+        let from = read_bound(input)?;
+        let to = read_bound(input)?;
+
+        let is_next = matches!(self.last, LastRecord::None)
+            && ranges.last().is_none_or(|(_, before)| *before < from);
+        let fits = ranges.len() < MAX_RANGES && from.len().max(to.len()) <= MAX_BOUND;
+        let are_changes_dropped = self.store.first_change > self.store.compacted;
+        let is_possible = is_next && fits && from <= to && are_changes_dropped;
+        self.check(is_possible, "the ranges of the compacted revision are impossible")?;
+
+        ranges.push((from, to));
+        Ok(())
+    }
+
+    fn alarm(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
+        let alarm = AlarmMember { member_id: input.u64()?, alarm: input.u32()?.cast_signed() };
+        let is_next = match self.last {
+            LastRecord::None | LastRecord::Lease(_) => true,
+            LastRecord::Alarm(last) => {
+                (last.member_id, last.alarm) < (alarm.member_id, alarm.alarm)
+            }
+            _ => false,
+        };
+
+        let change = AlarmChange { alarm: Some(alarm), raised: true };
+        let is_known = is_next && self.store.alarms.change(&change).is_some();
+        self.check(is_known, "alarms are out of order or unknown")?;
+        self.last = LastRecord::Alarm(alarm);
+        Ok(())
     }
 
     fn lease(&mut self, input: &mut Input<'_>) -> Result<(), ImageError> {
         let id = input.i64()?;
         let mut lease = StoredLease { ttl: input.i64()?, ..StoredLease::default() };
         if self.store.level >= Level::LeaseCheckpoints {
-            (lease.grant, lease.end) = (input.u64()?, input.u64()?);
+            lease.grant = input.u64()?;
+            lease.end = input.u64()?;
         }
         self.check(lease.grant <= self.store.leases.clock.grants, "a grant was not counted")?;
 
@@ -329,19 +375,18 @@ impl Loader {
     /// key existed.
     fn before(&self, modified: i64, sub_revision: u32) -> Result<Option<Version<'_>>, ImageError> {
         let is_change = modified >= self.store.first_change;
-        let (before, is_next) = match &self.last {
-            LastRecord::Key(_) => (None, is_change || sub_revision == 0),
+        let mut before = None;
+        let is_next = match &self.last {
+            LastRecord::Key(_) => is_change || sub_revision == 0,
             LastRecord::Version(id) => {
-                let before = self.store.table.versions.get(self.store.table.keys[*id].newest);
-                (
-                    Some(before),
-                    is_change && (before.modified, before.sub_revision) < (modified, sub_revision),
-                )
+                let newest = self.store.table.versions.get(self.store.table.keys[*id].newest);
+                before = Some(newest);
+                is_change && (newest.modified, newest.sub_revision) < (modified, sub_revision)
             }
-            _ => (None, false),
+            _ => false,
         };
         self.check(is_next && modified <= self.store.revision, "versions are out of order")?;
-        Ok(before.filter(|before| before.is_live()))
+        Ok(before.filter(Version::is_live))
     }
 
     /// Adds a version, which belongs to the last key.
@@ -370,10 +415,12 @@ impl Loader {
         self.check(!matches!(self.last, LastRecord::Key(_)), "a key has no version")?;
 
         self.events.sort_unstable_by_key(|(modified, sub_revision, ..)| (*modified, *sub_revision));
-        let (mut revision, mut next) = (self.store.first_change.max(2) - 1, 0);
+        let mut revision = self.store.first_change.max(2) - 1;
+        let mut next = 0;
         for (modified, sub_revision, version, hash) in &self.events {
             if *modified != revision {
-                (revision, next) = (revision + 1, 0);
+                revision += 1;
+                next = 0;
             }
             self.check((*modified, *sub_revision) == (revision, next), "a change is missing")?;
             next += 1;

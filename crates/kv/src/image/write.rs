@@ -83,7 +83,8 @@ impl Image {
 
     /// Begins anew.
     pub(crate) fn rewind(&mut self) {
-        (self.position, self.crc) = (Position::Header, crc32fast::Hasher::new());
+        self.position = Position::Header;
+        self.crc = crc32fast::Hasher::new();
     }
 
     /// Adds the next piece to `out`. Returns whether more follows.
@@ -106,19 +107,20 @@ impl Image {
     /// Adds `piece` to the checksum. Appends the users and the footer if it is the last piece. It needs no lock, so
     /// many users delay no write.
     pub(crate) fn seal(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
-        if matches!(self.position, Position::End) && self.level >= Level::Users {
+        let is_last = matches!(self.position, Position::End);
+        if is_last && self.level >= Level::Users {
             let users = self.users.encode();
             piece.push(tag::USERS);
             piece.extend(length(&users)?.to_le_bytes());
             piece.extend(users);
         }
-        if matches!(self.position, Position::End) && self.level > Level::Latest {
+        if is_last && self.level > Level::Latest {
             piece.push(tag::END);
             piece.extend(self.digest.to_le_bytes());
         }
 
         self.crc.update(piece);
-        if matches!(self.position, Position::End) {
+        if is_last {
             piece.extend(self.crc.clone().finalize().to_le_bytes());
         }
         Ok(())
@@ -147,11 +149,14 @@ impl Image {
             out.extend(self.lease_clock.millis.to_le_bytes());
             out.extend(self.lease_clock.grants.to_le_bytes());
         }
-        for (first, last) in self.changed_ranges.0.iter().filter(|_| format >= CHANGED_RANGES) {
-            out.push(tag::CHANGED_RANGE);
-            for key in [first, last] {
-                out.extend((key.len() as u32).to_le_bytes());
-                out.extend(&key[..]);
+
+        if format >= CHANGED_RANGES {
+            for (first, last) in self.changed_ranges.0.iter() {
+                out.push(tag::CHANGED_RANGE);
+                for key in [first, last] {
+                    out.extend((key.len() as u32).to_le_bytes());
+                    out.extend(&key[..]);
+                }
             }
         }
 
@@ -181,7 +186,8 @@ impl Image {
     ) -> io::Result<Option<ResumePoint>> {
         let ResumePoint { key, mut after } = rest;
         let from = if self.level == Level::Latest { self.revision + 1 } else { self.first_change };
-        let (mut at, mut looks) = (table.order.seek(&key, &table.keys), 0);
+        let mut at = table.order.seek(&key, &table.keys);
+        let mut looks = 0;
         while let Some(id) = table.order.get(at) {
             let name = &table.keys[id].name;
             if after.is_some() && **name != key {
@@ -212,7 +218,10 @@ impl Image {
                 }
                 after = Some((version.modified, version.sub_revision));
             }
-            (at, after, looks) = (table.order.after(at), None, looks + 1);
+
+            at = table.order.after(at);
+            after = None;
+            looks += 1;
         }
         Ok(None)
     }

@@ -114,9 +114,9 @@ impl Lessor {
         if state.in_flight.is_some() {
             return None;
         }
-        let (base, begun) = (*state.clock_at_begin.get_or_insert(clock.millis), state.begun);
-        let on_clock = |millis: u128| base.saturating_add(millis.try_into().unwrap_or(u64::MAX));
+        let base = *state.clock_at_begin.get_or_insert(clock.millis);
         let batch = (max_bytes.saturating_sub(ENTRY_BYTES) / PAIR_BYTES).clamp(1, BATCH);
+
         let mut ends = Vec::new();
         while ends.len() < batch
             && let Some(aging) = &mut state.aging
@@ -127,8 +127,8 @@ impl Lessor {
             lease.is_recorded = true; // from now on, since the entry may be committed at any time
             state.recorded += 1;
             // Ends are rounded up, and the clock down.
-            let millis = lease.end.saturating_sub(begun).as_nanos().div_ceil(1_000_000);
-            ends.push(LeaseEnd { id, end: on_clock(millis) });
+            let millis = lease.end.saturating_sub(state.begun).as_nanos().div_ceil(1_000_000);
+            ends.push(LeaseEnd { id, end: on_clock(base, millis) });
         }
         let cleared: Vec<_> =
             std::iter::from_fn(|| state.outdated.pop_first()).take(batch).collect();
@@ -139,10 +139,11 @@ impl Lessor {
         if ends.is_empty() && cleared.is_empty() && !is_clock_due {
             return None;
         }
-        (state.last, state.in_flight) = (now, Some(cleared.clone()));
-        let LeaseClock { grants, .. } = clock;
-        let clock = on_clock(now.saturating_sub(begun).as_millis());
-        let checkpoint = Checkpoint { clock, grants, ends, cleared };
+
+        state.last = now;
+        state.in_flight = Some(cleared.clone());
+        let millis = on_clock(base, now.saturating_sub(state.begun).as_millis());
+        let checkpoint = Checkpoint { clock: millis, grants: clock.grants, ends, cleared };
         Some(command::join_checkpoint(checkpoint, &self.envelope()))
     }
 
@@ -164,4 +165,9 @@ impl Lessor {
         self.checkpoints.remove(id, lease);
         self.checkpoints.outdated.remove(&id);
     }
+}
+
+/// The lease clock `millis` after it showed `base`.
+fn on_clock(base: u64, millis: u128) -> u64 {
+    base.saturating_add(millis.try_into().unwrap_or(u64::MAX))
 }

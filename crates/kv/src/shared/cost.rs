@@ -33,21 +33,30 @@ impl Shared {
         // Each deletion of a range may visit the keys that the transaction itself has put.
         let (puts, deletions) = count_writes(request);
         let visits = self.visits(request) + puts * deletions;
-        let limit = || EXTRA_VISITS + 2 * self.with(|store| store.table.order.capacity());
-        if visits > EXTRA_VISITS && visits > limit() { Err(Refusal::TooCostly) } else { Ok(()) }
+        if visits <= EXTRA_VISITS {
+            return Ok(());
+        }
+
+        let limit = EXTRA_VISITS + 2 * self.with(|store| store.table.order.capacity());
+        if visits > limit { Err(Refusal::TooCostly) } else { Ok(()) }
     }
 
     /// The keys in the ranges that `txn` compares and deletes on its costliest path.
     fn visits(&self, txn: &TxnRequest) -> usize {
-        let operation = |op: &RequestOp| match &op.request {
+        let compared: usize =
+            txn.compare.iter().map(|compare| self.width(&compare.key, &compare.range_end)).sum();
+        let success = self.branch_visits(&txn.success);
+        let failure = self.branch_visits(&txn.failure);
+        compared + success.max(failure)
+    }
+
+    fn branch_visits(&self, ops: &[RequestOp]) -> usize {
+        let visits = ops.iter().map(|op| match &op.request {
             Some(Request::RequestDeleteRange(delete)) => self.width(&delete.key, &delete.range_end),
             Some(Request::RequestTxn(txn)) => self.visits(txn),
             _ => 0,
-        };
-        let branch = |ops: &[RequestOp]| ops.iter().map(operation).sum::<usize>();
-        let compared =
-            txn.compare.iter().map(|compare| self.width(&compare.key, &compare.range_end));
-        compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
+        });
+        visits.sum()
     }
 
     fn width(&self, key: &Bytes, range_end: &Bytes) -> usize {

@@ -240,7 +240,9 @@ impl HubState {
             }
             return woken;
         }
-        let (mut matches, mut changes) = (0, store.table.changes_since(first, 0));
+
+        let mut matches = 0;
+        let mut changes = store.table.changes_since(first, 0);
         while let Some(version) = changes.next() {
             let key = &store.table.keys[version.key].name;
             self.index.matching(key, |watch| {

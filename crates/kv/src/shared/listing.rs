@@ -90,11 +90,14 @@ impl Measuring {
     pub fn finish(mut self, header: ResponseHeader) -> Result<Listing, ReadError> {
         while !self.step()? {}
         let Self { request, read, pinned, .. } = self;
-        let (revision, keys_len) = (read.revision(), read.encoded_len());
+        let revision = read.revision();
+        let keys_len = read.encoded_len();
+
         let mut summary = read.finish();
         let header =
-            summary.header.take().map(|it| ResponseHeader { revision: it.revision, ..header });
+            summary.header.take().map(|own| ResponseHeader { revision: own.revision, ..header });
         let head = RangeResponse { header, ..Default::default() }.encode_to_vec();
+
         let span = Span::new(&request.key, &request.range_end);
         Ok(Listing {
             pinned,
@@ -160,19 +163,22 @@ impl Iterator for ListingParts {
     type Item = Result<Vec<Bytes>, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        Some(self.0.next()?.map(|first| {
-            let Keys { long_value, before, len, .. } = &mut self.0.keys;
-            let mut pieces = vec![first];
-            if let Some(value) = long_value.take() {
-                let mut rest_of_key = std::mem::take(before);
-                if *len == 0 {
-                    rest_of_key.append(&mut self.0.tail);
-                }
-                pieces.extend([value, rest_of_key.into()]);
+        let first = match self.0.next()? {
+            Ok(piece) => piece,
+            Err(error) => return Some(Err(error)),
+        };
+
+        let Keys { long_value, before, len, .. } = &mut self.0.keys;
+        let mut pieces = vec![first];
+        if let Some(value) = long_value.take() {
+            let mut rest_of_key = std::mem::take(before);
+            if *len == 0 {
+                rest_of_key.append(&mut self.0.tail);
             }
-            pieces.retain(|piece| !piece.is_empty());
-            pieces
-        }))
+            pieces.extend([value, rest_of_key.into()]);
+        }
+        pieces.retain(|piece| !piece.is_empty());
+        Some(Ok(pieces))
     }
 }
 
@@ -186,9 +192,8 @@ impl Iterator for Listing {
 
         let mut piece = std::mem::take(&mut self.keys.before);
         if self.keys.len > 0 {
-            piece.reserve_exact(
-                (self.keys.len + self.tail.len()).min(PIECE_BYTES.saturating_sub(piece.len())),
-            );
+            let room = PIECE_BYTES.saturating_sub(piece.len());
+            piece.reserve_exact(room.min(self.keys.len + self.tail.len()));
             match self.pinned.with_table(|table| self.keys.encode(table, &mut piece)).flatten() {
                 Ok(true) => {}
                 Ok(false) => {
@@ -196,7 +201,8 @@ impl Iterator for Listing {
                     return Some(Ok(Bytes::new()));
                 }
                 Err(error) => {
-                    (self.keys.len, self.tail) = (0, Vec::new());
+                    self.keys.len = 0;
+                    self.tail = Vec::new();
                     return Some(Err(error));
                 }
             }
@@ -220,14 +226,18 @@ impl Keys {
             let id = table.order.get(at).filter(|_| at < end).ok_or(ReadError::TooSlow)?;
             table.prefetch_keys(at, end, visited);
             let name = &table.keys[id].name;
-            let mut version = table.at(id, self.revision).filter(|it| passes(&self.request, it));
-            if let Some(version) = version.as_mut().filter(|_| self.request.keys_only) {
+            let mut version =
+                table.at(id, self.revision).filter(|version| passes(&self.request, version));
+            if self.request.keys_only
+                && let Some(version) = &mut version
+            {
                 version.value = Value::default();
             }
+
             let len = version.map_or(0, |version| encoded_len(name, &version));
-            let shared = version.map(|it| it.value.len()).filter(|len| *len > PIECE_BYTES);
-            let is_full =
-                !piece.is_empty() && piece.len() + len - shared.unwrap_or(0) > PIECE_BYTES;
+            let value_len = version.map_or(0, |version| version.value.len());
+            let copied = if value_len > PIECE_BYTES { len - value_len } else { len };
+            let is_full = !piece.is_empty() && piece.len() + copied > PIECE_BYTES;
             let is_complete = is_full || self.long_value.is_some();
             if is_complete || visited == PIECE {
                 self.span.from = name.to_bytes();
@@ -238,7 +248,8 @@ impl Keys {
                 self.len = self.len.saturating_sub(len);
                 self.add(name, &version, piece);
             }
-            (at, visited) = (table.order.after(at), visited + 1);
+            at = table.order.after(at);
+            visited += 1;
         }
         Ok(true)
     }

@@ -61,8 +61,12 @@ impl Pins {
 
     /// Removes the oldest pin if the `kept` bytes exceed its allowance. Returns whether the pin was removed.
     pub(crate) fn evict_oldest_if_over(&mut self, kept: u64) -> bool {
-        let oldest = self.pins.first_entry().filter(|oldest| kept > *oldest.get());
-        oldest.map(|oldest| oldest.remove()).is_some()
+        let Some(oldest) = self.pins.first_entry() else { return false };
+        let is_over = kept > *oldest.get();
+        if is_over {
+            oldest.remove();
+        }
+        is_over
     }
 
     /// Ends all pins, because their store is being replaced.

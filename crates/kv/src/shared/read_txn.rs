@@ -2,9 +2,7 @@
 
 use crate::{
     PendingReply, ReadError, Refusal, Reply, Shared, Store,
-    pb::{
-        RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
-    },
+    pb::{ResponseOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response},
     shared::{
         Pinned,
         reply::{Reads, oldest_read},
@@ -55,9 +53,10 @@ impl Comparing<'_> {
     /// # Errors
     /// [`ReadError::TooSlow`] and [`ReadError::Replaced`]
     pub fn step(&mut self) -> Result<bool, ReadError> {
-        let comparisons = &mut self.comparisons;
-        Ok(comparisons.open.is_empty()
-            || self.pinned.with_table(|table| comparisons.step(table))?)
+        if self.comparisons.open.is_empty() {
+            return Ok(true);
+        }
+        self.pinned.with_table(|table| self.comparisons.step(table))
     }
 
     /// Compares the remaining keys. The result is a [`Reply::Txn`].
@@ -105,20 +104,30 @@ struct Comparisons<'a> {
 
 impl<'a> Comparisons<'a> {
     fn new(store: &Store, request: &'a TxnRequest) -> Self {
-        let (revisions, open) = (store.revisions(), vec![request]);
-        Self { request, revisions, open, holding: 0, comparison: None, outcomes: Vec::new() }
+        Self {
+            request,
+            revisions: store.revisions(),
+            open: vec![request],
+            holding: 0,
+            comparison: None,
+            outcomes: Vec::new(),
+        }
     }
 
     /// Compares one piece. Returns whether all outcomes are known.
     fn step(&mut self, table: &Table) -> bool {
         let mut budget = PIECE;
-        while let Some(&txn) = self.open.last().filter(|_| budget > 0) {
+        while budget > 0
+            && let Some(&txn) = self.open.last()
+        {
             let mut holds = true;
             if let Some(compare) = txn.compare.get(self.holding) {
                 let comparison =
                     self.comparison.get_or_insert_with(|| Comparison::new(compare, self.revisions));
                 let Some(outcome) = comparison.step(table, &mut budget) else { break };
-                (holds, self.holding, self.comparison) = (outcome, self.holding + 1, None);
+                holds = outcome;
+                self.holding += 1;
+                self.comparison = None;
             }
 
             if !holds || self.holding == txn.compare.len() {
@@ -145,11 +154,11 @@ impl<'a> Comparisons<'a> {
 /// The answer to `request` without the answers to its ranges.
 fn without_keys(request: &TxnRequest, path: &Path, at: Revisions, outermost: bool) -> TxnResponse {
     let mut paths = path.nested.iter();
-    let mut answer = |op: &RequestOp| {
-        Some(Response::ResponseTxn(without_keys(nested(op)?, paths.next()?, at, false)))
-    };
-    let responses = path.branch(request).iter().map(|op| ResponseOp { response: answer(op) });
-    let responses = responses.collect();
+    let mut responses = Vec::with_capacity(path.branch(request).len());
+    for op in path.branch(request) {
+        let answer = nested(op).and_then(|txn| Some(without_keys(txn, paths.next()?, at, false)));
+        responses.push(ResponseOp { response: answer.map(Response::ResponseTxn) });
+    }
     TxnResponse { header: header_of_txn(at, outermost), succeeded: path.succeeded, responses }
 }
 

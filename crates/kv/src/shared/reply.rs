@@ -118,9 +118,10 @@ impl PendingReply {
     /// # Errors
     /// [`ReadError::TooSlow`] and [`ReadError::Replaced`]
     pub fn measure(&mut self) -> Result<bool, ReadError> {
-        let reads = &mut self.reads;
-        Ok(reads.measured == reads.planned.len()
-            || self.pinned.with_table(|table| reads.measure(table))?)
+        if self.reads.measured == self.reads.planned.len() {
+            return Ok(true);
+        }
+        self.pinned.with_table(|table| self.reads.measure(table))
     }
 
     /// The memory that the keys measured so far will take, in bytes. It is at least their encoded length.
@@ -137,7 +138,7 @@ impl PendingReply {
         let reads = &mut self.reads;
         let first = reads.complete;
         let is_complete =
-            first == reads.planned.len() || self.pinned.with_table(|it| reads.step(it))?;
+            first == reads.planned.len() || self.pinned.with_table(|table| reads.step(table))?;
         for read in &mut reads.begun[first..] {
             read.trim();
         }
@@ -220,14 +221,17 @@ impl Reads {
 
     fn measure(&mut self, table: &Table) -> bool {
         let mut budget = PIECE;
-        while let Some(planned) = self.planned.get(self.measured).filter(|_| budget > 0) {
+        while budget > 0
+            && let Some(planned) = self.planned.get(self.measured)
+        {
             let read =
                 self.measuring.get_or_insert_with(|| planned.begin(table, &mut budget).measuring());
             if !advance(read, table, &mut budget) {
                 break;
             }
             self.bytes = self.bytes.saturating_add(READ_OVERHEAD).saturating_add(read.memory());
-            (self.measured, self.measuring) = (self.measured + 1, None);
+            self.measured += 1;
+            self.measuring = None;
         }
         self.measured == self.planned.len()
     }
@@ -235,7 +239,9 @@ impl Reads {
     /// Reads one piece. Returns whether all reads are complete.
     pub(crate) fn step(&mut self, table: &Table) -> bool {
         let mut budget = PIECE;
-        while let Some(planned) = self.planned.get(self.complete).filter(|_| budget > 0) {
+        while budget > 0
+            && let Some(planned) = self.planned.get(self.complete)
+        {
             if self.begun.len() == self.complete {
                 self.begun.push(planned.begin(table, &mut budget));
             }

@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     Refusal, Store,
-    pb::{
-        AlarmChange, AlarmMember, AlarmType, RequestOp, TxnRequest, command::Op,
-        request_op::Request,
-    },
+    pb::{AlarmChange, AlarmMember, AlarmType, TxnRequest, command::Op, request_op::Request},
     table::digest,
 };
 
@@ -63,12 +60,11 @@ impl Alarms {
 
 /// Whether either branch of `txn`, or of a nested transaction, has a put.
 fn puts(txn: &TxnRequest) -> bool {
-    let put = |op: &RequestOp| match &op.request {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::RequestPut(_)) => true,
-        Some(Request::RequestTxn(txn)) => puts(txn),
+        Some(Request::RequestTxn(nested)) => puts(nested),
         _ => false,
-    };
-    txn.success.iter().chain(&txn.failure).any(put)
+    })
 }
 
 impl Store {

@@ -22,6 +22,10 @@ fn bound(key: &[u8]) -> &[u8] {
     &key[..key.len().min(MAX_BOUND)]
 }
 
+fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+}
+
 impl ChangedRanges {
     pub(crate) fn new<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut keys: Vec<&[u8]> = keys.map(bound).collect();
@@ -29,9 +33,8 @@ impl ChangedRanges {
         keys.dedup();
 
         // A range ends where a key has the shortest prefix in common with the next one.
-        let common =
-            |pair: &[&[u8]]| pair[0].iter().zip(pair[1]).take_while(|(a, b)| a == b).count();
-        let mut gaps: Vec<(usize, usize)> = keys.windows(2).map(common).zip(0..).collect();
+        let prefixes = keys.windows(2).map(|pair| common_prefix_len(pair[0], pair[1]));
+        let mut gaps: Vec<(usize, usize)> = prefixes.zip(0..).collect();
         if gaps.len() >= MAX_RANGES {
             gaps.select_nth_unstable(MAX_RANGES - 1);
             gaps.truncate(MAX_RANGES - 1);
@@ -39,12 +42,12 @@ impl ChangedRanges {
         let mut lasts: Vec<usize> = gaps.into_iter().map(|(_, last)| last).collect();
         lasts.sort_unstable();
         lasts.extend(keys.len().checked_sub(1));
-        let mut next = 0;
-        let range = |last: usize| {
-            let first = std::mem::replace(&mut next, last + 1);
+
+        let firsts = std::iter::once(0).chain(lasts.iter().map(|last| last + 1));
+        let ranges = firsts.zip(&lasts).map(|(first, &last)| {
             (Bytes::copy_from_slice(keys[first]), Bytes::copy_from_slice(keys[last]))
-        };
-        Self(lasts.into_iter().map(range).collect())
+        });
+        Self(ranges.collect())
     }
 
     fn overlap(&self, span: &Span) -> bool {
@@ -71,10 +74,16 @@ impl Store {
         if revision != self.compacted || self.changed_ranges.0.is_empty() {
             return revision;
         }
-        let is_older_key = || {
-            let id = self.table.find(&span.from).key.filter(|_| span.end == End::Here);
-            id.and_then(|id| self.table.at(id, revision)).is_some_and(|it| it.modified < revision)
-        };
-        revision + i64::from(!self.changed_ranges.overlap(span) || is_older_key())
+        let is_unaffected = !self.changed_ranges.overlap(span) || self.is_older_key(span, revision);
+        if is_unaffected { revision + 1 } else { revision }
+    }
+
+    /// Whether `span` is a single key that was live at `revision`, and last changed before it.
+    fn is_older_key(&self, span: &Span, revision: i64) -> bool {
+        if span.end != End::Here {
+            return false;
+        }
+        let Some(id) = self.table.find(&span.from).key else { return false };
+        self.table.at(id, revision).is_some_and(|version| version.modified < revision)
     }
 }

@@ -36,8 +36,9 @@ pub(crate) struct LeaseEnd {
 
 impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (clock, recorded, cleared) = (self.clock, self.ends.len(), self.cleared.len());
-        write!(f, "lease checkpoint at {clock} ms, {recorded} recorded, {cleared} cleared")
+        let recorded = self.ends.len();
+        let cleared = self.cleared.len();
+        write!(f, "lease checkpoint at {} ms, {recorded} recorded, {cleared} cleared", self.clock)
     }
 }
 

@@ -25,11 +25,9 @@ impl PartialHash {
         let mut looked = 0;
         while looked < looks {
             let event = self.undone.checked_sub(1).and_then(|event| table.events.get(event));
-            let Some(made) =
-                event.map(|id| table.versions.get(id)).filter(|made| made.modified > self.revision)
-            else {
-                return true;
-            };
+            let made = event.map(|id| table.versions.get(id));
+            let Some(made) = made.filter(|made| made.modified > self.revision) else { return true };
+
             let name = &table.keys[made.key].name;
             let replaced = table.replaced_by(&made);
             let old = replaced.map_or(0, |replaced| digest::version(name, &replaced));
@@ -75,12 +73,12 @@ impl PartialFingerprint {
     pub(crate) fn step(&mut self, table: &Table, looks: usize) -> bool {
         let mut looked = 0;
         while looked < looks {
-            let (event, is_missing) = match (self.missing.next(), &mut self.surplus) {
-                (Some(event), _) => (event, true),
-                (None, surplus) => match surplus.next() {
-                    Some(event) => (event, false),
-                    None => return self.state.step(table, looks - looked),
-                },
+            let (event, is_missing) = if let Some(event) = self.missing.next() {
+                (event, true)
+            } else if let Some(event) = self.surplus.next() {
+                (event, false)
+            } else {
+                return self.state.step(table, looks - looked);
             };
             let Some(made) = table.events.get(event).map(|id| table.versions.get(id)) else {
                 continue;
@@ -134,12 +132,18 @@ impl Store {
 
     pub(crate) fn begin_fingerprint(&self, revision: i64) -> Result<PartialFingerprint, Refusal> {
         let state = self.begin_hash(revision)?;
-        let event = |revision: i64| self.table.events.seek(revision, &self.table.versions);
-        let (until, surplus) = self.table.events.sum_near(event(state.revision() + 1));
-        let (before, missing) = self.table.events.sum_near(event(self.compacted + 1));
-        let changes = until.wrapping_sub(before);
-        let (level, compacted) = (self.level, self.compacted);
-        Ok(PartialFingerprint { level, compacted, state, changes, missing, surplus })
+
+        let Table { events, versions, .. } = &self.table;
+        let (until, surplus) = events.sum_near(events.seek(state.revision() + 1, versions));
+        let (before, missing) = events.sum_near(events.seek(self.compacted + 1, versions));
+        Ok(PartialFingerprint {
+            level: self.level,
+            compacted: self.compacted,
+            state,
+            changes: until.wrapping_sub(before),
+            missing,
+            surplus,
+        })
     }
 
     /// The digest of the keys that were live at `revision`; 0 or less means the latest. Copies of a store agree on it

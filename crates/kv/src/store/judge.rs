@@ -54,7 +54,9 @@ impl LeaseAccessCache {
     pub(crate) fn attached(&mut self, users: &Users, lease: i64, id: Id, name: &[u8]) {
         for (user, access) in self.0.get_mut(&lease).into_iter().flatten() {
             let user = Identity::User { name: Arc::clone(user), revision: u64::MAX };
-            if users.rights(&user).and_then(|it| it.check(Access::Write, name, &[])).is_err() {
+            let verdict =
+                users.rights(&user).and_then(|rights| rights.check(Access::Write, name, &[]));
+            if verdict.is_err() {
                 *access = LeaseAccess::DeniedBy(id);
             }
         }
@@ -111,13 +113,16 @@ impl Store {
 
     fn judge(&mut self, caller: &Identity, op: &Op) -> Result<(), AuthError> {
         let rights = self.users.rights(caller)?;
-        let (Identity::User { name, .. }, false) = (caller, rights.is_root()) else {
+        let Identity::User { name, .. } = caller else { return Ok(()) };
+        if rights.is_root() {
             return Ok(());
-        };
+        }
         rights::op(&rights, op)?;
+
         for lease in leases_of(op) {
             let access = self.access_to_lease(name, &rights, lease);
-            if self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some() {
+            let has_many_keys = self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some();
+            if has_many_keys {
                 self.lease_access.0.entry(lease).or_default().insert(Arc::clone(name), access);
             }
             if let LeaseAccess::DeniedBy(_) = access {
@@ -128,11 +133,12 @@ impl Store {
     }
 
     fn access_to_lease(&self, user: &str, rights: &Rights<'_>, lease: i64) -> LeaseAccess {
-        self.cached_access(user, rights, lease).unwrap_or_else(|| {
-            let mut keys = self.leases.keys(lease, Id::MIN);
-            let denied = keys.find(|key| !self.allows(rights, Access::Write, *key));
-            denied.map_or(LeaseAccess::Allowed, LeaseAccess::DeniedBy)
-        })
+        if let Some(access) = self.cached_access(user, rights, lease) {
+            return access;
+        }
+        let mut keys = self.leases.keys(lease, Id::MIN);
+        let denied = keys.find(|key| !self.allows(rights, Access::Write, *key));
+        denied.map_or(LeaseAccess::Allowed, LeaseAccess::DeniedBy)
     }
 
     fn cached_access(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<LeaseAccess> {
@@ -147,17 +153,22 @@ impl Store {
     pub(crate) fn check_lease_keys(
         &self,
         caller: &Identity,
-        (lease, access): (i64, Access),
+        lease: i64,
+        access: Access,
         from: Id,
         count: usize,
     ) -> Result<Option<Id>, AuthError> {
         let rights = self.users.rights(caller)?;
-        let known = || self.cached_access(caller.parts().0, &rights, lease);
-        if rights.is_root()
-            || access == Access::Write && matches!(known(), Some(LeaseAccess::Allowed))
+        if rights.is_root() {
+            return Ok(None);
+        }
+        let (user, _) = caller.parts();
+        if access == Access::Write
+            && let Some(LeaseAccess::Allowed) = self.cached_access(user, &rights, lease)
         {
             return Ok(None);
         }
+
         let mut keys = self.leases.keys(lease, from);
         let is_allowed = keys.by_ref().take(count).all(|key| self.allows(&rights, access, key));
         if is_allowed { Ok(keys.next()) } else { Err(AuthError::PermissionDenied) }

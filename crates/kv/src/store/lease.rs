@@ -156,8 +156,10 @@ impl Store {
 
     /// Every lease that has not ended, ascending by id. Later changes of the store do not affect the iterator.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + use<> {
-        let (by_id, clock) = (self.leases.by_id(), self.leases.clock); // a cheap clone
-        let (mut last, mut next) = (None, VecDeque::new());
+        let by_id = self.leases.by_id(); // a cheap clone
+        let clock = self.leases.clock;
+        let mut last = None;
+        let mut next = VecDeque::new();
         std::iter::from_fn(move || {
             if next.is_empty() {
                 // Fetches a batch, because one search in the tree takes longer than many steps.

@@ -50,14 +50,15 @@ impl Table {
     /// Makes the next keys from `at` to `end` faster to read. Call it for each key, with the number of keys before it.
     pub(crate) fn prefetch_keys(&self, at: KeyPosition, end: KeyPosition, visited: usize) {
         // A read of one key gains nothing.
-        if visited % GROUP == 1 {
-            let mut positions = std::iter::successors(Some(at), |at| Some(self.order.after(*at)));
-            let ids =
-                [(); GROUP].map(|()| self.order.get(positions.next().filter(|at| *at < end)?));
-            let newest = ids.map(|id| Some(self.keys[id?].newest));
-            let records = newest.map(|id| self.versions.start(id?));
-            black_box(records.map(|record| record.copied()));
+        if visited % GROUP != 1 {
+            return;
         }
+
+        let mut positions = std::iter::successors(Some(at), |at| Some(self.order.after(*at)));
+        let ids = [(); GROUP].map(|()| self.order.get(positions.next().filter(|at| *at < end)?));
+        let newest = ids.map(|id| Some(self.keys[id?].newest));
+        let records = newest.map(|id| self.versions.start(id?));
+        black_box(records.map(|record| record.copied()));
     }
 }
 

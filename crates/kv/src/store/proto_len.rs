@@ -22,14 +22,20 @@ pub(crate) fn encoded_len(name: &[u8], version: &Version<'_>) -> usize {
 
 /// The length of a `KeyValue`. Fields that are zero or empty are left out.
 pub(crate) fn fields_len(name: &[u8], version: &Version<'_>) -> usize {
-    let bytes = |field, len| if len == 0 { 0 } else { delimited_len(field, len) };
-    let number = |field, it| if it == 0 { 0 } else { int64::encoded_len(field, &it) };
-    bytes(field::KEY, name.len())
-        + number(field::CREATED, version.created)
-        + number(field::MODIFIED, version.modified)
-        + number(field::VERSION, version.version)
-        + bytes(field::VALUE, version.value.len())
-        + number(field::LEASE, version.lease)
+    bytes_len(field::KEY, name.len())
+        + number_len(field::CREATED, version.created)
+        + number_len(field::MODIFIED, version.modified)
+        + number_len(field::VERSION, version.version)
+        + bytes_len(field::VALUE, version.value.len())
+        + number_len(field::LEASE, version.lease)
+}
+
+fn bytes_len(field: u32, len: usize) -> usize {
+    if len == 0 { 0 } else { delimited_len(field, len) }
+}
+
+fn number_len(field: u32, number: i64) -> usize {
+    if number == 0 { 0 } else { int64::encoded_len(field, &number) }
 }
 
 fn delimited_len(field: u32, len: usize) -> usize {

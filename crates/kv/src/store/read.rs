@@ -108,8 +108,8 @@ impl Read {
     /// bound.
     pub(crate) fn memory(&self) -> usize {
         let all = self.encoded_len() + self.measured_keys * KEY_OVERHEAD;
-        let kept = |limit: usize| limit.saturating_mul(self.longest + KEY_OVERHEAD);
-        self.limit().map_or(all, |limit| all.min(kept(limit)))
+        let Some(limit) = self.limit() else { return all };
+        all.min(limit.saturating_mul(self.longest + KEY_OVERHEAD))
     }
 
     /// The encoded length of the keys that were measured, in a read [in key order](is_in_key_order).
@@ -123,8 +123,8 @@ impl Read {
         let (from, to) = table.positions(&self.span);
         let changes = table.count_since(self.moment.revision.saturating_add(1));
         if changes == 0 || changes <= table.order.visits_to_count(from, to, self.moment.revision) {
-            let now = table.order.live(from, to, &table.keys);
-            (self.count, self.undone) = (now as i64, Some(table.events.next()));
+            self.count = table.order.live(from, to, &table.keys) as i64;
+            self.undone = Some(table.events.next());
         }
     }
 
@@ -135,12 +135,14 @@ impl Read {
             let event = self.undone.and_then(|next| next.checked_sub(1));
             let change =
                 event.and_then(|event| table.events.get(event)).map(|id| table.versions.get(id));
-            let Some(change) =
-                change.filter(|it| !self.moment.shows((it.modified, it.sub_revision)))
-            else {
-                (self.undone, self.is_counted) = (None, true);
+            let change =
+                change.filter(|change| !self.moment.shows((change.modified, change.sub_revision)));
+            let Some(change) = change else {
+                self.undone = None;
+                self.is_counted = true;
                 return true;
             };
+
             // Other changes leave the number of keys as it is.
             if change.version <= 1 && self.whole.contains(&table.keys[change.key].name) {
                 self.count -= if change.is_live() { 1 } else { -1 };
@@ -177,8 +179,9 @@ impl Read {
             let enough = self.is_counted && self.has_enough();
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
             self.looked += 1;
-            if (self.request.count_only || self.has_enough())
-                && let Some(next) = table.order.skip_same_keys(at, self.moment.revision)
+
+            let only_counts = self.request.count_only || self.has_enough();
+            if only_counts && let Some(next) = table.order.skip_same_keys(at, self.moment.revision)
             {
                 self.count += table.order.live(at, next.min(end), &table.keys) as i64;
                 at = next;
@@ -191,10 +194,9 @@ impl Read {
             }
             at = table.order.after(at);
         }
-        match table.order.get(at).filter(|_| at < end) {
-            Some(id) => self.span.from = table.keys[id].name.to_bytes(),
-            None => return true,
-        }
+
+        let Some(next) = table.order.get(at).filter(|_| at < end) else { return true };
+        self.span.from = table.keys[next].name.to_bytes();
         false
     }
 
@@ -235,7 +237,8 @@ impl Read {
         if let Some(len) = &mut self.measured {
             let more = proto_len::encoded_len(key, &version);
             *len += more;
-            (self.measured_keys, self.longest) = (self.measured_keys + 1, self.longest.max(more));
+            self.measured_keys += 1;
+            self.longest = self.longest.max(more);
             return;
         }
 
@@ -311,8 +314,10 @@ impl Read {
             SortOrder::Ascend => request.sort_target() == SortTarget::Key,
             SortOrder::Descend => false,
         };
-        let all = !in_key_order || filters.iter().any(|bound| *bound != 0);
-        self.limit().filter(|_| !all).map(|limit| limit.saturating_add(1))
+        if !in_key_order || filters.iter().any(|bound| *bound != 0) {
+            return None;
+        }
+        self.limit().map(|limit| limit.saturating_add(1))
     }
 
     /// Sorts by the request's target and order. Equal elements stay in key order.
@@ -339,10 +344,13 @@ pub(crate) fn is_in_key_order(request: &RangeRequest) -> bool {
 
 /// Whether the request's bounds on revisions let a version through.
 pub(crate) fn passes(request: &RangeRequest, version: &Version<'_>) -> bool {
-    let within =
-        |revision, min, max| (min == 0 || revision >= min) && (max == 0 || revision <= max);
-    within(version.modified, request.min_mod_revision, request.max_mod_revision)
-        && within(version.created, request.min_create_revision, request.max_create_revision)
+    is_within(version.modified, request.min_mod_revision, request.max_mod_revision)
+        && is_within(version.created, request.min_create_revision, request.max_create_revision)
+}
+
+/// Whether `revision` is from `min` to `max`. A bound of 0 is no bound.
+fn is_within(revision: i64, min: i64, max: i64) -> bool {
+    (min == 0 || revision >= min) && (max == 0 || revision <= max)
 }
 
 /// The size of a part of an answer: see [`Store::measure`].
@@ -408,10 +416,7 @@ impl Store {
 
     /// The revision that `request` reads.
     fn revision_of(&self, request: &RangeRequest) -> Result<i64, Refusal> {
-        let revision = match request.revision {
-            asked @ 1.. => asked,
-            _ => self.revision,
-        };
+        let revision = if request.revision > 0 { request.revision } else { self.revision };
         self.check_revision(revision)?;
         Ok(revision)
     }

@@ -47,12 +47,16 @@ impl<'a> Write<'a> {
         let shown = self.answer == Answer::Wanted && request.prev_kv;
 
         let (mut at, end) = table.positions(&Span::new(&request.key, &request.range_end));
-        let (mut to_delete, mut prev_kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut to_delete = Vec::new();
+        let mut prev_kvs = Vec::new();
+        let mut bytes = 0;
         while let Some(id) = table.order.get(at).filter(|_| at < end) {
             if let Some(version) = table.at(id, i64::MAX) {
                 let name = table.keys[id].name.clone();
                 let short = table.short_values(bytes);
-                prev_kvs.extend(shown.then(|| version.to_key_value_with(name.to_bytes(), short)));
+                if shown {
+                    prev_kvs.push(version.to_key_value_with(name.to_bytes(), short));
+                }
                 bytes += version.value.len() as u64;
                 to_delete.push(name);
             }
@@ -82,12 +86,11 @@ impl<'a> Write<'a> {
     /// on the path taken; then does them in order. As in etcd, an operation that cannot be done refuses the whole
     /// transaction.
     pub(crate) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
-        let (store, revisions) = (&*self.store, self.store.revisions());
-        let holds = |compare| {
-            let mut budget = usize::MAX;
-            Comparison::new(compare, revisions).step(&store.table, &mut budget) == Some(true)
-        };
-        let path = Path::choose(request, &mut |txn| txn.compare.iter().all(holds));
+        let store = &*self.store;
+        let revisions = store.revisions();
+        let path = Path::choose(request, &mut |txn| {
+            txn.compare.iter().all(|compare| comparison_holds(&store.table, compare, revisions))
+        });
         path.check(request, revisions, &|put| check_put(store, put))?;
         Ok(self.do_txn(request, &path, true))
     }
@@ -155,6 +158,12 @@ impl<'a> Write<'a> {
     }
 }
 
+/// Whether `compare` holds for every key of its range, found out in one piece.
+fn comparison_holds(table: &Table, compare: &Compare, at: Revisions) -> bool {
+    let mut budget = usize::MAX;
+    Comparison::new(compare, at).step(table, &mut budget) == Some(true)
+}
+
 /// A read within a transaction. It sees the transaction's earlier writes, unless it names a revision.
 fn read_within(store: &Store, request: &RangeRequest) -> Response {
     let revision = if request.revision > 0 { request.revision } else { store.revision };
@@ -210,17 +219,20 @@ impl Path {
                 },
                 Some(Request::RequestPut(put)) => check_put(put)?,
                 Some(Request::RequestTxn(txn)) if !nested_last => {
-                    paths.next().map_or(Ok(()), |path| path.check(txn, at, check_put))?;
+                    if let Some(path) = paths.next() {
+                        path.check(txn, at, check_put)?;
+                    }
                 }
                 _ => {}
             }
         }
-        let mut nested = self.branch(request).iter().filter_map(nested).zip(paths);
+
         if nested_last {
-            nested.try_for_each(|(txn, path)| path.check(txn, at, check_put))
-        } else {
-            Ok(())
+            for (txn, path) in self.branch(request).iter().filter_map(nested).zip(paths) {
+                path.check(txn, at, check_put)?;
+            }
         }
+        Ok(())
     }
 }
 
@@ -262,7 +274,8 @@ impl<'a> Comparison<'a> {
     /// Compares keys until `budget` is used up, of which a key takes one, and one more for each KiB of the value that
     /// it is compared with. Returns the outcome once it is known.
     pub(crate) fn step(&mut self, table: &Table, budget: &mut usize) -> Option<bool> {
-        let (compare, level) = (self.compare, self.at.level);
+        let compare = self.compare;
+        let level = self.at.level;
         let cost = match &compare.target_union {
             Some(TargetUnion::Value(value)) => 1 + (value.len() >> 10),
             _ => 1,
@@ -283,44 +296,42 @@ impl<'a> Comparison<'a> {
             }
             at = table.order.after(at);
         }
+
+        if !self.is_empty {
+            return Some(true);
+        }
         let nothing = Version::deletion(0, 0, 0);
-        let is_value = compare.target() == CompareTarget::Value;
-        Some(!self.is_empty || !is_value && version_holds(&nothing, compare, level))
+        Some(compare.target() != CompareTarget::Value && version_holds(&nothing, compare, level))
     }
 }
 
 fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool {
-    // A number of another target counts as 0, as in etcd.
-    let given = |pick: fn(&TargetUnion) -> Option<i64>| {
-        compare.target_union.as_ref().and_then(pick).unwrap_or(0)
-    };
-    let order = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => version.version.cmp(&given(|union| match union {
-            TargetUnion::Version(version) => Some(*version),
-            _ => None,
-        })),
-        Ok(CompareTarget::Create) => version.created.cmp(&given(|union| match union {
-            TargetUnion::CreateRevision(revision) => Some(*revision),
-            _ => None,
-        })),
-        Ok(CompareTarget::Mod) => version.modified.cmp(&given(|union| match union {
-            TargetUnion::ModRevision(revision) => Some(*revision),
-            _ => None,
-        })),
-        Ok(CompareTarget::Value) => match &compare.target_union {
-            Some(TargetUnion::Value(value)) => version.value[..].cmp(value),
-            _ => version.value[..].cmp(&[]),
-        },
-        Ok(CompareTarget::Lease) => version.lease.cmp(&given(|union| match union {
-            TargetUnion::Lease(lease) => Some(*lease),
-            _ => None,
-        })),
+    let order = match (CompareTarget::try_from(compare.target), &compare.target_union) {
+        (Ok(CompareTarget::Version), Some(TargetUnion::Version(given))) => {
+            version.version.cmp(given)
+        }
+        (Ok(CompareTarget::Create), Some(TargetUnion::CreateRevision(given))) => {
+            version.created.cmp(given)
+        }
+        (Ok(CompareTarget::Mod), Some(TargetUnion::ModRevision(given))) => {
+            version.modified.cmp(given)
+        }
+        (Ok(CompareTarget::Value), Some(TargetUnion::Value(given))) => version.value[..].cmp(given),
+        (Ok(CompareTarget::Lease), Some(TargetUnion::Lease(given))) => version.lease.cmp(given),
+
+        // An operand that is missing, or is of another target, counts as 0 or empty, as in etcd.
+        (Ok(CompareTarget::Version), _) => version.version.cmp(&0),
+        (Ok(CompareTarget::Create), _) => version.created.cmp(&0),
+        (Ok(CompareTarget::Mod), _) => version.modified.cmp(&0),
+        (Ok(CompareTarget::Value), _) => version.value[..].cmp(&[]),
+        (Ok(CompareTarget::Lease), _) => version.lease.cmp(&0),
+
         // In etcd an unknown target compares as equal. Preview 1 compared the version.
-        Err(_) if level == Level::Latest => {
+        (Err(_), _) if level == Level::Latest => {
             let known = Compare { target: CompareTarget::Version.into(), ..compare.clone() };
             return version_holds(version, &known, level);
         }
-        Err(_) => Ordering::Equal,
+        (Err(_), _) => Ordering::Equal,
     };
 
     match CompareResult::try_from(compare.result) {

@@ -30,8 +30,10 @@ impl Abbreviations {
         if *head != *self.prefix {
             return if head < &self.prefix[..] { 0 } else { self.parts.len() };
         }
+
         let search = self.search(key);
-        let (part, mut low) = (search.part, search.finish());
+        let part = search.part;
+        let mut low = search.finish();
         let mut high = low;
         if self.parts.get(low) == Some(&part) {
             let rest = &self.parts[low + 1..];

@@ -85,7 +85,9 @@ impl Events {
             self.chunks.partition_point(|chunk| chunk.revision < revision).saturating_sub(1);
         let start = (self.first / CHUNK + chunk as u64) * CHUNK;
         let end = self.next.min(start + CHUNK);
-        let (mut low, mut high) = (start.max(self.first), end.max(self.first));
+
+        let mut low = start.max(self.first);
+        let mut high = end.max(self.first);
         while low < high {
             let middle = low + (high - low) / 2;
             match self.get(middle) {

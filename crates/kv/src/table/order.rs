@@ -1,5 +1,7 @@
 //! The sorted index of keys. It knows only their names, whether they are live, and when a block last changed.
 
+use std::ops::Range;
+
 use crate::{
     id::{Id, Slab},
     table::{
@@ -52,10 +54,8 @@ impl KeyIndex {
         }
         let Some(block) = after.checked_sub(1) else { return KeyPosition { block: 0, at: 0 } };
         let Block { ids, abbreviations, .. } = &self.blocks[block];
-        self.normalized(KeyPosition {
-            block,
-            at: abbreviations.seek(key, |at| &keys[ids[at]].name),
-        })
+        let at = abbreviations.seek(key, |at| &keys[ids[at]].name);
+        self.normalized(KeyPosition { block, at })
     }
 
     /// The likely positions of `keys`, found without reading other keys of their blocks. The searches take their rounds
@@ -78,7 +78,9 @@ impl KeyIndex {
                 search.narrow();
             }
         }
-        searches.map(|it| it.map(|(block, search)| KeyPosition { block, at: search.finish() }))
+
+        searches
+            .map(|found| found.map(|(block, search)| KeyPosition { block, at: search.finish() }))
     }
 
     /// The position after all keys.
@@ -124,36 +126,20 @@ impl KeyIndex {
             self.add_block(0, Block::new(vec![id], modified, keys));
             return;
         };
-        let mut position = position;
-        if position.at == 0
-            && position.block > 0
-            && self.blocks.get(position.block).is_none_or(|block| **name < *block.first)
-        {
-            // A key between two blocks goes to the end of the earlier block, because it is below the later block's
-            // lower bound.
-            position = KeyPosition {
-                block: position.block - 1,
-                at: self.blocks[position.block - 1].ids.len(),
-            };
-        }
+
+        let mut position = self.insertion_point(position, name);
         if self.blocks[position.block].ids.len() == BLOCK {
             if position == (KeyPosition { block: last, at: BLOCK }) {
                 // Keys that arrive in order fill their blocks.
                 self.add_block(last + 1, Block::new(vec![id], modified, keys));
                 return;
             }
-            let mut lower = std::mem::take(&mut self.blocks[position.block].ids);
-            let Block { modified, live_since, .. } = self.blocks[position.block];
-            let upper =
-                Block { live_since, ..Block::new(lower.split_off(BLOCK / 2), modified, keys) };
-            let first = self.blocks[position.block].first.clone();
-            self.blocks[position.block] =
-                Block { first, live_since, ..Block::new(lower, modified, keys) };
-            self.add_block(position.block + 1, upper);
+            self.split_block(position.block, keys);
             if position.at > BLOCK / 2 {
                 position = KeyPosition { block: position.block + 1, at: position.at - BLOCK / 2 };
             }
         }
+
         let block = &mut self.blocks[position.block];
         block.ids.insert(position.at, id);
         block.modified = block.modified.max(modified);
@@ -168,6 +154,31 @@ impl KeyIndex {
             self.abbreviations.remove(position.block);
             self.abbreviate_block(position.block);
         }
+    }
+
+    /// Where to insert `name`, which belongs at `position`. A key between two blocks goes to the end of the earlier
+    /// block, because it is below the later block's lower bound.
+    fn insertion_point(&self, position: KeyPosition, name: &[u8]) -> KeyPosition {
+        let is_between_blocks = position.at == 0
+            && position.block > 0
+            && self.blocks.get(position.block).is_none_or(|block| *name < *block.first);
+        if !is_between_blocks {
+            return position;
+        }
+        let block = position.block - 1;
+        KeyPosition { block, at: self.blocks[block].ids.len() }
+    }
+
+    /// Moves the upper half of the full block `at` to a new block after it.
+    fn split_block(&mut self, at: usize, keys: &Slab<Key>) {
+        let block = &mut self.blocks[at];
+        let Block { modified, live_since, .. } = *block;
+        let mut lower = std::mem::take(&mut block.ids);
+        let upper = Block { live_since, ..Block::new(lower.split_off(BLOCK / 2), modified, keys) };
+
+        *block =
+            Block { first: block.first.clone(), live_since, ..Block::new(lower, modified, keys) };
+        self.add_block(at + 1, upper);
     }
 
     fn add_block(&mut self, at: usize, block: Block) {
@@ -222,9 +233,16 @@ impl KeyIndex {
         to: KeyPosition,
         revision: i64,
     ) -> usize {
-        let blocks = self.blocks.get(from.block..self.blocks.len().min(to.block + 1));
-        let visits = |block: &Block| if block.live_since <= revision { 1 } else { block.ids.len() };
-        self.width(from, to).min(blocks.unwrap_or_default().iter().map(visits).sum())
+        let blocks = self.blocks_between(from, to).iter();
+        let visits =
+            blocks.map(|block| if block.live_since <= revision { 1 } else { block.ids.len() });
+        self.width(from, to).min(visits.sum())
+    }
+
+    /// The blocks from that of `from` to that of `to`, both included.
+    fn blocks_between(&self, from: KeyPosition, to: KeyPosition) -> &[Block] {
+        let end = self.blocks.len().min(to.block + 1);
+        self.blocks.get(from.block..end).unwrap_or_default()
     }
 
     /// Records that the key at `position` has changed at `revision`.
@@ -252,10 +270,13 @@ impl KeyIndex {
         revision: i64,
         most: usize,
     ) -> bool {
-        let blocks = self.blocks.get(from.block..self.blocks.len().min(to.block + 1));
-        let visits = |block: &Block| if block.modified < revision { 1 } else { block.ids.len() };
-        let mut visits = blocks.unwrap_or_default().iter().map(visits);
-        self.width(from, to) <= most || visits.try_fold(most, usize::checked_sub).is_some()
+        if self.width(from, to) <= most {
+            return true;
+        }
+        let blocks = self.blocks_between(from, to).iter();
+        let mut visits =
+            blocks.map(|block| if block.modified < revision { 1 } else { block.ids.len() });
+        visits.try_fold(most, usize::checked_sub).is_some()
     }
 
     /// An upper bound for the number of keys, live or not.
@@ -276,26 +297,31 @@ impl KeyIndex {
 
     /// How many keys are live from `from` to before `to`.
     pub(crate) fn live(&self, from: KeyPosition, to: KeyPosition, keys: &Slab<Key>) -> usize {
-        let in_part = |block: usize, from: usize, to: usize| {
-            let Some(block) = self.blocks.get(block) else { return 0 };
-            if block.live == block.ids.len() {
-                return to - from; // without a look at each key
-            }
-            if to - from == block.ids.len() {
-                return block.live;
-            }
-            block.ids[from..to].iter().filter(|id| keys[**id].live).count()
-        };
         if from >= to {
-            0
-        } else if from.block == to.block {
-            in_part(from.block, from.at, to.at)
-        } else {
-            let whole = self.blocks[from.block + 1..to.block].iter().map(|block| block.live);
-            in_part(from.block, from.at, self.blocks[from.block].ids.len())
-                + whole.sum::<usize>()
-                + in_part(to.block, 0, to.at)
+            return 0;
         }
+        if from.block == to.block {
+            return self.live_in_block(from.block, from.at..to.at, keys);
+        }
+
+        let first =
+            self.live_in_block(from.block, from.at..self.blocks[from.block].ids.len(), keys);
+        let whole: usize =
+            self.blocks[from.block + 1..to.block].iter().map(|block| block.live).sum();
+        let last = self.live_in_block(to.block, 0..to.at, keys);
+        first + whole + last
+    }
+
+    /// How many keys are live in a part of one block.
+    fn live_in_block(&self, block: usize, part: Range<usize>, keys: &Slab<Key>) -> usize {
+        let Some(block) = self.blocks.get(block) else { return 0 };
+        if block.live == block.ids.len() {
+            return part.len(); // without a look at each key
+        }
+        if part.len() == block.ids.len() {
+            return block.live;
+        }
+        block.ids[part].iter().filter(|id| keys[**id].live).count()
     }
 }
 

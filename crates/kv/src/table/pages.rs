@@ -33,7 +33,8 @@ impl Slot {
     /// Appends the record that consists of `parts` to `page`.
     fn append(page: &mut Vec<u8>, parts: [&[u8]; 2]) -> Self {
         const { assert!(PAGE_BYTES < 1 << (u32::BITS - Self::LENGTH_BITS)) };
-        let (offset, len) = (page.len(), parts[0].len() + parts[1].len());
+        let offset = page.len();
+        let len = parts[0].len() + parts[1].len();
         assert!((1..1 << Self::LENGTH_BITS).contains(&len), "records are short");
         for part in &parts {
             page.extend_from_slice(part);
@@ -42,7 +43,8 @@ impl Slot {
     }
 
     fn range(self) -> Range<usize> {
-        let (offset, len) = (self.0 >> Self::LENGTH_BITS, self.0 % (1 << Self::LENGTH_BITS));
+        let offset = self.0 >> Self::LENGTH_BITS;
+        let len = self.0 % (1 << Self::LENGTH_BITS);
         offset as usize..(offset + len) as usize
     }
 }
@@ -93,7 +95,8 @@ impl Pages {
 
     /// The record `id`, and the bytes of its page if they can be shared.
     pub(crate) fn get(&self, id: Id) -> (&[u8], Option<&Bytes>) {
-        let (number, slot) = (id as usize / SLOTS, id as usize % SLOTS);
+        let number = id as usize / SLOTS;
+        let slot = id as usize % SLOTS;
         let page = &self.pages[number];
         let shared = (number != self.open.page).then_some(&page.bytes);
         let bytes = shared.map_or(&self.open.bytes[..], |bytes| bytes);
@@ -108,7 +111,8 @@ impl Pages {
 
     /// Removes the record `id`. Its memory is freed with the page's last record, or by [`Pages::repack`].
     pub(crate) fn remove(&mut self, id: Id) {
-        let (number, len) = (id as usize / SLOTS, self.get(id).0.len());
+        let number = id as usize / SLOTS;
+        let len = self.get(id).0.len();
         let page = &mut self.pages[number];
         page.slots[id as usize % SLOTS] = Slot::FREE;
         page.waste += len;
@@ -193,7 +197,8 @@ impl Pages {
 impl Page {
     /// Moves the records to a new buffer, to which the slots then refer.
     fn take_records(&mut self, capacity: usize) -> Vec<u8> {
-        let (old, mut new) = (std::mem::take(&mut self.bytes), Vec::with_capacity(capacity));
+        let old = std::mem::take(&mut self.bytes);
+        let mut new = Vec::with_capacity(capacity);
         for slot in self.slots.iter_mut().filter(|slot| **slot != Slot::FREE) {
             *slot = Slot::append(&mut new, [&old[slot.range()], &[]]);
         }

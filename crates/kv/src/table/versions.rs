@@ -28,17 +28,19 @@ pub(crate) struct Versions {
 impl Versions {
     pub(crate) fn insert(&mut self, version: &Version<'_>) -> Id {
         let Version { value, created, modified, version, lease, key, sub_revision } = *version;
-        let (apart, packed) = match value.is_long() {
-            true => (self.long_values.insert(value.share()) + 1, &[][..]),
-            false => (0, &value[..]),
+        let (apart, packed) = if value.is_long() {
+            (self.long_values.insert(value.share()) + 1, &[][..])
+        } else {
+            (0, &value[..])
         };
-        let (mut head, mut len) = ([0; MAX_HEAD], 0);
+
         let rare = (lease != 0 || apart != 0).then_some([lease, apart.into()]);
         let sub_revision = i64::from(sub_revision) << 1 | i64::from(rare.is_some());
-        for number in [modified, sub_revision, key.into(), created, version]
-            .into_iter()
-            .chain(rare.into_iter().flatten())
-        {
+        let common = [modified, sub_revision, key.into(), created, version];
+
+        let mut head = [0; MAX_HEAD];
+        let mut len = 0;
+        for number in common.into_iter().chain(rare.into_iter().flatten()) {
             len += put_number(&mut head[len..], number);
         }
         self.records.insert([&head[..len], packed])
@@ -51,7 +53,9 @@ impl Versions {
     /// The revision and the sub-revision of the change that made the version `id`.
     pub(crate) fn made(&self, id: Id) -> (i64, u32) {
         let (mut record, _) = self.records.get(id);
-        (take_number(&mut record), (take_number(&mut record) >> 1) as u32)
+        let modified = take_number(&mut record);
+        let sub_revision = take_number(&mut record) >> 1;
+        (modified, sub_revision as u32)
     }
 
     /// The revision of that change.
@@ -83,15 +87,16 @@ impl Versions {
     /// The version `id`, and the id of its value if that is long.
     fn decode(&self, id: Id) -> (Version<'_>, Option<Id>) {
         let (mut record, page) = self.records.get(id);
-        let mut next = |_| take_number(&mut record);
-        let [modified, sub_revision, key, created, version] = std::array::from_fn(&mut next);
-        let [lease, apart] = if sub_revision & 1 == 1 { std::array::from_fn(next) } else { [0; 2] };
+        let [modified, sub_revision, key, created, version] = take_numbers(&mut record);
+        let [lease, apart] = if sub_revision & 1 == 1 { take_numbers(&mut record) } else { [0; 2] };
+
         let apart = (apart as Id).checked_sub(1);
         let value = match apart {
             Some(apart) => Value::whole(&self.long_values[apart]),
             None => Value::within(record, page),
         };
-        let (key, sub_revision) = (key as Id, (sub_revision >> 1) as u32);
+        let key = key as Id;
+        let sub_revision = (sub_revision >> 1) as u32;
         (Version { value, created, modified, version, lease, key, sub_revision }, apart)
     }
 }
@@ -104,6 +109,10 @@ fn put_number(mut to: &mut [u8], number: i64) -> usize {
 
 fn take_number(record: &mut &[u8]) -> i64 {
     decode_varint(record).expect("the record was written by `put_number`").cast_signed()
+}
+
+fn take_numbers<const N: usize>(record: &mut &[u8]) -> [i64; N] {
+    std::array::from_fn(|_| take_number(record))
 }
 
 #[cfg(test)]

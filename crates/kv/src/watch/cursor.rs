@@ -89,13 +89,12 @@ impl Draft {
 impl Cursor {
     /// A cursor that has not seen the changes from `next` on.
     pub(crate) fn new(span: Span, next: i64, request: &WatchCreateRequest) -> Self {
-        let wants = |filter: FilterType| !request.filters.contains(&filter.into());
         Self {
             span,
             next,
             misses: 0,
-            wants_puts: wants(FilterType::Noput),
-            wants_deletions: wants(FilterType::Nodelete),
+            wants_puts: !request.filters.contains(&FilterType::Noput.into()),
+            wants_deletions: !request.filters.contains(&FilterType::Nodelete.into()),
             wants_previous: request.prev_kv,
         }
     }
@@ -110,14 +109,16 @@ impl Cursor {
                     return Piece::Needs(size.bytes);
                 }
                 draft.events.reserve_exact(size.events);
-                match is_by_keys {
-                    true => Walk::by_keys(&self.span, self.next, until - 1),
-                    false => Walk::through_history(self.next),
+                if is_by_keys {
+                    Walk::by_keys(&self.span, self.next, until - 1)
+                } else {
+                    Walk::through_history(self.next)
                 }
             }
             (Some(walk), None) if walk.last().is_some() => walk,
             (_, None) if self.is_cheaper_by_keys(&store.table) => {
-                (*draft, self.misses) = (Draft::default(), 0);
+                *draft = Draft::default();
+                self.misses = 0;
                 Walk::by_keys(&self.span, self.next, store.revision())
             }
             (walk, None) => walk.unwrap_or_else(|| Walk::through_history(self.next)),
@@ -125,7 +126,7 @@ impl Cursor {
 
         let reserved = if draft.measured.is_some() { usize::MAX } else { reserved };
         let is_prepared = walk.prepare(&store.table, PIECE);
-        let until = is_prepared.then(|| self.gather(store, &mut walk, draft, reserved)).flatten();
+        let until = if is_prepared { self.gather(store, &mut walk, draft, reserved) } else { None };
         let Some(until) = until else {
             draft.walk = Some(walk);
             return Piece::Within; // a revision comes whole (E3)
@@ -150,11 +151,13 @@ impl Cursor {
     /// many to come. So it does about twice the work of the better way at most (E7).
     fn is_cheaper_by_keys(&self, table: &Table) -> bool {
         let backlog = table.count_since(self.next);
-        let is_narrow = || {
-            let (from, to) = table.positions(&self.span);
-            table.order.has_few_changed(from, to, self.next, backlog.min(self.misses + PIECE / 10))
-        };
-        backlog > FEW_CHANGES && is_narrow()
+        backlog > FEW_CHANGES && self.has_few_changed(table, backlog.min(self.misses + PIECE / 10))
+    }
+
+    /// Whether a walk by keys would visit at most `most` keys and blocks.
+    fn has_few_changed(&self, table: &Table, most: usize) -> bool {
+        let (from, to) = table.positions(&self.span);
+        table.order.has_few_changed(from, to, self.next, most)
     }
 
     /// Adds the next changes to `draft`. If the response is complete, returns the first revision that is not in it.
@@ -165,19 +168,21 @@ impl Cursor {
         draft: &mut Draft,
         reserved: usize,
     ) -> Option<i64> {
-        let (table, until) = (&store.table, draft.measured.map(|measured| measured.until));
+        let table = &store.table;
+        let until = draft.measured.map(|measured| measured.until);
         let end = until.unwrap_or(walk.last().unwrap_or(store.revision()) + 1);
 
         let mut changes = walk.changes(table);
         for _ in 0..PIECE {
-            let Some(version) = changes.next().filter(|it| it.modified < end) else {
+            let Some(version) = changes.next().filter(|version| version.modified < end) else {
                 return Some(end);
             };
             if version.modified > draft.revision {
                 if until.is_none() && draft.is_full() {
                     return Some(version.modified);
                 }
-                (draft.revision, draft.whole) = (version.modified, draft.size);
+                draft.revision = version.modified;
+                draft.whole = draft.size;
             }
             draft.looked_at += 1;
             self.add(table, version, draft, reserved);
@@ -185,10 +190,11 @@ impl Cursor {
 
         // Whole revisions do not wait for one that takes further pieces.
         let is_ready = until.is_none() && draft.whole.events > 0;
-        is_ready.then(|| {
-            draft.size = draft.whole;
-            draft.revision
-        })
+        if !is_ready {
+            return None;
+        }
+        draft.size = draft.whole;
+        Some(draft.revision)
     }
 
     /// Adds the event for `version`, unless the watch's range or filters exclude it.
@@ -198,20 +204,26 @@ impl Cursor {
             self.misses += 1;
             return;
         }
-        if !(if version.is_live() { self.wants_puts } else { self.wants_deletions }) {
+        let is_wanted = if version.is_live() { self.wants_puts } else { self.wants_deletions };
+        if !is_wanted {
             return;
         }
 
         let has_previous = self.wants_previous && version.created != version.modified;
-        let previous = has_previous.then(|| table.at(version.key, version.modified - 1)).flatten();
-        let versions = [Some(version), previous].into_iter().flatten();
+        let previous =
+            if has_previous { table.at(version.key, version.modified - 1) } else { None };
         let short = table.short_values(draft.size.bytes as u64);
+
         draft.size.events += 1;
-        draft.size.bytes += EVENT_OVERHEAD;
-        draft.size.bytes += versions.map(|it| change.key().len() + it.value.len()).sum::<usize>();
+        draft.size.bytes += EVENT_OVERHEAD + change.key().len() + version.value.len();
+        if let Some(previous) = previous {
+            draft.size.bytes += change.key().len() + previous.value.len();
+        }
+
         if draft.size.bytes <= reserved {
-            let key = || table.keys[version.key].name.to_bytes();
-            let prev_kv = previous.map(|it| it.to_key_value_with(key(), short));
+            let name = &table.keys[version.key].name;
+            let prev_kv =
+                previous.map(|previous| previous.to_key_value_with(name.to_bytes(), short));
             draft.events.push(Event { prev_kv, ..change.event_with(short) });
         }
     }

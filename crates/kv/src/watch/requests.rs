@@ -94,12 +94,13 @@ impl Stream {
         let denied: Vec<(i64, String)> = denied.collect();
 
         let revision = self.shared.with(Store::revision);
-        let cancel = |(id, reason)| {
+        let mut canceled = Vec::with_capacity(denied.len());
+        for (id, reason) in denied {
             self.parts.retain(|part| part.watch_id != id);
             self.cancel(id, revision, reason);
-            id
-        };
-        denied.into_iter().map(cancel).collect()
+            canceled.push(id);
+        }
+        canceled
     }
 
     fn push_refusal(&mut self, cancel_reason: String, revision: i64) {

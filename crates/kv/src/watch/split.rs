@@ -11,19 +11,23 @@ use crate::pb::WatchResponse;
 pub(crate) fn split(mut response: WatchResponse, most: usize) -> VecDeque<WatchResponse> {
     let events = std::mem::take(&mut response.events);
     let empty = WatchResponse { fragment: true, ..response };
-    let (mut parts, mut bytes) = (VecDeque::from([empty.clone()]), empty.encoded_len());
+
+    let mut parts = VecDeque::with_capacity(1);
+    let mut part = empty.clone();
+    let mut bytes = empty.encoded_len();
     for event in events {
         let len = event.encoded_len();
         // Beside its content, a field has a byte for its number and up to five for its length.
         let len = len + 1 + prost::length_delimiter_len(len);
-        if bytes + len > most && parts.back().is_some_and(|part| !part.events.is_empty()) {
-            parts.push_back(empty.clone());
+        if bytes + len > most && !part.events.is_empty() {
+            parts.push_back(std::mem::replace(&mut part, empty.clone()));
             bytes = empty.encoded_len();
         }
         bytes += len;
-        parts.back_mut().expect("one is there").events.push(event);
+        part.events.push(event);
     }
-    parts.back_mut().expect("one is there").fragment = false;
+
+    parts.push_back(WatchResponse { fragment: false, ..part });
     parts
 }
 

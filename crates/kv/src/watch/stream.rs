@@ -164,8 +164,19 @@ pub(super) struct Watch {
     pub(super) had_events: bool,
 }
 
+impl Watch {
+    /// Whether the watch may be told of progress up to the latest `revision`. Progress never overtakes changes (E4).
+    fn has_reached(&self, revision: i64) -> bool {
+        !self.is_behind && self.start <= revision
+    }
+}
+
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
+}
+
+fn progress_response(watch_id: i64, revision: i64) -> WatchResponse {
+    WatchResponse { header: header(revision), watch_id, ..Default::default() }
 }
 
 /// Tells a client that compaction has overtaken its watch.
@@ -329,7 +340,8 @@ impl Stream {
         let watch = self.watches.get_mut(&id)?.as_mut()?;
         let next = store.first_needed(&watch.cursor.span, watch.cursor.next);
         if next != watch.cursor.next {
-            (watch.cursor.next, self.draft) = (next, Draft::default());
+            watch.cursor.next = next;
+            self.draft = Draft::default();
         }
         let is_there = next >= store.first_change()
             || self.kept.is_some_and(|kept| kept.keeps(next, &self.shared.0.pins.lock()));
@@ -368,8 +380,9 @@ impl Stream {
             return;
         }
         self.turns = 0;
-        let next = |id| Some(self.watches.get(id)?.as_ref()?.cursor.next);
-        let from = self.behind.values().filter_map(next).min().unwrap_or(i64::MAX);
+
+        let lagging = self.behind.values().filter_map(|id| self.watches.get(id)?.as_deref());
+        let from = lagging.map(|watch| watch.cursor.next).min().unwrap_or(i64::MAX);
         self.mailbox.behind_from.store(from, Ordering::Relaxed);
 
         let Some(kept) = self.kept.filter(|kept| kept.from < from) else { return };
@@ -396,33 +409,38 @@ impl Stream {
             return;
         }
         self.next_tick = Some(after);
-        let is_due =
-            |watch: &mut Watch| watch.wants_progress && !std::mem::take(&mut watch.had_events);
-        let watches =
-            self.watches.iter_mut().filter_map(|(id, watch)| Some((*id, watch.as_deref_mut()?)));
-        self.due = watches.filter_map(|(id, watch)| is_due(watch).then_some(id)).collect();
+
+        self.due = VecDeque::new();
+        for (id, watch) in &mut self.watches {
+            let Some(watch) = watch.as_deref_mut().filter(|watch| watch.wants_progress) else {
+                continue;
+            };
+            if !watch.had_events {
+                self.due.push_back(*id);
+            }
+            watch.had_events = false;
+        }
     }
 
     /// The next progress notification that is due, for one watch or for all. The watches must have received all changes
     /// up to the latest revision.
     fn progress(&mut self, store: &Store) -> Option<WatchResponse> {
         let revision = store.revision();
-        let progress = |watch_id| {
-            Some(WatchResponse { header: header(revision), watch_id, ..Default::default() })
-        };
-        // Progress never overtakes changes (E4).
-        let is_there = |watch: &Watch| !watch.is_behind && watch.start <= revision;
         while let Some(id) = self.due.pop_front() {
-            if self.watches.get(&id).and_then(Option::as_deref).is_some_and(is_there) {
-                return progress(id);
+            let watch = self.watches.get(&id).and_then(Option::as_deref);
+            if watch.is_some_and(|watch| watch.has_reached(revision)) {
+                return Some(progress_response(id, revision));
             }
         }
+
         if !self.is_progress_requested || !self.behind.is_empty() {
             return None;
         }
         self.is_progress_requested = false;
         let mut watches = self.watches.values().filter_map(Option::as_deref).peekable();
-        if watches.peek().is_some() && watches.all(is_there) { progress(NO_WATCH) } else { None }
+        let have_all_reached =
+            watches.peek().is_some() && watches.all(|watch| watch.has_reached(revision));
+        have_all_reached.then(|| progress_response(NO_WATCH, revision))
     }
 }
 

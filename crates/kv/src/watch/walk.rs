@@ -33,8 +33,11 @@ struct ByKeys {
 
 impl ByKeys {
     fn push(&mut self, version: Option<Version<'_>>) {
-        let version = version.filter(|version| version.modified <= self.last);
-        self.heads.extend(version.map(|version| Reverse((version.modified, version.sub_revision))));
+        if let Some(version) = version
+            && version.modified <= self.last
+        {
+            self.heads.push(Reverse((version.modified, version.sub_revision)));
+        }
     }
 }
 
@@ -59,7 +62,9 @@ impl Walk {
     pub(super) fn prepare(&mut self, table: &Table, most: usize) -> bool {
         let Some(keys) = &mut self.by_keys else { return true };
         let Some(span) = keys.unvisited.take() else { return true };
-        let ((mut at, end), from) = (table.positions(&span), self.next.0);
+
+        let (from, _) = self.next;
+        let (mut at, end) = table.positions(&span);
         for visited in 0.. {
             let Some(id) = table.order.get(at).filter(|_| at < end) else { break };
             if visited == most {
@@ -81,16 +86,13 @@ impl Walk {
 
     /// The changes that were not returned yet.
     pub(super) fn changes<'a>(&mut self, table: &'a Table) -> impl Iterator<Item = Version<'a>> {
-        let since = |(revision, sub_revision): Position| {
-            table.changes_since(revision, sub_revision as usize)
-        };
-        let mut history = self.by_keys.is_none().then(|| since(self.next));
+        let mut history = self.by_keys.is_none().then(|| changes_from(table, self.next));
         std::iter::from_fn(move || {
             let version = match &mut self.by_keys {
                 None => history.as_mut()?.next()?,
                 Some(keys) => {
                     let Reverse(position) = keys.heads.pop()?;
-                    let version = since(position).next()?;
+                    let version = changes_from(table, position).next()?;
                     keys.push(table.history(version.key, position.0, Some(position)).next());
                     version
                 }
@@ -99,4 +101,12 @@ impl Walk {
             Some(version)
         })
     }
+}
+
+/// The changes of all keys from a position on.
+fn changes_from(
+    table: &Table,
+    (revision, sub_revision): Position,
+) -> impl Iterator<Item = Version<'_>> {
+    table.changes_since(revision, sub_revision as usize)
 }

@@ -52,7 +52,8 @@ impl<'a> Database<'a> {
 
     /// The buckets, ascending by name.
     pub(in crate::backup) fn buckets(&mut self) -> Result<Vec<(Vec<u8>, Bucket)>, BackupError> {
-        let (root, mut buckets) = (self.meta.root, Vec::new());
+        let root = self.meta.root;
+        let mut buckets = Vec::new();
         self.walk(root, &mut |entry| {
             let Content::Bucket(bucket) = entry.content else {
                 return Err(damaged(root, "a value stands beside the buckets"));
@@ -98,7 +99,8 @@ impl<'a> Database<'a> {
 
         let mut last = Vec::new();
         let mut path: Vec<Branch> = Vec::new();
-        let (mut id, mut first) = (root, Vec::new());
+        let mut id = root;
+        let mut first = Vec::new();
         loop {
             let bytes = self.read(id)?;
             let page = Page::new(&bytes).map_err(|what| damaged(id, what))?;
@@ -117,13 +119,13 @@ impl<'a> Database<'a> {
                 let Some(branch) = path.last_mut() else { return Ok(()) };
                 let page = Page::new(&branch.bytes).map_err(|what| damaged(branch.id, what))?;
                 let next = page.next(&mut branch.position);
-                match next.map_err(|what| damaged(branch.id, what))? {
-                    Some(Element { key, content: Content::Child(child) }) => {
-                        (id, first) = (child, key.to_vec());
-                        break;
-                    }
-                    _ => path.pop(),
-                };
+                let next = next.map_err(|what| damaged(branch.id, what))?;
+                if let Some(Element { key, content: Content::Child(child) }) = next {
+                    id = child;
+                    first = key.to_vec();
+                    break;
+                }
+                path.pop();
             }
         }
     }
@@ -146,7 +148,8 @@ impl<'a> Database<'a> {
         }
 
         for page in id..id + pages {
-            let (word, bit) = (&mut self.seen[(page / 64) as usize], 1 << (page % 64));
+            let word = &mut self.seen[(page / 64) as usize];
+            let bit = 1 << (page % 64);
             if *word & bit != 0 {
                 return Err(damaged(page, "it is in two places"));
             }
@@ -203,8 +206,8 @@ fn latest_meta(source: &dyn Source, len: u64) -> Result<Meta, BackupError> {
                 let is_possible = meta.page_size.is_power_of_two()
                     && PAGE_BITS.contains(&meta.page_size.ilog2())
                     && (offset == 0 || offset == meta.page_size.into());
-                if is_possible && latest.is_none_or(|latest| latest.transaction < meta.transaction)
-                {
+                let is_later = latest.is_none_or(|latest| latest.transaction < meta.transaction);
+                if is_possible && is_later {
                     latest = Some(meta);
                 }
             }

@@ -73,8 +73,9 @@ impl Node {
     }
 
     fn add(&mut self, key: &[u8], value: &[u8], number: u64) -> io::Result<()> {
-        let len = |bytes: &[u8]| u32::try_from(bytes.len()).map_err(|_| io::ErrorKind::InvalidData);
-        self.elements.push(Element { key_len: len(key)?, value_len: len(value)?, number });
+        let key_len = u32::try_from(key.len()).map_err(|_| io::ErrorKind::InvalidData)?;
+        let value_len = u32::try_from(value.len()).map_err(|_| io::ErrorKind::InvalidData)?;
+        self.elements.push(Element { key_len, value_len, number });
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
         Ok(())
@@ -93,21 +94,24 @@ impl Node {
         out.extend(if self.is_leaf { kind::LEAF } else { kind::BRANCH }.to_le_bytes());
         out.extend((self.elements.len() as u16).to_le_bytes());
         out.extend(overflow.to_le_bytes());
+
+        // An offset counts from the beginning of its own element.
         let mut offset = (self.elements.len() * ELEMENT) as u32;
         for Element { key_len, value_len, number } in &self.elements {
             if self.is_leaf {
                 out.extend((*number as u32).to_le_bytes());
-            }
-            out.extend(offset.to_le_bytes());
-            out.extend(key_len.to_le_bytes());
-            if self.is_leaf {
+                out.extend(offset.to_le_bytes());
+                out.extend(key_len.to_le_bytes());
                 out.extend(value_len.to_le_bytes());
             } else {
+                out.extend(offset.to_le_bytes());
+                out.extend(key_len.to_le_bytes());
                 out.extend(number.to_le_bytes());
             }
             offset += key_len + value_len;
             offset -= ELEMENT as u32;
         }
+
         out.extend(&self.bytes);
     }
 }

@@ -69,28 +69,32 @@ impl<'a> Page<'a> {
         if position.index == self.count {
             return Ok(None);
         }
+
         let at = HEADER + position.index * ELEMENT;
-        let (offset, key, value, content) = if self.is_leaf {
-            (u32_at(self.bytes, at + 4), u32_at(self.bytes, at + 8), u32_at(self.bytes, at + 12), 0)
-        } else {
-            (u32_at(self.bytes, at), u32_at(self.bytes, at + 4), 0, u64_at(self.bytes, at + 8))
-        };
+        let offset_at = if self.is_leaf { at + 4 } else { at }; // a leaf's element begins with its flags
+        let offset = u32_at(self.bytes, offset_at);
+        let key_len = u32_at(self.bytes, offset_at + 4);
+        let value_len = if self.is_leaf { u32_at(self.bytes, at + 12) } else { 0 };
+
         let start = at as u64 + u64::from(offset);
-        let middle = start + u64::from(key);
-        let end = middle + u64::from(value);
+        let end = start + u64::from(key_len) + u64::from(value_len);
         if start < position.end.max(self.elements_end()) as u64 || end > self.bytes.len() as u64 {
             return Err("an element lies outside of its page, or in another one");
         }
-        if key == 0 {
+        if key_len == 0 {
             return Err("a key is empty");
         }
         *position = Position { index: position.index + 1, end: end as usize };
-        let (key, value) = self.bytes[start as usize..end as usize].split_at(key as usize);
-        let content = match (self.is_leaf, u32_at(self.bytes, at)) {
-            (false, _) => Content::Child(content),
-            (true, 0) => Content::Value(value),
-            (true, 1) => Content::Bucket(value),
-            (true, _) => return Err("an entry is neither a value nor a bucket"),
+
+        let (key, value) = self.bytes[start as usize..end as usize].split_at(key_len as usize);
+        let content = if self.is_leaf {
+            match u32_at(self.bytes, at) {
+                0 => Content::Value(value),
+                1 => Content::Bucket(value),
+                _ => return Err("an entry is neither a value nor a bucket"),
+            }
+        } else {
+            Content::Child(u64_at(self.bytes, at + 8))
         };
         Ok(Some(Element { key, content }))
     }

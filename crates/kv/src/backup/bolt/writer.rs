@@ -58,15 +58,14 @@ impl<'a> Writer<'a> {
 
         let pages = self.pages.next;
         let mut first = vec![0; RESERVED_PAGES as usize * PAGE as usize];
-        for (transaction, page) in (0..).zip(first.chunks_exact_mut(PAGE as usize)) {
-            let header =
-                |kind: u16| [&u64::to_le_bytes(transaction)[..], &kind.to_le_bytes()].concat();
-            if transaction == FREELIST_PAGE {
-                page[..10].copy_from_slice(&header(kind::FREE));
+        for (id, page) in (0_u64..).zip(first.chunks_exact_mut(PAGE as usize)) {
+            page[..8].copy_from_slice(&id.to_le_bytes());
+            if id == FREELIST_PAGE {
+                page[8..10].copy_from_slice(&kind::FREE.to_le_bytes());
                 continue;
             }
-            page[..10].copy_from_slice(&header(kind::META));
-            let meta = Meta { page_size: PAGE, root, free: FREELIST_PAGE, pages, transaction };
+            page[8..10].copy_from_slice(&kind::META.to_le_bytes());
+            let meta = Meta { page_size: PAGE, root, free: FREELIST_PAGE, pages, transaction: id };
             page[HEADER..HEADER + META].copy_from_slice(&meta.encode());
         }
 
@@ -164,10 +163,9 @@ impl Tree {
             let mut last = Node::branch();
             last.add_child(&child)?;
             let full = std::mem::replace(&mut branch.last, last);
-            match branch.full.replace(full) {
-                None => return Ok(()),
-                Some(before) => (level, node) = (level + 1, before),
-            }
+            let Some(before) = branch.full.replace(full) else { return Ok(()) };
+            node = before;
+            level += 1;
         }
     }
 

@@ -77,9 +77,12 @@ impl Index {
     pub(crate) fn remove(&mut self, span: &Span, id: Id) {
         self.len -= 1;
         if span.end != End::Here {
-            return self.ranges.remove(span, id);
+            self.ranges.remove(span, id);
+            return;
         }
-        if self.keys.get_mut(&span.from).is_some_and(|ids| ids.remove(id)) {
+
+        let is_unwatched = self.keys.get_mut(&span.from).is_some_and(|ids| ids.remove(id));
+        if is_unwatched {
             self.keys.remove(&span.from);
             if self.keys.len() < self.keys.capacity() / 4 {
                 self.keys.shrink_to(2 * self.keys.len());

@@ -61,15 +61,13 @@ impl Ranges {
     /// Adds `id` to the watches of `span`.
     pub(crate) fn insert(&mut self, span: &Span, id: Id) {
         let Some(node) = &mut self.0 else {
-            let (left, right) = (Self::default(), Self::default());
-            let (span, end) = (span.clone(), span.end.clone());
             self.0 = Some(Box::new(Node {
-                span,
+                span: span.clone(),
                 ids: BTreeSet::from([id]),
-                end,
+                end: span.end.clone(),
                 height: 1,
-                left,
-                right,
+                left: Self::default(),
+                right: Self::default(),
             }));
             return;
         };
@@ -91,11 +89,12 @@ impl Ranges {
             Ordering::Equal => {
                 node.ids.remove(&id);
                 if node.ids.is_empty() {
-                    let (left, mut right) =
-                        (std::mem::take(&mut node.left), std::mem::take(&mut node.right));
+                    let left = std::mem::take(&mut node.left);
+                    let mut right = std::mem::take(&mut node.right);
                     *self = match right.take_first() {
                         Some(mut next) => {
-                            (next.left, next.right) = (left, right);
+                            next.left = left;
+                            next.right = right;
                             Self(Some(next))
                         }
                         None => left,
@@ -148,7 +147,11 @@ impl Ranges {
     /// Makes the left child the root of this subtree.
     fn rotate_right(&mut self) {
         let Some(mut node) = self.0.take() else { return };
-        let Some(mut left) = node.left.0.take() else { return self.0 = Some(node) };
+        let Some(mut left) = node.left.0.take() else {
+            self.0 = Some(node);
+            return;
+        };
+
         node.left = std::mem::take(&mut left.right);
         node.update();
         left.right = Self(Some(node));
@@ -159,7 +162,11 @@ impl Ranges {
     /// Makes the right child the root of this subtree.
     fn rotate_left(&mut self) {
         let Some(mut node) = self.0.take() else { return };
-        let Some(mut right) = node.right.0.take() else { return self.0 = Some(node) };
+        let Some(mut right) = node.right.0.take() else {
+            self.0 = Some(node);
+            return;
+        };
+
         node.right = std::mem::take(&mut right.left);
         node.update();
         right.left = Self(Some(node));
