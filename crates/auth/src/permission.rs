@@ -91,6 +91,7 @@ impl Ranges {
                 _ => ranges.push((&key[..], end)),
             }
         }
+
         let mut packed = Self::default();
         for (key, end) in ranges {
             packed.push(key);

@@ -114,9 +114,11 @@ impl Users {
                 User { password, roles: roles.into_iter().collect(), created, password_since };
             all.add_user(&name, user).map_err(misnamed)?;
         }
+
         if record.is_enabled {
             all.enable().map_err(|_| DecodeError("users are enabled without root"))?;
         }
+
         // Protobuf skips unknown fields, and a restriction of a newer version must not get lost so.
         if all.encode() == bytes {
             Ok(all)

@@ -150,6 +150,7 @@ impl Users {
                 Err(AuthError::NotEnabled)
             };
         }
+
         self.rights(caller)?.check_root()?; // judged when it is applied (U1)
         let next = self.revision + 1;
         if self.change(change, next)? {
@@ -168,6 +169,7 @@ impl Users {
         if self.is_enabled && takes_root {
             return Err(AuthError::InvalidManagement);
         }
+
         match change {
             Change::Login { .. } => return Ok(false),
             Change::Enable => return self.enable().map(|()| false),
