@@ -78,10 +78,6 @@ impl fmt::Debug for TokenHash {
 /// One line for people, without hashes. Names and keys are quoted and escaped.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let range = |key: &[u8], end: &[u8]| match end {
-            [] => format!("\"{}\"", key.escape_ascii()),
-            _ => format!("\"{}\" to \"{}\"", key.escape_ascii(), end.escape_ascii()),
-        };
         match self {
             Self::Enable => f.write_str("enable users"),
             Self::Disable => f.write_str("disable users"),
@@ -93,12 +89,19 @@ impl fmt::Display for Change {
             Self::AddRole { role } => write!(f, "add role {role:?}"),
             Self::DeleteRole { role } => write!(f, "delete role {role:?}"),
             Self::GrantPermission { role, permission: Permission { access, key, range_end } } => {
-                write!(f, "grant {access:?} on {} to role {role:?}", range(key, range_end))
+                write!(f, "grant {access:?} on {} to role {role:?}", describe_range(key, range_end))
             }
             Self::RevokePermission { role, key, range_end } => {
-                write!(f, "revoke {} from role {role:?}", range(key, range_end))
+                write!(f, "revoke {} from role {role:?}", describe_range(key, range_end))
             }
             Self::Login { .. } => f.write_str("log in"),
         }
     }
+}
+
+fn describe_range(key: &[u8], end: &[u8]) -> String {
+    if end.is_empty() {
+        return format!("\"{}\"", key.escape_ascii());
+    }
+    format!("\"{}\" to \"{}\"", key.escape_ascii(), end.escape_ascii())
 }

@@ -22,7 +22,12 @@ impl Access {
     /// The access with etcd's number.
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
-        [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|it| *it as i32 == number)
+        match number {
+            0 => Some(Self::Read),
+            1 => Some(Self::Write),
+            2 => Some(Self::ReadWrite),
+            _ => None,
+        }
     }
 }
 
@@ -109,10 +114,19 @@ impl Ranges {
 
     /// The end of the range that holds `key`.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<End<&[u8]>> {
-        let bound = |place: &Range<usize>| &self.keys[place.clone()];
-        let passed = self.bounds.partition_point(|place| bound(place) <= key);
-        let end = || self.bounds.get(passed).map(bound).map_or(End::Open, End::Before);
-        (passed % 2 == 1).then(end)
+        // First keys and ends alternate, so an odd number of bounds up to `key` means that it is within a range.
+        let passed = self.bounds.partition_point(|place| self.bound(place) <= key);
+        if passed.is_multiple_of(2) {
+            return None;
+        }
+        match self.bounds.get(passed) {
+            Some(place) => Some(End::Before(self.bound(place))),
+            None => Some(End::Open),
+        }
+    }
+
+    fn bound(&self, place: &Range<usize>) -> &[u8] {
+        &self.keys[place.clone()]
     }
 }
 
@@ -129,8 +143,8 @@ pub(crate) fn end_of(range_end: &[u8]) -> Option<End<&[u8]>> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     permissions: Vec<Permission>,
-    pub(crate) readable: Ranges,
-    pub(crate) writable: Ranges,
+    readable: Ranges,
+    writable: Ranges,
 }
 
 impl Role {
@@ -148,13 +162,25 @@ impl Role {
             }
             is_same
         });
-        let without = |other| Ranges::of(permissions.iter().filter(|it| it.access != other));
-        Self { readable: without(Access::Write), writable: without(Access::Read), permissions }
+
+        let readable =
+            Ranges::of(permissions.iter().filter(|permission| permission.access != Access::Write));
+        let writable =
+            Ranges::of(permissions.iter().filter(|permission| permission.access != Access::Read));
+        Self { permissions, readable, writable }
     }
 
     /// The permissions, ascending by key and end.
     #[must_use]
     pub fn permissions(&self) -> &[Permission] {
         &self.permissions
+    }
+
+    pub(crate) fn readable(&self) -> &Ranges {
+        &self.readable
+    }
+
+    pub(crate) fn writable(&self) -> &Ranges {
+        &self.writable
     }
 }

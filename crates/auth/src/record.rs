@@ -77,13 +77,15 @@ struct ChangeRecord {
 }
 
 const MALFORMED: DecodeError = DecodeError("it is malformed");
+const MISNAMED: DecodeError = DecodeError("a name is empty, or occurs twice");
 
 impl Users {
     /// The state as bytes, with the hashes of the passwords. Equal states give equal bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let &Self { is_enabled, revision, disabled_at, .. } = self;
-        let (users, roles) = (self.users.records(), self.roles.records());
+        let users = self.users.records();
+        let roles = self.roles.records();
         UsersRecord { is_enabled, revision, disabled_at, users, roles }.encode_to_vec()
     }
 
@@ -96,23 +98,24 @@ impl Users {
         if !(1..=MAX_REVISION).contains(&record.revision) {
             return Err(DecodeError("its revision is impossible"));
         }
-        let mut all = Self::default();
-        (all.revision, all.disabled_at) = (record.revision, record.disabled_at);
-        let misnamed = |_| DecodeError("a name is empty, or occurs twice");
+
+        let mut all =
+            Self { revision: record.revision, disabled_at: record.disabled_at, ..Self::default() };
         for role in record.roles {
             let RoleRecord { name, permissions } =
                 RoleRecord::decode(role).map_err(|_| MALFORMED)?;
             let permissions = permissions.iter().map(PermissionRecord::read);
-            all.add_role(&name, Role::new(permissions.collect::<Result<_, _>>()?))
-                .map_err(misnamed)?;
+            let role = Role::new(permissions.collect::<Result<_, _>>()?);
+            all.add_role(&name, role).map_err(|_| MISNAMED)?;
         }
+
         for user in record.users {
             let UserRecord { name, password, roles, created, password_since } =
                 UserRecord::decode(user).map_err(|_| MALFORMED)?;
             let password = password.as_deref().map(PasswordHash::new);
             let user =
                 User { password, roles: roles.into_iter().collect(), created, password_since };
-            all.add_user(&name, user).map_err(misnamed)?;
+            all.add_user(&name, user).map_err(|_| MISNAMED)?;
         }
 
         if record.is_enabled {
@@ -120,11 +123,10 @@ impl Users {
         }
 
         // Protobuf skips unknown fields, and a restriction of a newer version must not get lost so.
-        if all.encode() == bytes {
-            Ok(all)
-        } else {
-            Err(DecodeError("it has unknown or disordered fields"))
+        if all.encode() != bytes {
+            return Err(DecodeError("it has unknown or disordered fields"));
         }
+        Ok(all)
     }
 }
 
@@ -132,39 +134,30 @@ impl Change {
     /// The change as bytes, with its hash if it has one.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let record = |kind, user: &str, role: &str| ChangeRecord {
-            kind,
-            user: user.to_owned(),
-            role: role.to_owned(),
-            ..ChangeRecord::default()
-        };
-        let hash = |hash: &[u8]| Bytes::copy_from_slice(hash);
         let record = match self {
-            Self::Enable => record(1, "", ""),
-            Self::Disable => record(2, "", ""),
-            Self::AddUser { user, password } => ChangeRecord {
-                hash: password.as_ref().map(|it| hash(&it.0)),
-                ..record(3, user, "")
-            },
-            Self::DeleteUser { user } => record(4, user, ""),
+            Self::Enable => ChangeRecord::new(1),
+            Self::Disable => ChangeRecord::new(2),
+            Self::AddUser { user, password } => ChangeRecord::new(3)
+                .with_user(user)
+                .with_hash(password.as_ref().map(PasswordHash::expose)),
+            Self::DeleteUser { user } => ChangeRecord::new(4).with_user(user),
             Self::ChangePassword { user, password } => {
-                ChangeRecord { hash: Some(hash(&password.0)), ..record(5, user, "") }
+                ChangeRecord::new(5).with_user(user).with_hash(Some(password.expose()))
             }
-            Self::GrantRole { user, role } => record(6, user, role),
-            Self::RevokeRole { user, role } => record(7, user, role),
-            Self::AddRole { role } => record(8, "", role),
-            Self::DeleteRole { role } => record(9, "", role),
-            Self::GrantPermission { role, permission } => ChangeRecord {
-                permission: Some(PermissionRecord::of(permission)),
-                ..record(10, "", role)
-            },
+            Self::GrantRole { user, role } => ChangeRecord::new(6).with_user(user).with_role(role),
+            Self::RevokeRole { user, role } => ChangeRecord::new(7).with_user(user).with_role(role),
+            Self::AddRole { role } => ChangeRecord::new(8).with_role(role),
+            Self::DeleteRole { role } => ChangeRecord::new(9).with_role(role),
+            Self::GrantPermission { role, permission } => ChangeRecord::new(10)
+                .with_role(role)
+                .with_permission(PermissionRecord::of(permission)),
             Self::RevokePermission { role, key, range_end } => {
                 let range =
                     PermissionRecord { access: 0, key: key.clone(), range_end: range_end.clone() };
-                ChangeRecord { permission: Some(range), ..record(11, "", role) }
+                ChangeRecord::new(11).with_role(role).with_permission(range)
             }
             Self::Login { token, issued } => {
-                ChangeRecord { hash: Some(hash(&token.0)), issued: *issued, ..record(12, "", "") }
+                ChangeRecord { issued: *issued, ..ChangeRecord::new(12).with_hash(Some(&token.0)) }
             }
         };
         record.encode_to_vec()
@@ -178,7 +171,7 @@ impl Change {
         let ChangeRecord { kind, user, role, hash, permission, issued } =
             ChangeRecord::decode(bytes).map_err(|_| MALFORMED)?;
         let password = hash.as_deref().map(PasswordHash::new);
-        let permission = || permission.as_ref().ok_or(MALFORMED)?.read();
+
         Ok(match kind {
             1 => Self::Enable,
             2 => Self::Disable,
@@ -189,9 +182,9 @@ impl Change {
             7 => Self::RevokeRole { user, role },
             8 => Self::AddRole { role },
             9 => Self::DeleteRole { role },
-            10 => Self::GrantPermission { role, permission: permission()? },
+            10 => Self::GrantPermission { role, permission: permission.ok_or(MALFORMED)?.read()? },
             11 => {
-                let Permission { key, range_end, .. } = permission()?;
+                let Permission { key, range_end, .. } = permission.ok_or(MALFORMED)?.read()?;
                 Self::RevokePermission { role, key, range_end }
             }
             12 => {
@@ -224,6 +217,28 @@ impl Row for Role {
     fn record(&self, name: &str) -> Vec<u8> {
         let permissions = self.permissions().iter().map(PermissionRecord::of).collect();
         RoleRecord { name: name.to_owned(), permissions }.encode_to_vec()
+    }
+}
+
+impl ChangeRecord {
+    fn new(kind: u32) -> Self {
+        Self { kind, ..Self::default() }
+    }
+
+    fn with_user(self, user: &str) -> Self {
+        Self { user: user.to_owned(), ..self }
+    }
+
+    fn with_role(self, role: &str) -> Self {
+        Self { role: role.to_owned(), ..self }
+    }
+
+    fn with_hash(self, hash: Option<&[u8]>) -> Self {
+        Self { hash: hash.map(Bytes::copy_from_slice), ..self }
+    }
+
+    fn with_permission(self, permission: PermissionRecord) -> Self {
+        Self { permission: Some(permission), ..self }
     }
 }
 

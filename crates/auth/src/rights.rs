@@ -132,12 +132,13 @@ impl Rights<'_> {
     pub fn check(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         let Some(user) = self.user else { return Ok(()) };
         let end = end_of(range_end);
-        let may_read = || self.covers(user, |role| &role.readable, key, end);
-        let may_write = || self.covers(user, |role| &role.writable, key, end);
         let is_allowed = match access {
-            Access::Read => may_read(),
-            Access::Write => may_write(),
-            Access::ReadWrite => may_read() && may_write(),
+            Access::Read => self.covers(user, Role::readable, key, end),
+            Access::Write => self.covers(user, Role::writable, key, end),
+            Access::ReadWrite => {
+                self.covers(user, Role::readable, key, end)
+                    && self.covers(user, Role::writable, key, end)
+            }
         };
         if is_allowed { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }

@@ -42,13 +42,19 @@ impl<T: Row> Table<T> {
             let record = Bytes::from(value.record(name));
             (value, record)
         });
-        let digest = |(_, record): &(T, Bytes)| Xxh3::oneshot_with_seed(T::SEED, record);
-        let [new, old] = [row.as_ref(), self.rows.get(name)].map(|row| row.map_or(0, digest));
+
+        let new = row.as_ref().map_or(0, Self::row_digest);
+        let old = self.rows.get(name).map_or(0, Self::row_digest);
         self.digest = self.digest.wrapping_add(new).wrapping_sub(old);
+
         match row {
             Some(row) => self.rows.insert_mut(name.to_owned(), row),
             None => _ = self.rows.remove_mut(name),
         }
+    }
+
+    fn row_digest((_, record): &(T, Bytes)) -> u64 {
+        Xxh3::oneshot_with_seed(T::SEED, record)
     }
 
     /// The sum of the digests of all records.

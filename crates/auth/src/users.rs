@@ -53,8 +53,13 @@ pub struct Users {
 
 impl Default for Users {
     fn default() -> Self {
-        let (users, roles) = Default::default();
-        Self { is_enabled: false, revision: 1, disabled_at: 0, users, roles }
+        Self {
+            is_enabled: false,
+            revision: 1,
+            disabled_at: 0,
+            users: Table::default(),
+            roles: Table::default(),
+        }
     }
 }
 
@@ -77,10 +82,8 @@ impl Users {
         }
         for (name, password, roles) in users {
             let roles = roles.into_iter().collect();
-            all.add_user(
-                &name,
-                User { password, roles, created: revision, password_since: revision },
-            )?;
+            let user = User { password, roles, created: revision, password_since: revision };
+            all.add_user(&name, user)?;
         }
         if is_enabled {
             all.enable()?;
@@ -144,16 +147,16 @@ impl Users {
     /// After an error, the change has had no effect.
     pub fn apply(&mut self, caller: &Identity, change: &Change) -> Result<(), AuthError> {
         if let Change::Login { .. } = change {
-            return if self.is_enabled {
-                self.rights(caller).map(drop)
-            } else {
-                Err(AuthError::NotEnabled)
-            };
+            if !self.is_enabled {
+                return Err(AuthError::NotEnabled);
+            }
+            return self.rights(caller).map(drop);
         }
 
         self.rights(caller)?.check_root()?; // judged when it is applied (U1)
         let next = self.revision + 1;
-        if self.change(change, next)? {
+        let is_new_revision = self.change(change, next)?;
+        if is_new_revision {
             self.revision = next;
         }
         Ok(())
@@ -174,10 +177,18 @@ impl Users {
             Change::Login { .. } => return Ok(false),
             Change::Enable => return self.enable().map(|()| false),
             Change::Disable if !self.is_enabled => return Ok(false),
-            Change::Disable => (self.is_enabled, self.disabled_at) = (false, next),
-            Change::AddUser { user, password } => {
-                let (password, roles) = (password.clone(), BTreeSet::new());
-                self.add_user(user, User { password, roles, created: next, password_since: next })?;
+            Change::Disable => {
+                self.is_enabled = false;
+                self.disabled_at = next;
+            }
+            Change::AddUser { user: name, password } => {
+                let user = User {
+                    password: password.clone(),
+                    roles: BTreeSet::new(),
+                    created: next,
+                    password_since: next,
+                };
+                self.add_user(name, user)?;
             }
             Change::DeleteUser { user } => {
                 self.existing_user(user)?;
@@ -188,46 +199,23 @@ impl Users {
                 user.password = user.password.map(|_| password.clone());
                 self.users.set(name, Some(User { password_since: next, ..user }));
             }
-            Change::GrantRole { user: name, role } => {
-                let mut user = self.existing_user(name)?;
-                if role != ROOT && self.role(role).is_none() {
-                    return Err(AuthError::RoleNotFound);
-                }
-                if !user.roles.insert(role.clone()) {
-                    return Ok(false);
-                }
-                self.users.set(name, Some(user));
-            }
+            Change::GrantRole { user, role } => return self.grant_role(user, role),
             Change::RevokeRole { user, role } => self.revoke_role(user, role)?,
             Change::AddRole { role } => self.add_role(role, Role::default())?,
-            Change::DeleteRole { role } => {
-                self.role(role).ok_or(AuthError::RoleNotFound)?;
-                self.roles.set(role, None);
-                for (name, _) in self.clone().users().filter(|(_, user)| user.has_role(role)) {
-                    self.revoke_role(name, role)?;
-                }
-            }
-            Change::GrantPermission { permission, .. } if !permission.is_valid() => {
-                return Err(AuthError::InvalidManagement);
-            }
+            Change::DeleteRole { role } => self.delete_role(role)?,
             Change::GrantPermission { role, permission } => {
-                let mut others = self.permissions_but(role, permission.range())?;
-                others.push(permission.clone());
-                self.roles.set(role, Some(Role::new(others)));
+                self.grant_permission(role, permission)?;
             }
             Change::RevokePermission { role, key, range_end } => {
-                let others = self.permissions_but(role, (key, range_end))?;
-                if self.role(role).is_some_and(|role| role.permissions().len() == others.len()) {
-                    return Err(AuthError::PermissionNotGranted);
-                }
-                self.roles.set(role, Some(Role::new(others)));
+                self.revoke_permission(role, key, range_end)?;
             }
         }
         Ok(true)
     }
 
     pub(crate) fn enable(&mut self) -> Result<(), AuthError> {
-        if !self.user(ROOT).ok_or(AuthError::NoRootUser)?.has_role(ROOT) {
+        let root = self.user(ROOT).ok_or(AuthError::NoRootUser)?;
+        if !root.has_role(ROOT) {
             return Err(AuthError::NoRootRole);
         }
         self.is_enabled = true;
@@ -235,29 +223,43 @@ impl Users {
     }
 
     pub(crate) fn add_user(&mut self, name: &str, user: User) -> Result<(), AuthError> {
-        match name {
-            "" => Err(AuthError::UserEmpty),
-            _ if self.user(name).is_some() => Err(AuthError::UserExists),
-            _ => {
-                self.users.set(name, Some(user));
-                Ok(())
-            }
+        if name.is_empty() {
+            return Err(AuthError::UserEmpty);
         }
+        if self.user(name).is_some() {
+            return Err(AuthError::UserExists);
+        }
+        self.users.set(name, Some(user));
+        Ok(())
     }
 
     pub(crate) fn add_role(&mut self, name: &str, role: Role) -> Result<(), AuthError> {
-        match name {
-            "" => Err(AuthError::RoleEmpty),
-            _ if self.role(name).is_some() => Err(AuthError::RoleExists),
-            _ => {
-                self.roles.set(name, Some(role));
-                Ok(())
-            }
+        if name.is_empty() {
+            return Err(AuthError::RoleEmpty);
         }
+        if self.role(name).is_some() {
+            return Err(AuthError::RoleExists);
+        }
+        self.roles.set(name, Some(role));
+        Ok(())
     }
 
     fn existing_user(&self, name: &str) -> Result<User, AuthError> {
         self.user(name).cloned().ok_or(AuthError::UserNotFound)
+    }
+
+    /// Returns whether the user did not have the role yet.
+    fn grant_role(&mut self, name: &str, role: &str) -> Result<bool, AuthError> {
+        let mut user = self.existing_user(name)?;
+        if role != ROOT && self.role(role).is_none() {
+            return Err(AuthError::RoleNotFound);
+        }
+
+        let is_new = user.roles.insert(role.to_owned());
+        if is_new {
+            self.users.set(name, Some(user));
+        }
+        Ok(is_new)
     }
 
     fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), AuthError> {
@@ -266,6 +268,39 @@ impl Users {
             return Err(AuthError::RoleNotGranted);
         }
         self.users.set(name, Some(user));
+        Ok(())
+    }
+
+    fn delete_role(&mut self, role: &str) -> Result<(), AuthError> {
+        self.role(role).ok_or(AuthError::RoleNotFound)?;
+        self.roles.set(role, None);
+        for (name, _) in self.clone().users().filter(|(_, user)| user.has_role(role)) {
+            self.revoke_role(name, role)?;
+        }
+        Ok(())
+    }
+
+    fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<(), AuthError> {
+        if !permission.is_valid() {
+            return Err(AuthError::InvalidManagement);
+        }
+        let mut permissions = self.permissions_but(role, permission.range())?;
+        permissions.push(permission.clone());
+        self.roles.set(role, Some(Role::new(permissions)));
+        Ok(())
+    }
+
+    fn revoke_permission(
+        &mut self,
+        role: &str,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
+        let others = self.permissions_but(role, (key, range_end))?;
+        if self.role(role).is_some_and(|role| role.permissions().len() == others.len()) {
+            return Err(AuthError::PermissionNotGranted);
+        }
+        self.roles.set(role, Some(Role::new(others)));
         Ok(())
     }
 
