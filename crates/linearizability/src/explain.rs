@@ -83,6 +83,7 @@ fn find<M: SequentialModel>(
     causes.extend(ignored);
     answered
         .sort_by_cached_key(|&call| (call == wrong, causes.contains(&call), !clues.is_vague(call)));
+
     let refusals = !is_certain;
     let part = &before[..];
     let mut reduction = Reduction { model, history, part, begun, limits, refusals, shortest: true };
@@ -100,6 +101,7 @@ fn find<M: SequentialModel>(
         return None;
     }
     reduction.shorten(&mut answered);
+
     // Perhaps a write that was refused would explain it all: then its answer belongs to the contradiction.
     reduction.refusals = true;
     if !refusals && !reduction.contradicts(&answered) {
@@ -149,6 +151,7 @@ impl<M: SequentialModel> Reduction<'_, M> {
         }
         let configurations = self.limits.configurations / ATTEMPTS as usize;
         let limits = Limits { time, configurations };
+
         let mut sorted = kept.to_vec();
         sorted.sort_unstable();
         let forget = |mut call: Part| {
@@ -187,6 +190,7 @@ impl<M: SequentialModel> Reduction<'_, M> {
                     from = to;
                 }
             }
+
             if chunk <= 1 {
                 return;
             }
@@ -273,6 +277,7 @@ fn text<O: fmt::Debug, A: fmt::Debug>(
     if !shortest {
         text.push_str(" (fewer may do: the time was up)");
     }
+
     let hidden = calls.len().saturating_sub(SHOWN);
     if hidden > 0 {
         let _ = write!(text, "\n  {hidden} earlier ones, and");

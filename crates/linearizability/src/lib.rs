@@ -226,6 +226,7 @@ pub fn check<M: SequentialModel>(
     if let Some(call) = history.iter().position(backwards) {
         return Err(CheckError::Times { call });
     }
+
     let begun = Instant::now();
     for part in parts::parts(model, history) {
         let mut search = OrderSearch::new(model, history, &part, begun, limits);

@@ -74,6 +74,7 @@ fn last_changes<M: SequentialModel>(
         }
         state = after;
     }
+
     let keys = model.keys(&history[call].operation);
     if keys.is_empty() {
         return changes.last().copied().into_iter().collect();
@@ -102,6 +103,7 @@ impl<A: std::fmt::Debug> Misfit<A> {
             }
             Wrong::Missing => write!(text, "was answered, and the log does not have it"),
         };
+
         let mut calls = self.causes.clone();
         calls.sort_by_key(|&call| history[call].called);
         for call in calls.into_iter().chain([self.call]) {

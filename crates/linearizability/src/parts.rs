@@ -28,6 +28,7 @@ pub(super) fn parts<M: SequentialModel>(
             groups.join(one, at);
         }
     }
+
     let mut place = HashMap::new();
     let mut parts: Vec<Vec<Part>> = Vec::new();
     for (at, call) in history.iter().enumerate() {

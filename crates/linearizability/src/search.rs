@@ -155,10 +155,12 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         if self.answers.is_empty() {
             return End::Explained;
         }
+
         let state = self.number(self.model.initial());
         let mut first =
             Configuration { next: 0, state, must: Vec::new(), used: Vec::new(), via: None };
         self.meet(&mut first);
+
         let mut explained = self.arrive(first);
         while !explained {
             if self.begun.elapsed() > self.limits.time {
@@ -186,6 +188,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             let mut to = from.clone();
             explained = !self.advance(&mut to) || self.arrive(to);
         }
+
         for call in self.needed(from, next) {
             if explained {
                 break;
@@ -196,6 +199,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             if is_useless || from.via.is_some_and(|via| self.step(via, call) == Some(state)) {
                 continue;
             }
+
             let mut to = Configuration { state, via: None, ..from.clone() };
             if let Err(place) = to.used.binary_search(&call) {
                 to.used.insert(place, call);
@@ -205,6 +209,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             to.via = (!is_answered && to.must.len() == before).then_some(from.state);
             explained = self.arrive(to);
         }
+
         self.tasks[below..].reverse(); // the first is tried first
         explained
     }
@@ -226,6 +231,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         let open = std::mem::take(&mut self.open[from.next]);
         let before = self.unanswered_before[from.next];
         let latest = before.checked_sub(1).map(|last| self.unanswered[last]);
+
         while let Some(&later) = needed.get(looked) {
             looked += 1;
             let writes = open.iter().filter(|call| from.used.binary_search(call).is_err());
@@ -242,6 +248,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
                 }
             }
         }
+
         self.open[from.next] = open;
         needed.retain(|call| !self.reads[*call as usize]);
         needed
@@ -273,6 +280,7 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             }
         }
         self.furthest = self.furthest.max(to.next);
+
         let lists = self.visited.entry((to.next, to.state)).or_default();
         let covers =
             |one: &Lists, other: &Lists| is_subset(&one.0, &other.0) && is_subset(&one.1, &other.1);
@@ -325,10 +333,12 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         if let Some(&known) = self.steps.get(&(state, call)) {
             return known;
         }
+
         let before = Rc::clone(&self.states[state as usize]);
         let (operation, answer) = done(self.history, &self.calls[call as usize]);
         let after = self.model.step(&before, operation, answer);
         let after = after.map(|after| self.number(after));
+
         if self.steps.len() >= self.limits.configurations {
             self.steps.clear();
         }
