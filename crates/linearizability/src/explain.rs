@@ -45,7 +45,7 @@ pub(super) fn contradiction<M: SequentialModel>(
     wrong: usize,
     limits: &Limits,
 ) -> Option<Contradiction> {
-    find(model, history, part, (wrong, &[]), limits, true)
+    find(model, history, part, wrong, &[], limits, true)
 }
 
 /// Looks for contradicting calls around an answer that does not fit a known order. `None` proves nothing.
@@ -56,7 +56,7 @@ pub(super) fn near<M: SequentialModel>(
     misfit: &Misfit<M::Answer>,
     limits: &Limits,
 ) -> Option<Contradiction> {
-    find(model, history, part, (misfit.call, &misfit.causes), limits, false)
+    find(model, history, part, misfit.call, &misfit.causes, limits, false)
 }
 
 /// Finds the contradicting calls around the answer of `wrong`, which should perhaps have come from `ignored`.
@@ -64,18 +64,19 @@ fn find<M: SequentialModel>(
     model: &M,
     history: &[Call<M::Operation, M::Answer>],
     part: &[Part],
-    (wrong, ignored): (usize, &[usize]),
+    wrong: usize,
+    ignored: &[usize],
     limits: &Limits,
     is_certain: bool,
 ) -> Option<Contradiction> {
     let begun = Instant::now();
-    let at = history[wrong].answered.as_ref().map_or(Duration::MAX, |(at, _)| *at);
+    let at = history[wrong].answered_at().unwrap_or(Duration::MAX);
+
     // A later call cannot affect the wrong answer, but it may explain a later answer to an earlier call.
-    let asked = |call: &&Part| call.called <= at && call.answered.is_some();
-    let end = part.iter().filter(asked).filter_map(|call| call.answered).max().unwrap_or(at);
+    let end = answered_calls(part, at).filter_map(|call| call.answered).max().unwrap_or(at);
     let before: Vec<Part> = part.iter().filter(|call| call.called <= end).copied().collect();
-    let mut answered: Vec<usize> = before.iter().filter(asked).map(|call| call.call).collect();
-    answered.sort_by_key(|&call| history[call].answered.as_ref().map(|(at, _)| *at));
+    let mut answered: Vec<usize> = answered_calls(&before, at).map(|call| call.call).collect();
+    answered.sort_by_key(|&call| history[call].answered_at());
 
     // Most contradictions consist of the wrong answer, its causes, and the last few other calls.
     let clues = Clues { model, history, part: &before };
@@ -87,17 +88,8 @@ fn find<M: SequentialModel>(
     let refusals = !is_certain;
     let part = &before[..];
     let mut reduction = Reduction { model, history, part, begun, limits, refusals, shortest: true };
-    let mut is_found = is_certain;
-    let mut last = 2;
-    while last < answered.len() {
-        if reduction.contradicts(&answered[answered.len() - last..]) {
-            answered.drain(..answered.len() - last);
-            is_found = true;
-            break;
-        }
-        last *= 2;
-    }
-    if !is_found {
+    let is_found = reduction.keep_last(&mut answered);
+    if !is_found && !is_certain {
         return None;
     }
     reduction.shorten(&mut answered);
@@ -111,8 +103,8 @@ fn find<M: SequentialModel>(
 
     answered.sort_by_key(|&call| history[call].called);
     let shortest = reduction.shortest;
-    let writes = |call: &&Part| !clues.only_reads(call.call) && !answered.contains(&call.call);
-    let others = before.iter().filter(writes).count();
+    let writes = before.iter().filter(|call| !clues.only_reads(call.call));
+    let others = writes.filter(|call| !answered.contains(&call.call)).count();
     let mut text = text(history, &answered, others, shortest);
     if !shortest {
         let at = at.as_secs_f64() * 1e3;
@@ -122,6 +114,11 @@ fn find<M: SequentialModel>(
         );
     }
     Some(Contradiction { calls: answered, shortest, text })
+}
+
+/// The calls that were made no later than `called_by`, and got an answer at any time.
+fn answered_calls(part: &[Part], called_by: Duration) -> impl Iterator<Item = &Part> {
+    part.iter().filter(move |call| call.called <= called_by && call.answered.is_some())
 }
 
 /// Removes calls from a contradiction for as long as the remaining calls still contradict each other.
@@ -154,21 +151,39 @@ impl<M: SequentialModel> Reduction<'_, M> {
 
         let mut sorted = kept.to_vec();
         sorted.sort_unstable();
-        let forget = |mut call: Part| {
-            if sorted.binary_search(&call.call).is_err() {
-                let Call { operation, answered, .. } = &self.history[call.call];
-                let answer = answered.as_ref().map(|(_, answer)| answer);
-                if !self.refusals && self.model.only_reads(operation, answer) {
-                    return None;
-                }
-                call.answered = None;
-            }
-            Some(call)
-        };
-        let some: Vec<Part> = self.part.iter().copied().filter_map(forget).collect();
+        let some: Vec<Part> =
+            self.part.iter().filter_map(|call| self.forget_unless_kept(*call, &sorted)).collect();
+
         let end = OrderSearch::new(self.model, self.history, &some, Instant::now(), &limits).run();
         self.shortest &= !matches!(end, End::OutOfTime | End::OutOfMemory);
         matches!(end, End::Contradiction { .. })
+    }
+
+    /// `call` without its answer, unless it is in the sorted list `kept`. `None` if the call is left out altogether.
+    fn forget_unless_kept(&self, call: Part, kept: &[usize]) -> Option<Part> {
+        if kept.binary_search(&call.call).is_ok() {
+            return Some(call);
+        }
+        let (operation, answer) = self.history[call.call].done();
+        if !self.refusals && self.model.only_reads(operation, answer) {
+            return None;
+        }
+        Some(Part { answered: None, ..call })
+    }
+
+    /// Tries the last 2, 4, 8 and so on of `calls`, and keeps the first such set that is a contradiction. Returns
+    /// whether there is one.
+    fn keep_last(&mut self, calls: &mut Vec<usize>) -> bool {
+        let mut count = 2;
+        while count < calls.len() {
+            let first = calls.len() - count;
+            if self.contradicts(&calls[first..]) {
+                calls.drain(..first);
+                return true;
+            }
+            count *= 2;
+        }
+        false
     }
 
     /// Tries to remove chunks of calls, and halves the chunk size until it is one call.
@@ -208,8 +223,8 @@ struct Clues<'a, M: SequentialModel> {
 
 impl<M: SequentialModel> Clues<'_, M> {
     fn only_reads(&self, call: usize) -> bool {
-        let Call { operation, answered, .. } = &self.history[call];
-        self.model.only_reads(operation, answered.as_ref().map(|(_, answer)| answer))
+        let (operation, answer) = self.history[call].done();
+        self.model.only_reads(operation, answer)
     }
 
     /// Adds the writes that were refused, and that these calls, or each other, would have seen.
@@ -217,8 +232,7 @@ impl<M: SequentialModel> Clues<'_, M> {
         let mut looked = 0;
         while let Some(&later) = calls.get(looked) {
             looked += 1;
-            let Call { operation, answered, .. } = &self.history[later];
-            let later = (operation, answered.as_ref().map(|(_, answer)| answer));
+            let later = self.history[later].done();
             for Part { call, .. } in self.part {
                 let operation = &self.history[*call].operation;
                 let is_seen = self.model.precedence((operation, None), later) == Precedence::Seen;
@@ -231,26 +245,28 @@ impl<M: SequentialModel> Clues<'_, M> {
     }
 
     fn helps(&self, earlier: usize, later: usize) -> bool {
-        let done = |call: usize| {
-            let call = &self.history[call];
-            (&call.operation, call.answered.as_ref().map(|(_, answer)| answer))
-        };
-        !self.only_reads(earlier)
-            && self.model.precedence(done(earlier), done(later)) == Precedence::Seen
+        if self.only_reads(earlier) {
+            return false;
+        }
+        let precedence =
+            self.model.precedence(self.history[earlier].done(), self.history[later].done());
+        precedence == Precedence::Seen
     }
 
     /// Whether many others could have led to this answer, such as to a swap that was refused.
     fn is_vague(&self, call: usize) -> bool {
         let step = (self.part.len() / SAMPLE).max(1);
-        let mut sample = self.part.iter().step_by(step).map(|other| other.call);
-        sample.by_ref().filter(|&other| self.helps(other, call)).nth(2).is_some()
+        let sample = self.part.iter().step_by(step).map(|other| other.call);
+        sample.filter(|&other| self.helps(other, call)).nth(2).is_some()
     }
 
     /// The calls that this answer comes from, and those that they come from, as long as they are few.
     fn causes(&self, wrong: usize) -> Vec<usize> {
         let mut causes = vec![wrong];
         let mut looked = 0;
-        while let Some(&later) = causes.get(looked).filter(|_| causes.len() < CAUSES) {
+        while causes.len() < CAUSES
+            && let Some(&later) = causes.get(looked)
+        {
             looked += 1;
             let new = self.part.iter().map(|call| call.call);
             let new = new.filter(|call| !causes.contains(call) && self.helps(*call, later));
@@ -290,13 +306,17 @@ fn text<O: fmt::Debug, A: fmt::Debug>(
 
 /// A line break, and a call with its client and its times.
 pub(super) fn line<O: fmt::Debug, A: fmt::Debug>(call: &Call<O, A>) -> String {
-    let ms = |time: Duration| format!("{:.3}", time.as_secs_f64() * 1e3);
     let Call { client, operation, called, answered } = call;
-    let from = ms(*called);
+    let from = millis(*called);
     match answered {
         Some((at, answer)) => {
-            format!("\n  client {client}, {from} to {} ms: {operation:?} -> {answer:?}", ms(*at))
+            let to = millis(*at);
+            format!("\n  client {client}, {from} to {to} ms: {operation:?} -> {answer:?}")
         }
         None => format!("\n  client {client}, from {from} ms: {operation:?} without an answer"),
     }
+}
+
+fn millis(time: Duration) -> String {
+    format!("{:.3}", time.as_secs_f64() * 1e3)
 }

@@ -19,10 +19,10 @@ pub fn check_guess<M: SequentialModel>(
     limits: &Limits,
 ) -> Result<(), CheckError> {
     let Err(misfit) = follow(model, history, order) else { return Ok(()) };
-    around(model, history, &misfit, limits).map_or_else(
-        || check(model, history, limits),
-        |found| Err(CheckError::Contradiction(found)),
-    )
+    match around(model, history, &misfit, limits) {
+        Some(found) => Err(CheckError::Contradiction(found)),
+        None => check(model, history, limits),
+    }
 }
 
 /// The fewest calls that no order explains, looked for around a call that does not fit the known one. `None` proves

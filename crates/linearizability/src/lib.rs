@@ -160,6 +160,24 @@ pub struct Call<O, A> {
     pub answered: Option<(Duration, A)>,
 }
 
+impl<O, A> Call<O, A> {
+    fn answer(&self) -> Option<&A> {
+        self.answered.as_ref().map(|(_, answer)| answer)
+    }
+
+    fn answered_at(&self) -> Option<Duration> {
+        self.answered.as_ref().map(|(at, _)| *at)
+    }
+
+    fn done(&self) -> Done<'_, O, A> {
+        (&self.operation, self.answer())
+    }
+
+    fn is_answered_before(&self, time: Duration) -> bool {
+        self.answered_at().is_some_and(|at| at < time)
+    }
+}
+
 /// The limits on the time and the memory of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -221,9 +239,7 @@ pub fn check<M: SequentialModel>(
     history: &[Call<M::Operation, M::Answer>],
     limits: &Limits,
 ) -> Result<(), CheckError> {
-    let backwards =
-        |call: &Call<_, _>| call.answered.as_ref().is_some_and(|(at, _)| *at < call.called);
-    if let Some(call) = history.iter().position(backwards) {
+    if let Some(call) = history.iter().position(|call| call.is_answered_before(call.called)) {
         return Err(CheckError::Times { call });
     }
 

@@ -90,16 +90,18 @@ where
             }
             _ => return None, // an answer to something else
         };
-        right.then(|| {
-            let mut after = state.clone();
-            for (key, value) in write.into_iter().flatten() {
-                match value {
-                    Some(value) => after.insert(key.clone(), value.clone()),
-                    None => after.remove(key),
-                };
-            }
-            after
-        })
+        if !right {
+            return None;
+        }
+
+        let mut after = state.clone();
+        for (key, value) in write.into_iter().flatten() {
+            match value {
+                Some(value) => after.insert(key.clone(), value.clone()),
+                None => after.remove(key),
+            };
+        }
+        Some(after)
     }
 
     fn right_answer(
@@ -135,23 +137,25 @@ where
         earlier: Done<'_, Self::Operation, Self::Answer>,
         later: Done<'_, Self::Operation, Self::Answer>,
     ) -> Precedence {
-        let (first, second) = (Effect::of(earlier), Effect::of(later));
+        let first = Effect::of(earlier);
+        let second = Effect::of(later);
+
         // What the later one found or expected where the earlier one wrote, and what that was.
         let mut both = second.sees().filter_map(|(key, value)| Some((value, first.written(key)?)));
         if both.any(|(found, written)| (found == written) != second.is_refused) {
             return Precedence::Seen;
         }
-        let is_written_again = |(key, _): &(K, _)| second.written(key).is_some();
+
         let is_blind = earlier.1.is_none() || first.sees().next().is_none();
-        if is_blind && !first.writes.is_empty() && first.writes.iter().all(is_written_again) {
-            Precedence::Overwritten
-        } else if first.writes.iter().any(is_written_again)
-            || first.sees().any(|(key, _)| second.written(key).is_some())
+        let mut written = first.writes.iter().map(|(key, _)| key);
+        if is_blind && !first.writes.is_empty() && written.clone().all(|key| second.writes_to(key))
         {
-            Precedence::Ordered
-        } else {
-            Precedence::Independent
+            return Precedence::Overwritten;
         }
+
+        let has_conflict = written.any(|key| second.writes_to(key))
+            || first.sees().any(|(key, _)| second.writes_to(key));
+        if has_conflict { Precedence::Ordered } else { Precedence::Independent }
     }
 }
 
@@ -190,6 +194,10 @@ impl<'a, K: Eq, V> Effect<'a, K, V> {
     fn sees(&self) -> impl Iterator<Item = (&'a K, Option<&'a V>)> {
         let read = self.read.0.iter().zip(self.read.1.iter().map(Option::as_ref));
         read.chain(self.expects.iter().map(|(key, value)| (key, value.as_ref())))
+    }
+
+    fn writes_to(&self, key: &K) -> bool {
+        self.written(key).is_some()
     }
 
     /// What it leaves at a key, if it writes there.

@@ -38,12 +38,13 @@ pub fn follow<M: SequentialModel>(
     // Of the calls so far, the one that was made last, and when.
     let mut newest = (Duration::ZERO, 0);
     for (at, &place) in order.iter().enumerate() {
-        let Call { operation, called, answered, .. } = &history[place];
-        if answered.as_ref().is_some_and(|(at, _)| *at < newest.0) {
+        let call = &history[place];
+        if call.is_answered_before(newest.0) {
             return Err(Misfit { call: newest.1, causes: vec![place], wrong: Wrong::TooEarly });
         }
-        newest = newest.max((*called, place));
-        let answer = answered.as_ref().map(|(_, answer)| answer);
+        newest = newest.max((call.called, place));
+
+        let (operation, answer) = call.done();
         let Some(after) = model.step(&state, operation, answer) else {
             let causes = last_changes(model, history, &order[..at], place);
             let wrong = Wrong::Answer(model.right_answer(&state, operation));
@@ -52,8 +53,11 @@ pub fn follow<M: SequentialModel>(
         state = after;
         is_left[place] = false;
     }
-    let left = is_left.iter().position(|is_left| *is_left);
-    left.map_or(Ok(()), |call| Err(Misfit { call, causes: Vec::new(), wrong: Wrong::Missing }))
+
+    match is_left.iter().position(|is_left| *is_left) {
+        Some(call) => Err(Misfit { call, causes: Vec::new(), wrong: Wrong::Missing }),
+        None => Ok(()),
+    }
 }
 
 /// The last of these calls that changed the state, for each key of `call`.
@@ -66,8 +70,7 @@ fn last_changes<M: SequentialModel>(
     let mut state = model.initial();
     let mut changes = Vec::new();
     for &place in order {
-        let Call { operation, answered, .. } = &history[place];
-        let answer = answered.as_ref().map(|(_, answer)| answer);
+        let (operation, answer) = history[place].done();
         let Some(after) = model.step(&state, operation, answer) else { break };
         if after != state {
             changes.push(place);
@@ -81,11 +84,15 @@ fn last_changes<M: SequentialModel>(
     }
     let mut last = Vec::new();
     for key in keys {
-        let has_key = |place: &&usize| {
-            let keys = model.keys(&history[**place].operation);
+        let change = changes.iter().copied().rfind(|&place| {
+            let keys = model.keys(&history[place].operation);
             keys.is_empty() || keys.contains(&key)
-        };
-        last.extend(changes.iter().rfind(has_key).filter(|place| !last.contains(*place)));
+        });
+        if let Some(place) = change
+            && !last.contains(&place)
+        {
+            last.push(place);
+        }
     }
     last
 }

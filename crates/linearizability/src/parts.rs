@@ -36,8 +36,7 @@ pub(super) fn parts<M: SequentialModel>(
         if number == parts.len() {
             parts.push(Vec::new());
         }
-        let answered = call.answered.as_ref().map(|(time, _)| *time);
-        parts[number].push(Part { call: at, called: call.called, answered });
+        parts[number].push(Part { call: at, called: call.called, answered: call.answered_at() });
     }
     parts
 }
@@ -55,7 +54,8 @@ impl Groups {
     }
 
     fn join(&mut self, one: usize, other: usize) {
-        let (one, other) = (self.root(one), self.root(other));
+        let one = self.root(one);
+        let other = self.root(other);
         self.0[one] = other;
     }
 }

@@ -89,15 +89,11 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         begun: Instant,
         limits: &'a Limits,
     ) -> Self {
-        let reads_only = |part: &Part| {
-            let (operation, answer) = done(history, part);
-            model.only_reads(operation, answer)
-        };
         let (mut calls, unanswered): (Vec<Part>, Vec<Part>) =
             part.iter().partition(|part| part.answered.is_some());
         calls.extend(seen(model, history, &calls, unanswered));
         calls.sort_by_key(|call| call.called);
-        let reads: Vec<bool> = calls.iter().map(reads_only).collect();
+        let reads: Vec<bool> = calls.iter().map(|call| only_reads(model, history, call)).collect();
 
         let all = 0..calls.len() as u32;
         let time = |call: &u32| calls[*call as usize].answered;
@@ -109,13 +105,12 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             rank[call as usize] = at;
         }
 
-        // A call and an answer at the same time have no known order, so they overlap.
-        let first_after =
-            |called: Duration| answers.partition_point(|call| time(call) < Some(called));
         let mut open = vec![Vec::new(); answers.len()];
         let mut new = vec![Vec::new(); answers.len()];
         for &call in &answers {
-            let from = first_after(calls[call as usize].called);
+            // A call and an answer at the same time have no known order, so they overlap.
+            let called = calls[call as usize].called;
+            let from = answers.partition_point(|answer| time(answer) < Some(called));
             new[from].push(call);
             if !reads[call as usize] {
                 for open in &mut open[from..=rank[call as usize]] {
@@ -123,10 +118,11 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
                 }
             }
         }
-        let before = |answer: &u32| {
+
+        let called_before = answers.iter().map(|answer| {
             unanswered.partition_point(|&call| Some(calls[call as usize].called) <= time(answer))
-        };
-        let unanswered_before = answers.iter().map(before).collect();
+        });
+        let unanswered_before = called_before.collect();
 
         Self {
             model,
@@ -259,8 +255,9 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
         if let Some(known) = &self.helpers[later as usize] {
             return Rc::clone(known);
         }
-        let matters = |call: &&u32| **call != later && self.precedence(**call, later).matters();
-        let helpers: Rc<[u32]> = self.unanswered.iter().filter(matters).copied().collect();
+        let others = self.unanswered.iter().copied().filter(|&call| call != later);
+        let helpers: Rc<[u32]> =
+            others.filter(|&call| self.precedence(call, later).matters()).collect();
         self.helpers[later as usize] = Some(Rc::clone(&helpers));
         helpers
     }
@@ -268,22 +265,15 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
     /// Advances a configuration past the answers that it already explains, and queues it unless it is redundant.
     /// Returns whether every answer is explained.
     fn arrive(&mut self, mut to: Configuration) -> bool {
-        loop {
-            let next = self.answers[to.next];
-            let is_open = to.must.binary_search(&next).is_ok()
-                || !(self.reads[next as usize] || to.used.binary_search(&next).is_ok());
-            if is_open {
-                break;
-            }
-            if !self.advance(&mut to) {
+        while self.explains_next(&to) {
+            let goes_on = self.advance(&mut to);
+            if !goes_on {
                 return true;
             }
         }
         self.furthest = self.furthest.max(to.next);
 
         let lists = self.visited.entry((to.next, to.state)).or_default();
-        let covers =
-            |one: &Lists, other: &Lists| is_subset(&one.0, &other.0) && is_subset(&one.1, &other.1);
         let new = (to.must.clone(), to.used.clone());
         if !lists.iter().any(|visited| covers(visited, &new)) {
             let before = lists.len();
@@ -293,6 +283,15 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
             self.tasks.push(to);
         }
         false
+    }
+
+    /// Whether the next answer needs no further step in `configuration`.
+    fn explains_next(&self, configuration: &Configuration) -> bool {
+        let next = self.answers[configuration.next];
+        if configuration.must.binary_search(&next).is_ok() {
+            return false;
+        }
+        self.reads[next as usize] || configuration.used.binary_search(&next).is_ok()
     }
 
     /// Goes on after the next answer; false if that was the last.
@@ -314,9 +313,8 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
     fn meet(&mut self, to: &mut Configuration) {
         let new = std::mem::take(&mut self.new[to.next]);
         for &call in &new {
-            if !(self.reads[call as usize] && self.step(to.state, call).is_some())
-                && let Err(place) = to.must.binary_search(&call)
-            {
+            let is_explained = self.reads[call as usize] && self.step(to.state, call).is_some();
+            if !is_explained && let Err(place) = to.must.binary_search(&call) {
                 to.must.insert(place, call);
             }
         }
@@ -324,8 +322,9 @@ impl<'a, M: SequentialModel> OrderSearch<'a, M> {
     }
 
     fn precedence(&self, earlier: u32, later: u32) -> Precedence {
-        let done = |call: u32| done(self.history, &self.calls[call as usize]);
-        self.model.precedence(done(earlier), done(later))
+        let earlier = done(self.history, &self.calls[earlier as usize]);
+        let later = done(self.history, &self.calls[later as usize]);
+        self.model.precedence(earlier, later)
     }
 
     /// The state after a call, if that explains its answer.
@@ -383,8 +382,21 @@ fn seen<M: SequentialModel>(
 /// An operation and its answer, unless that is missing or forgotten.
 fn done<'a, O, A>(history: &'a [Call<O, A>], part: &Part) -> Done<'a, O, A> {
     let call = &history[part.call];
-    let answer = call.answered.as_ref().filter(|_| part.answered.is_some());
-    (&call.operation, answer.map(|(_, answer)| answer))
+    (&call.operation, call.answer().filter(|_| part.answered.is_some()))
+}
+
+fn only_reads<M: SequentialModel>(
+    model: &M,
+    history: &[Call<M::Operation, M::Answer>],
+    part: &Part,
+) -> bool {
+    let (operation, answer) = done(history, part);
+    model.only_reads(operation, answer)
+}
+
+/// Whether a configuration with the lists `one` makes one with `other` redundant.
+fn covers(one: &Lists, other: &Lists) -> bool {
+    is_subset(&one.0, &other.0) && is_subset(&one.1, &other.1)
 }
 
 /// Whether one sorted list is a subset of another.
