@@ -15,11 +15,12 @@ pub(super) fn answer(status: &Status) -> Response {
     #[derive(Serialize)]
     struct Single<'a> {
         error: &'a str,
-        message: &'a str,
+        /// Before the message, as in etcd: some clients search the text.
         code: i32,
+        message: &'a str,
     }
     let message = status.message();
-    response(status, &Single { error: message, message, code: status.code().into() })
+    response(status, &Single { error: message, code: status.code().into(), message })
 }
 
 /// The answer to a call with a stream of answers that fails before the first one.

@@ -27,7 +27,7 @@ use axum::{
     extract::{Request, State},
     http::{
         HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version,
-        header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, TE},
+        header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, TE, UPGRADE},
         request::Parts,
     },
     response::Response,
@@ -35,7 +35,8 @@ use axum::{
 };
 use oarlock_etcd_proto::schema::{self, METHODS};
 use oarlock_grpc::{
-    ConnectionLoad, MESSAGE_HEADER, Peer, RequestBudget, ResponseMemory, deadline::GRPC_TIMEOUT,
+    ConnectionLoad, LimitWarning, MESSAGE_HEADER, Peer, RequestBudget, ResponseMemory,
+    deadline::GRPC_TIMEOUT,
 };
 use tonic::{Status, codegen::Service};
 
@@ -47,6 +48,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit for a request's JSON, as a multiple of the largest gRPC message. Base64 adds a third, and numbers and
 /// names take more bytes than in protobuf.
 const JSON_FACTOR: usize = 2;
+
+const NO_WEBSOCKETS: &str =
+    "oarlock has no websockets: send a POST, whose answer is a stream of lines, or use gRPC";
+
+static WEBSOCKET: LimitWarning = LimitWarning::new();
 
 #[derive(Clone)]
 struct Gateway {
@@ -77,10 +83,7 @@ async fn answer(State(mut gateway): State<Gateway>, request: Request) -> Respons
         return error::answer(&Status::not_found(text));
     };
     if request.method() != Method::POST {
-        let mut response = error::answer(&Status::unimplemented("Method Not Allowed: send a POST"));
-        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // as up to etcd 3.5; 3.6 has 501
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-        return response;
+        return refuse_method(request.headers());
     }
     let (head, body) = request.into_parts();
     let Some(method) = METHODS.iter().find(|method| method.path == *path) else {
@@ -93,6 +96,22 @@ async fn answer(State(mut gateway): State<Gateway>, request: Request) -> Respons
         };
     };
     gateway.answer(method, head, body).await
+}
+
+/// The answer to a request that is no `POST`.
+fn refuse_method(headers: &HeaderMap) -> Response {
+    let mut advice = "send a POST";
+    // A client of websockets seldom shows the body of a refusal.
+    if headers.get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+        WEBSOCKET.log(format_args!("refused a client's request, because {NO_WEBSOCKETS}"));
+        advice = NO_WEBSOCKETS;
+    }
+
+    let status = Status::unimplemented(format!("Method Not Allowed: {advice}"));
+    let mut response = error::answer(&status);
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // as up to etcd 3.5; 3.6 has 501
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+    response
 }
 
 impl Gateway {

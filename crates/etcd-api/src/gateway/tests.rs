@@ -1,6 +1,7 @@
 //! Tests the JSON API over a socket, with the backend of the API's tests.
 
 pub(crate) mod client;
+mod http1;
 mod leases;
 mod library;
 mod patroni;

@@ -3,6 +3,7 @@
 mod call;
 mod exchange;
 mod frame_filter;
+mod half_close;
 mod http2;
 mod load;
 mod request_body;
@@ -15,10 +16,11 @@ use std::{
     net::SocketAddr,
     os::fd::{AsRawFd, RawFd},
     pin::{Pin, pin},
+    sync::Arc,
     time::Duration,
 };
 
-use axum::{body::Body, extract::Request, serve::Listener};
+use axum::{Router, body::Body, extract::Request, serve::Listener};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -35,6 +37,7 @@ pub use service::{Service, route};
 
 use self::{
     frame_filter::{FrameFilter, MAX_HEADER_BYTES},
+    half_close::{EndOfInput, HalfClosable},
     http2::Http2,
     service::{Chunks, route_http1},
 };
@@ -140,19 +143,8 @@ async fn connection<S: CallSink>(
         Ok(false) => {
             // HTTP/1 handles requests within the connection's task, so that task runs on a worker.
             let mut worker = JoinSet::new();
-            let (workers, app) = (service.workers, service.app);
-            let task = async move {
-                let answered = peer.clone();
-                let service = service_fn(move |request: Request<Incoming>| {
-                    route_http1(app.clone(), answered.clone(), request.map(Body::new))
-                });
-                // A connection keeps its buffer, which would grow to 400 KiB with the first large body.
-                let connection = http1::Builder::new()
-                    .max_buf_size(MAX_HEADER_BYTES as usize)
-                    .serve_connection(TokioIo::new(io), service);
-                until_closed(connection, descriptor, &peer, stopping).await;
-            };
-            worker.spawn_on(task, &workers);
+            let task = serve_http1(io, descriptor, peer, service.app, stopping);
+            worker.spawn_on(task, &service.workers);
             worker.join_next().await;
         }
         Err(error) => {
@@ -162,6 +154,35 @@ async fn connection<S: CallSink>(
             );
         }
     }
+}
+
+async fn serve_http1(
+    io: FrameFilter<Socket>,
+    descriptor: RawFd,
+    peer: Peer,
+    app: Router,
+    sent_away: impl Future<Output = ()>,
+) {
+    let end = Arc::new(EndOfInput::default());
+    let io = HalfClosable { inner: io, end: Arc::clone(&end) };
+    let service = service_fn(|request: Request<Incoming>| {
+        end.note_request(request.method());
+        route_http1(app.clone(), peer.clone(), request.map(Body::new))
+    });
+
+    let connection = http1::Builder::new()
+        // A connection keeps its buffer, which would grow to 400 KiB with the first large body.
+        .max_buf_size(MAX_HEADER_BYTES as usize)
+        // Hand-written clients compare the names with Go's spelling, letter by letter.
+        .title_case_headers(true)
+        .serve_connection(TokioIo::new(io), service);
+    let is_last_request = async {
+        tokio::select! {
+            () = sent_away => {}
+            () = end.held_back() => {}
+        }
+    };
+    until_closed(connection, descriptor, &peer, is_last_request).await;
 }
 
 /// Serves the connection that owns `socket` until it ends, its client vanishes, or others need its memory.

@@ -11,6 +11,7 @@ use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
     extract::Request,
+    http::Uri,
     response::Response,
 };
 use bytes::Buf;
@@ -20,6 +21,7 @@ use tonic::codegen::Service as _;
 
 use crate::{
     budget::{ReservedChunk, ResponseMemory},
+    framing::is_grpc,
     peer::Peer,
     request_budget::RequestBudget,
 };
@@ -68,6 +70,9 @@ pub fn route(
     peer: &Peer,
     mut request: Request,
 ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
+    if !is_grpc(request.headers()) {
+        merge_slashes(request.uri_mut());
+    }
     request.extensions_mut().insert(peer.clone());
     async move { app.call(request).await.map(hold_until_sent) }
 }
@@ -78,9 +83,32 @@ pub(super) async fn route_http1(
     peer: Peer,
     mut request: Request,
 ) -> Result<Response<Chunks>, Infallible> {
+    merge_slashes(request.uri_mut());
     request.extensions_mut().insert(peer.clone());
     let response = hold_in_pieces(app.call(request).await?, usize::MAX);
     Ok(response.map(|inner| Chunks { inner, peer }))
+}
+
+/// Merges repeated slashes in the path, which come from an endpoint that ends with one. Go's router redirects there.
+fn merge_slashes(uri: &mut Uri) {
+    if !uri.path().contains("//") {
+        return;
+    }
+    let mut merged = String::new();
+    for character in uri.path().chars() {
+        if character != '/' || !merged.ends_with('/') {
+            merged.push(character);
+        }
+    }
+    if let Some(query) = uri.query() {
+        merged = format!("{merged}?{query}");
+    }
+
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = merged.parse().ok();
+    if let Ok(merged) = Uri::from_parts(parts) {
+        *uri = merged;
+    }
 }
 
 /// Moves the [`ResponseMemory`] in the extensions of `response`, if there is one, into its body.

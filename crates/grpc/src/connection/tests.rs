@@ -50,6 +50,12 @@ async fn large(Extension(peer): Extension<Peer>) -> Response {
     response
 }
 
+/// An answer that is ready only after its client's end of input, and does not fit the socket's buffers.
+async fn late() -> Vec<u8> {
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    vec![b'a'; 16 * LARGE]
+}
+
 pub(crate) enum NoCalls {}
 
 impl CallSink for NoCalls {
@@ -83,6 +89,7 @@ fn served_with(
         .route("/wait", get(std::future::pending::<String>))
         .route("/echo", get(async |body: Bytes| body))
         .route("/unread", get(async |_unread: Body| std::future::pending::<()>().await))
+        .route("/late", get(late))
         .route("/large", get(large));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -327,6 +334,47 @@ async fn a_connection_that_stays_full_sends_new_requests_elsewhere_and_keeps_its
         finish_echo(stream).await;
     }
     finish_echo(begin(&relieved, "/echo").await).await;
+}
+
+/// Sends `requests` over HTTP/1, closes the sending side, and reads until the server closes the connection.
+async fn half_closed(address: SocketAddr, requests: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("listens");
+    stream.write_all(requests.as_bytes()).await.expect("connected");
+    stream.shutdown().await.expect("connected");
+
+    let mut answers = String::new();
+    bounded("the end of the connection", stream.read_to_string(&mut answers)).await.expect("text");
+    answers
+}
+
+#[tokio::test]
+async fn a_get_is_answered_in_full_after_its_client_has_closed_the_sending_side() {
+    let address = served(BudgetLimits::default()).await;
+    for requests in [
+        "GET /late HTTP/1.0\r\n\r\n",
+        "GET /late HTTP/1.1\r\n\r\n",
+        "GET /late HTTP/1.1\r\nConnection: close\r\n\r\n",
+        "GET /status HTTP/1.1\r\n\r\nGET /late HTTP/1.1\r\n\r\n",
+        "GET /late HTTP/1.1\r\n\r\nPOST /cut",
+    ] {
+        let answers = half_closed(address, requests).await;
+        let body = answers.rsplit("\r\n\r\n").next().unwrap_or_default();
+        assert_eq!(body.len(), 16 * LARGE, "{requests:?}");
+    }
+}
+
+#[tokio::test]
+async fn header_names_are_spelled_as_by_go() {
+    let address = served(BudgetLimits::default()).await;
+    let answer = half_closed(address, "GET /status HTTP/1.1\r\n\r\n").await;
+    assert!(answer.contains("\r\nContent-Length: 4\r\n"), "{answer}");
+}
+
+#[tokio::test]
+async fn repeated_slashes_are_merged_over_http2_too() {
+    let client = connect(served(BudgetLimits::default()).await).await;
+    let answer = bounded("an answer", ask(&client, "///status").await).await.expect("answered");
+    assert_eq!(answer.status(), 200);
 }
 
 /// A socket after TCP's keepalive has failed.

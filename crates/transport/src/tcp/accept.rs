@@ -316,6 +316,14 @@ fn read_preface(reader: &mut Reader, preface: &mut [u8; PREFACE_LEN]) -> Result<
     Ok(())
 }
 
+/// The answer to HTTP. etcd serves `/members` and `/version` on its peer port too, so some of its clients ask here.
+const NO_HTTP: &str = "use a client URL, which Patroni's `srv` finds in _etcd-client records: this port speaks \
+    Oarlock's peer protocol, not HTTP\n";
+
+/// The same advice for the log, since such clients seldom show the answer.
+const HTTP_ADVICE: &str =
+    "; if it is a client, give it a client URL, or _etcd-client records for Patroni's `srv`";
+
 fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error: HelloError) {
     let refusal = match error {
         HelloError::Stranger(stranger) => {
@@ -323,14 +331,16 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
                 .counters
                 .update(|stats| crate::counters::increment(&mut stats.faults, stranger.label()));
             if shared.may_log(stranger.label(), 0) {
-                log::warn!("closed a connection from {from} to the peer port: it {stranger}");
+                let advice = if stranger == Stranger::Http { HTTP_ADVICE } else { "" };
+                log::warn!(
+                    "closed a connection from {from} to the peer port: it {stranger}{advice}"
+                );
             }
             if stranger == Stranger::Http {
-                let text = "this port speaks Oarlock's peer protocol, not HTTP\n";
-                let len = text.len();
+                let len = NO_HTTP.len();
                 let head =
-                    "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n";
-                let answer = format!("{head}content-length: {len}\r\n\r\n{text}");
+                    "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n";
+                let answer = format!("{head}Content-Length: {len}\r\n\r\n{NO_HTTP}");
                 if write_all(stream, answer.as_bytes()).is_ok() {
                     close_gracefully(stream);
                 }

@@ -122,6 +122,7 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
     let mut answer = String::new();
     raw.stream.read_to_string(&mut answer).expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.ends_with("not HTTP\n"), "{answer}");
+    assert!(answer.contains("\r\nContent-Length: ") && answer.contains("_etcd-client"), "{answer}");
     counted(&one, "http", 1);
     let mut raw = Raw::connect(address);
     raw.write(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03");

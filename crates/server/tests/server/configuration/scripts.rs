@@ -1,6 +1,11 @@
 //! What scripts and files that were written for etcd rely on.
 
-use std::{fs, os::unix::process::CommandExt};
+use std::{
+    fs,
+    io::{Read, Write},
+    net::{Shutdown, TcpStream},
+    os::unix::process::CommandExt,
+};
 
 use oarlock_tests::{Cluster, Flags, Member, http_get, scenario};
 
@@ -46,5 +51,25 @@ fn the_log_has_etcds_words_for_a_reached_peer() {
         let mut cluster = Cluster::start(scratch, 3)?;
         let process = cluster.members[2].process()?;
         process.wait_for_log("established TCP streaming connection with remote peer", BOUND)
+    });
+}
+
+/// As `printf ... | nc -N` does.
+#[test]
+fn probes_are_answered_after_they_have_closed_their_sending_side() {
+    scenario("half-closed probes", |scratch| {
+        let cluster = Cluster::start(scratch, 1)?;
+        for path in ["/metrics", "/health", "/version", "//metrics"] {
+            let mut stream =
+                TcpStream::connect(("127.0.0.1", cluster.members[0].flags.client_port))?;
+            stream.set_read_timeout(Some(BOUND))?;
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+            stream.shutdown(Shutdown::Write)?;
+
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer)?;
+            assert!(answer.starts_with("HTTP/1.0 200 "), "{path}: {answer}");
+        }
+        Ok(())
     });
 }
