@@ -38,7 +38,11 @@ impl Parsed {
     fn describe(&self, arg: &Arg, config: &Config) -> String {
         let name = arg.get_long().unwrap_or_default();
         let line = |value: &str, source: &dyn std::fmt::Display| {
-            let value = if name == "auth-token" { without_keys(value) } else { value.to_owned() };
+            let value = match name {
+                "auth-token" => without_keys(value),
+                "max-request-bytes" => config.max_request_bytes.to_string(),
+                _ => value.to_owned(),
+            };
             let is_plain = !value.contains(|c: char| c.is_whitespace() || c.is_control());
             let value = if is_plain { value } else { format!("{value:?}") };
             format!("{:<59} # {source}\n", format!("--{name}={value}"))

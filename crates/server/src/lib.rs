@@ -4,6 +4,7 @@
 
 mod advice;
 mod cluster;
+mod exclusion;
 mod fault;
 mod ownership;
 mod serve;

@@ -168,7 +168,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
         rest = next;
     }
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|_| !text.is_empty());
-    time.ok_or(ValueError::Time)
+    // Go's longest time, 292 years, can still be added to a clock.
+    let longest = Duration::from_nanos(i64::MAX.unsigned_abs());
+    time.map(|time| time.min(longest)).ok_or(ValueError::Time)
 }
 
 #[cfg(test)]

@@ -252,7 +252,7 @@ pub struct ServeFlags {
     #[arg(alias = "experimental-corrupt-check-time")]
     #[arg(help_heading = STORAGE)]
     pub corrupt_check_time: Duration,
-    /// The largest request, in bytes.
+    /// The largest request, in bytes; more than 67043328 (almost 64 MiB) means that much.
     #[arg(long, value_parser = go::number::<usize>, value_name = "BYTES", default_value_t = 1_572_864)]
     #[arg(help_heading = CLIENTS)]
     pub max_request_bytes: usize,

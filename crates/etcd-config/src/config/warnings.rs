@@ -41,6 +41,12 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
                        after the rescue, and restart the member";
         warnings.push(warning.to_owned());
     }
+    if config.given_request_bytes > config.max_request_bytes {
+        warnings.push(format!(
+            "--max-request-bytes={} is more than a segment of the log takes, so the limit is {}",
+            config.given_request_bytes, config.max_request_bytes
+        ));
+    }
     warnings
 }
 

@@ -8,6 +8,7 @@ use oarlock_admission::setup::{
 };
 use oarlock_etcd_api::MAX_LEVEL;
 use oarlock_etcd_config::{Config, InitialState, etcd_data};
+use oarlock_membership::Cluster;
 use oarlock_raftnode::bootstrap::{Remedy, Standalone, Survey};
 
 use super::{force, founding};
@@ -67,6 +68,26 @@ fn goal(config: &Config) -> Goal {
         None if may_found => Goal::Found,
         None => Goal::JoinAsListed,
     }
+}
+
+/// Refuses, for `check-config`, what the start of a member without data refuses before it asks anybody.
+pub(crate) fn check_without_data(config: &Config) -> Result<(), Failure> {
+    let is_new = matches!(config.data_dir.join("member").try_exists(), Ok(false));
+    if !is_new || config.discovery.is_some() {
+        return Ok(());
+    }
+
+    let goal = goal(config);
+    let checked = match goal {
+        Goal::Rescue(_) => Err(SetupError::NothingToRescue { dir: config.member_dir() }),
+        Goal::JoinAsListed if config.other_peer_urls().is_empty() => Err(SetupError::NoMembers),
+        Goal::Found | Goal::Enter { may_found: true } => {
+            let founders = Cluster::from_initial(&config.token, &config.initial_cluster);
+            founders.map(drop).map_err(SetupError::Founders)
+        }
+        _ => Ok(()),
+    };
+    checked.map_err(|error| in_terms_of_flags(config, goal, error))
 }
 
 /// The failure for a start with this `goal` that was refused.

@@ -2,6 +2,7 @@
 
 use std::{
     fs::DirBuilder,
+    io::ErrorKind,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,6 +16,7 @@ use oarlock_wal::{PacedVfs, Vfs};
 
 use crate::{
     cluster::{obstacles, repair},
+    exclusion::{DirLock, unfinished},
     exit::{Failure, Kind},
     tools,
 };
@@ -25,19 +27,37 @@ pub(super) struct ServerProgram<'a> {
     metrics: Metrics,
     vfs: Arc<dyn Vfs>,
     import: Option<tools::Import>,
+    /// Keeps restores out (S8). `None` while the data directory does not exist.
+    lock: Option<DirLock>,
     /// Reads the snapshot while the log is verified.
     pub(super) preload: Option<Preload>,
 }
 
 impl<'a> ServerProgram<'a> {
     /// # Errors
-    /// `--data-dir` is not a directory, or holds an unfinished restore.
+    /// A thread cannot be started.
     pub(super) fn new(config: &'a Config, metrics: Metrics) -> Result<Self, Failure> {
-        check_data_dir(&config.data_dir)?;
-        tools::unfinished(&config.data_dir)?;
         let vfs = PacedVfs::spawn()
             .map_err(|error| Failure::new(Kind::Io, error).context("cannot start a thread"))?;
-        Ok(Self { config, metrics, vfs: Arc::new(vfs), import: None, preload: None })
+        Ok(Self { config, metrics, vfs: Arc::new(vfs), import: None, lock: None, preload: None })
+    }
+
+    /// Refuses a log that was opened without the lock, because its directory has appeared only just before. A restore
+    /// may still write or remove that log.
+    pub(super) fn check_locked(&self) -> Result<(), Failure> {
+        if self.lock.is_none() {
+            return Err(self.written_by_another());
+        }
+        Ok(())
+    }
+
+    fn written_by_another(&self) -> Failure {
+        let dir = &self.config.data_dir;
+        let error = format!(
+            "a restore or another member has written to {} during this start",
+            dir.display()
+        );
+        Failure::new(Kind::InUse, error).at(dir, None).help("start again to serve what is there")
     }
 
     fn attach_wal_dir(&self) -> Result<(), Failure> {
@@ -71,6 +91,7 @@ impl Program for ServerProgram<'_> {
 
     fn before_open(&mut self) -> Result<(), Failure> {
         let config = self.config;
+        self.lock = DirLock::for_start(&config.data_dir)?;
         if repair::is_wanted(config) {
             check_layout(config)?;
         }
@@ -88,6 +109,11 @@ impl Program for ServerProgram<'_> {
 
     fn before_create(&mut self) -> Result<(), Failure> {
         make_data_dir(&self.config.data_dir)?;
+        // While the member has waited, the directory may have been created or replaced.
+        self.lock = DirLock::for_start(&self.config.data_dir)?;
+        if self.lock.is_none() || self.disk().log.exists().unwrap_or(false) {
+            return Err(self.written_by_another());
+        }
         self.attach_wal_dir()
     }
 
@@ -129,26 +155,36 @@ pub(super) fn check_layout(config: &Config) -> Result<(), Failure> {
     wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
 }
 
+/// Checks that `--data-dir` and `--wal-dir` are directories or can become some, and that no restore is unfinished.
+pub(super) fn check_places(config: &Config) -> Result<(), Failure> {
+    check_place("--data-dir", &config.data_dir)?;
+    if let Some(dir) = &config.wal_dir {
+        check_place("--wal-dir", dir)?;
+    }
+    unfinished(&config.data_dir)
+}
+
 /// Refuses a file or a dangling link, because no directory can be created there or below it.
-fn check_data_dir(dir: &Path) -> Result<(), Failure> {
+fn check_place(flag: &str, dir: &Path) -> Result<(), Failure> {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let dir: PathBuf = dir.components().collect(); // without a slash at the end
     let existing = dir.ancestors().find(|place| place.symlink_metadata().is_ok());
-    // A link whose target may not be entered is left to the advice on permissions.
-    let is_denied = |place: &Path| {
-        place.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    let Some(obstacle) = existing.filter(|place| !place.is_dir()) else { return Ok(()) };
+
+    let (kind, help) = match obstacle.metadata() {
+        // A link whose target may not be entered is left to the advice on permissions.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
+        // The disk may be mounted late, and a supervisor tries again after this code.
+        Err(_) => (Kind::Io, "it is a link: mount what it leads to, and start again"),
+        Ok(_) => (Kind::Usage, "it is a file: choose another directory"),
     };
-    let Some(obstacle) = existing.filter(|place| !place.is_dir() && !is_denied(place)) else {
-        return Ok(());
+    let below = if obstacle == dir {
+        String::new()
+    } else {
+        format!(" lies below {}, which", obstacle.display())
     };
-    let below = match obstacle == dir {
-        true => String::new(),
-        false => format!(" lies below {}, which", obstacle.display()),
-    };
-    let error = format!("--data-dir {}{below} is not a directory", dir.display());
-    Err(Failure::new(Kind::Usage, error)
-        .at(obstacle, None)
-        .help("if it is a link, mount what it leads to; if it is a file, choose another directory"))
+    let error = format!("{flag} {}{below} is not a directory", dir.display());
+    Err(Failure::new(kind, error).at(obstacle, None).help(help))
 }
 
 /// Creates the data directory with access for its owner only, as etcd does. Logs a warning if an existing one is open

@@ -3,6 +3,7 @@
 mod api_config;
 mod data_dir;
 mod listen;
+mod memory_limit;
 mod ports;
 mod process;
 pub(crate) use process::run;
@@ -18,7 +19,7 @@ use oarlock_raftnode::NodeHandle;
 use tokio::{runtime, sync::oneshot, time::timeout};
 
 use crate::{
-    cluster::{obstacles, repair},
+    cluster::{intent, obstacles, repair},
     exit::{Failure, Kind},
     fault, ownership,
 };
@@ -60,7 +61,8 @@ pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Fa
 fn run_with_repairs<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
     let metrics = Metrics::new(config.quota_bytes)
         .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
-    let users = check_flags(config)?;
+    let users = check_settings(config)?;
+    memory_limit::warn(config);
     // With repairs, the start makes this check after it has finished an interrupted one.
     if !repair::is_wanted(config) {
         data_dir::check_layout(config)?;
@@ -137,14 +139,19 @@ fn run_once<O: Owner>(
 
 /// Makes the checks of a start that open no port and write nothing.
 pub(crate) fn check(config: &Config) -> Result<(), Failure> {
-    check_flags(config).and_then(|_| data_dir::check_layout(config))
+    check_settings(config)?;
+    data_dir::check_layout(config)?;
+    intent::check_without_data(config)
 }
 
-/// Also loads the keys for tokens.
-fn check_flags(config: &Config) -> Result<UsersConfig, Failure> {
+/// The checks with which both a start and `check-config` begin. Also loads the keys for tokens.
+fn check_settings(config: &Config) -> Result<UsersConfig, Failure> {
     for warning in config.warnings().iter() {
         log::warn!("{warning}");
     }
+    // An advertised port 0 needs a listener that gets a port.
+    config.clone().set_bound_ports(config.listen_peer.clone(), config.listen_client.clone())?;
+    data_dir::check_places(config)?;
     api_config::users(&config.users)
 }
 

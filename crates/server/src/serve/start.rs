@@ -63,6 +63,7 @@ pub(crate) fn start(
         }
         block_on(start.run()).map_err(|refused| intent::failure(config, intent.goal, refused))?
     };
+    program.check_locked()?;
     let Started { log: store, recovered, is_replacement, .. } = started;
     if is_replacement {
         log::warn!(target: "oarlock_server::start", "the member is repaired, and joins with the id {:x}", recovered.id);

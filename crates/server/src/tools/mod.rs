@@ -11,7 +11,7 @@ mod wal;
 
 pub(crate) use progress::AboveProgress;
 pub(crate) use rescue::{rescue, show_forced_plan};
-pub(crate) use snapshot::{Import, check_import, export, restore, save, status, unfinished};
+pub(crate) use snapshot::{Import, check_import, export, restore, save, status};
 pub(crate) use wal::{dump, repair, verify};
 
 /// Prints a few lines. A closed output is no error.

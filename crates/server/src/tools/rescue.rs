@@ -20,6 +20,7 @@ use crate::{
         force::{no_data, standalone},
         repair,
     },
+    exclusion::unfinished,
     exit::{Failure, Kind},
     fault,
 };
@@ -29,6 +30,7 @@ use crate::{
 /// # Errors
 /// There is no data, it is damaged or in use, or no plan can be made.
 pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
+    unfinished(&flags.data_dir)?;
     wal_dir::check(&flags.data_dir, None)?;
     let dir = member_dir(&flags.data_dir);
     let failed = |error: WalStoreError| fault::store(&error, &dir);

@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 
 use crate::sysexits::{EX_DATAERR, EX_IOERR, EX_USAGE};
 
+mod exclusion;
 mod export;
 mod import;
 mod owner;

@@ -9,6 +9,7 @@ use crate::sysexits::EX_USAGE;
 
 mod installers;
 mod logs;
+mod numbers;
 mod scripts;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
@@ -90,6 +91,11 @@ fn check_config_refuses_what_a_start_would() {
             ("--config-file /dev/zero", "has more than"),
             ("--auth-token jwt,sign-method=RS256,priv-key=ca.pem", "--auth-token: "),
             ("--initial-cluster other=http://127.0.0.1:1", "could not find the local name"),
+            ("--data-dir ca.pem", "is not a directory"),
+            ("--advertise-client-urls http://127.0.0.1:0", "no such URL is listened on"),
+            ("--initial-cluster default=http://localhost:2380,b=http://localhost:2380", "twice"),
+            ("--initial-cluster-state existing", "lists no other member"),
+            ("--force-new-cluster", "there is no data"),
             ("wal verify", "takes flags"),
         ] {
             let (code, out, log) = run(&mut oarlock(dir, &format!("check-config {line}")))?;

@@ -5,7 +5,7 @@ use std::{net::TcpListener, path::Path, process::Command, time::Duration};
 use oarlock_tests::{Flags, Member, Outcome, Scratch, eventually, scenario};
 use serde_json::Value;
 
-use crate::sysexits::{EX_CONFIG, EX_DATAERR, EX_TEMPFAIL, EX_USAGE};
+use crate::sysexits::{EX_CONFIG, EX_DATAERR, EX_IOERR, EX_TEMPFAIL, EX_USAGE};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 const BOUND: Duration = Duration::from_secs(20);
@@ -108,17 +108,31 @@ fn help_and_version_exit_0() {
     }
 }
 
+/// The unit restarts after this code, so the member comes up once its disk is mounted.
+#[test]
+fn a_link_to_a_disk_that_is_not_mounted_exits_74() {
+    scenario("late mount", |scratch| {
+        let [link, disk] = ["link", "disk"].map(|name| scratch.path().join(name));
+        std::os::unix::fs::symlink(&disk, &link)?;
+        let mut with_log = flags(scratch, "m1")?;
+        with_log.extra.push(format!("--wal-dir={}/wal", link.display()));
+        std::fs::create_dir(&disk)?;
+        served_once(scratch, &with_log, 1)?;
+        std::fs::rename(&disk, disk.with_extension("away"))?;
+
+        let at_link = Flags { data_dir: link.clone(), ..flags(scratch, "m2")? };
+        for flags in [at_link, Flags::new(&link, "m3")?, with_log] {
+            let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
+            assert!(code == EX_IOERR && last["help"].to_string().contains("mount what"), "{last}");
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn a_data_dir_that_is_none_exits_64() {
     scenario("no directory", |scratch| {
         let mut flags = flags(scratch, "m1")?;
-        let not_mounted = scratch.path().join("not-mounted");
-        std::os::unix::fs::symlink(not_mounted, &flags.data_dir)?;
-        let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
-        assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");
-        assert!(last["help"].as_str().is_some_and(|help| help.contains("mount what")), "{last}");
-
-        std::fs::remove_file(&flags.data_dir)?;
         std::fs::write(&flags.data_dir, "a file")?;
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
         assert_eq!((code, last["kind"].as_str()), (EX_USAGE, Some("usage")), "{last}");

@@ -17,12 +17,10 @@ use oarlock_raftnode::{
 use oarlock_wal::{RealVfs, TornTail, Vfs};
 use tempfile::TempDir;
 
-use super::{
-    restore::{parent, unfinished},
-    save::Part,
-};
+use super::{restore::parent, save::Part};
 use crate::{
     cluster::force::uncommitted_tail,
+    exclusion::unfinished,
     exit::{Failure, Kind},
     fault,
     tools::{

@@ -15,7 +15,7 @@ mod import;
 pub(crate) use import::{Import, check_import};
 
 mod restore;
-pub(crate) use restore::{restore, unfinished};
+pub(crate) use restore::restore;
 
 mod save;
 pub(crate) use save::save;
@@ -24,6 +24,8 @@ mod secure;
 
 mod status;
 pub(crate) use status::status;
+
+mod target;
 
 /// The first bytes of compressed files. A bbolt database begins with zeros.
 const COMPRESSED: [(&[u8], &str); 6] = [

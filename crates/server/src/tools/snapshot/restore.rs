@@ -1,15 +1,15 @@
 //! `oarlock snapshot restore`: writes the data directory of a new member that begins with a backup.
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use indicatif::ProgressBar;
 use oarlock_etcd_api::{snapshot_content, used_bytes};
-use oarlock_etcd_config::{Config, RestoreFlags, member_dir, wal_dir};
+use oarlock_etcd_config::{Config, RestoreFlags, wal_dir};
 use oarlock_kv::{
     Level,
     backup::{self, Checksum, Restored, UsersPolicy},
@@ -17,7 +17,7 @@ use oarlock_kv::{
 use oarlock_membership::{Cluster, Levels};
 use oarlock_raftnode::{LogStore, SnapshotView, WalOptions, bootstrap::found_from_backup};
 
-use super::{BackupFile, refused};
+use super::{BackupFile, refused, target::Target};
 use crate::{
     cluster::founding::LEVELS,
     exit::{Failure, Kind},
@@ -28,21 +28,14 @@ use crate::{
     },
 };
 
-/// A file in the data directory for as long as it is incomplete. A member does not start beside it.
-const UNFINISHED: &str = "restore.unfinished";
-
-/// The content of that file, for operators.
-const NOTE: &str = "The restore of a backup into this directory has not finished. Move the directory aside, and \
-    restore again.\n";
-
 /// The levels of a cluster whose backup has users or roles. Like [`LEVELS`], they are part of the cluster's id.
 const WITH_USERS: Levels = Levels::new(1, 3);
 
 /// Founds one member of a new cluster from a backup.
 ///
 /// # Errors
-/// The flags are wrong, the backup cannot be used, the data directory is not empty, or it cannot be written. What was
-/// written is removed again.
+/// The flags are wrong, the backup cannot be used, or the data directory is not empty, is in use, or cannot be written.
+/// What was written is removed again.
 pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let config = config(flags)?;
     check_flags(flags)?;
@@ -52,30 +45,25 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let id = own.ok_or_else(|| Failure::new(Kind::Internal, "a listed member is not in it"))?.id;
     warn_of_variable(flags, &config);
     warn_of_owner(&config.data_dir);
-    let target = Target::check(&config.data_dir)?;
+    Target::check(&config.data_dir)?;
     wal_dir::check(&config.data_dir, config.wal_dir.as_deref())?;
 
     // Reading takes long, and a member must not start empty after it was interrupted.
-    target.begin()?;
-    let store = read(flags).inspect_err(|_| target.remove())?;
-    let levels = levels(flags.max_levels, &store).inspect_err(|_| target.remove())?;
+    let mut target = Target::begin(&config.data_dir)?;
+    let store = read(flags)?;
+    let levels = levels(flags.max_levels, &store)?;
     let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
     warn_of_quota(flags, &config, used_bytes(&store));
+
+    target.create_member()?;
+    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let founded = found(&config, id, &cluster.founded_at(levels), store);
-    let cluster_id = match founded {
-        Ok(cluster_id) => cluster_id,
-        Err(failure) => {
-            target.remove();
-            if let Some(dir) = &config.wal_dir {
-                log::warn!(
-                    "move the files in {} aside: they may be a part of the log",
-                    dir.display()
-                );
-            }
-            return Err(failure);
-        }
-    };
+    if let (Err(_), Some(dir)) = (&founded, &config.wal_dir) {
+        log::warn!("move the files in {} aside: they may be a part of the log", dir.display());
+    }
+    let cluster_id = founded?;
     target.finish()?;
+
     print(&format!(
         "restored {keys} keys at revision {revision} to {}, as member {id:x} ({}) of the new cluster {cluster_id:x}\n\
          {users}",
@@ -240,7 +228,6 @@ fn found(
     cluster: &Cluster,
     store: oarlock_kv::Store,
 ) -> Result<u64, Failure> {
-    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let dir = config.member_dir();
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;
@@ -265,87 +252,6 @@ impl<V: SnapshotView> SnapshotView for ShownView<V> {
             Some(first) => progress::show("writing the state", Measure::ShareOf(first.position())),
         };
         self.view.write_to(&mut self.bar.insert(bar).wrap_write(to))
-    }
-}
-
-/// Refuses a data directory whose restore was interrupted: it has nothing, or a part of the data.
-///
-/// # Errors
-/// A [`Failure`] of kind damaged (exit 65).
-pub(crate) fn unfinished(data_dir: &Path) -> Result<(), Failure> {
-    let note = data_dir.join(UNFINISHED);
-    if note.symlink_metadata().is_err() {
-        return Ok(());
-    }
-    let error = format!("the restore of a backup into {} has not finished", data_dir.display());
-    let help = "move the directory aside, and run `oarlock snapshot restore` again. If that restore had a --wal-dir, \
-        move that aside too";
-    Err(Failure::new(Kind::Damaged, error).at(note, None).help(help))
-}
-
-/// The data directory to write.
-struct Target {
-    dir: PathBuf,
-    /// Whether the directory existed before the restore.
-    existed: bool,
-}
-
-impl Target {
-    /// # Errors
-    /// The directory is not empty, or cannot be read. Nothing is ever overwritten.
-    fn check(dir: &Path) -> Result<Self, Failure> {
-        unfinished(dir)?;
-        // The root of a new ext4 volume has `lost+found`.
-        let is_empty = fs::read_dir(dir).map(|mut entries| {
-            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
-        });
-        let existed = match is_empty {
-            Ok(true) => true,
-            Ok(false) => {
-                let error = format!("the data directory {} is not empty", dir.display());
-                let help = "move it away, or give another --data-dir: a restore overwrites nothing";
-                return Err(Failure::new(Kind::Usage, error).at(dir, None).help(help));
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(cannot("read", dir, error)),
-        };
-        Ok(Self { dir: dir.to_owned(), existed })
-    }
-
-    /// Marks the directory as incomplete before anything else is in it.
-    fn begin(&self) -> Result<(), Failure> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
-        made.map_err(|error| cannot("create", &self.dir, error))?;
-        let note = self.dir.join(UNFINISHED);
-        let written = File::create_new(&note).and_then(|mut file| {
-            file.write_all(NOTE.as_bytes())?;
-            file.sync_all()
-        });
-        written.map_err(|error| cannot("write", &note, error))?;
-        sync(&self.dir)?;
-        sync(parent(&self.dir))
-    }
-
-    /// Removes the mark. Call it when all files below the directory are durable.
-    fn finish(&self) -> Result<(), Failure> {
-        sync(&self.dir)?;
-        let note = self.dir.join(UNFINISHED);
-        fs::remove_file(&note).map_err(|error| cannot("remove", &note, error))?;
-        sync(&self.dir)
-    }
-
-    /// Removes what was written, so that the restore can be repeated. The note goes last.
-    fn remove(&self) {
-        let member = fs::remove_dir_all(member_dir(&self.dir));
-        let gone = match member {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => fs::remove_file(self.dir.join(UNFINISHED)),
-        };
-        let gone =
-            gone.and_then(|()| if self.existed { Ok(()) } else { fs::remove_dir(&self.dir) });
-        if let Err(error) = gone {
-            log::warn!("move {} aside, since it is incomplete: {error}", self.dir.display());
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -23,6 +23,7 @@ use tonic::{
 
 use super::secure;
 use crate::{
+    exclusion::is_at,
     exit::{Failure, Kind},
     tools::{
         print,
@@ -224,13 +225,6 @@ impl Drop for Part {
             drop(fs::remove_file(&self.path));
         }
     }
-}
-
-/// Whether `path` still names `file`.
-fn is_at(file: &File, path: &Path) -> bool {
-    let number = |found: fs::Metadata| (found.dev(), found.ino());
-    let (own, named) = (file.metadata().map(number), fs::metadata(path).map(number));
-    own.is_ok_and(|own| named.is_ok_and(|named| own == named))
 }
 
 fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {

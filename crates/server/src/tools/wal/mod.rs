@@ -6,6 +6,7 @@ use oarlock_etcd_config::{LogLocation, member_dir, wal_dir};
 use oarlock_wal::Options;
 
 use crate::{
+    exclusion::unfinished,
     exit::{Failure, Kind},
     tools::{print, print_json},
 };
@@ -51,5 +52,14 @@ impl LogDirs {
             _ => log.with_file_name("snap"),
         };
         Ok(Self { log, snapshots })
+    }
+
+    /// As [`of`](Self::of), but refuses the log of an unfinished restore, as a start does.
+    fn of_finished(location: &LogLocation) -> Result<Self, Failure> {
+        unfinished(location.dir())?;
+        let dirs = Self::of(location)?;
+        // The log may have been given in place of its data directory.
+        unfinished(&dirs.snapshots.with_file_name(".."))?;
+        Ok(dirs)
     }
 }

@@ -32,7 +32,7 @@ const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member 
 /// No repair is possible, or only with a loss that was not accepted (exit 65); the log is in use (75); the disk failed
 /// (74).
 pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
-    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of_finished(&flags.location)?;
     let plan = plan(&dir, &snapshots)?;
     if flags.json {
         print_json(&plan)?;

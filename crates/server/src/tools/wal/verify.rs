@@ -21,7 +21,7 @@ use crate::{
 /// # Errors
 /// There is no log, or something is damaged or missing (exit 65, with file and offset).
 pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
-    let LogDirs { log: dir, snapshots } = LogDirs::of(&flags.location)?;
+    let LogDirs { log: dir, snapshots } = LogDirs::of_finished(&flags.location)?;
     let bar = progress::show("verifying", Measure::ShareOf(u64::MAX));
     let shown = bar.clone();
     let found = Options::new().examine(&dir, Some(&snapshots), move |progress: Progress| {

@@ -140,3 +140,27 @@ fn a_volume_that_cannot_be_entered_is_not_taken_for_an_empty_one() {
         Ok(())
     });
 }
+
+#[test]
+fn a_restore_need_not_list_the_parent_of_an_existing_directory() {
+    if !rustix::process::geteuid().is_root() {
+        return oarlock_tests::skip("root");
+    }
+    scenario("parent of mode 711", |scratch| {
+        let parent = tempfile::tempdir()?;
+        let [backup, dir] = ["backup.db", "data"].map(|name| parent.path().join(name));
+        let cluster = Cluster::start(scratch, 1)?;
+        prints(&["save", text(&backup), "--endpoints", &cluster.endpoints()])?;
+
+        fs::create_dir(&dir)?;
+        chown(&dir, Some(USER), None)?;
+        chown(&backup, Some(USER), None)?;
+        fs::set_permissions(parent.path(), fs::Permissions::from_mode(0o711))?;
+
+        let mut restore = Command::new(copy_server(parent.path())?);
+        restore.args(["snapshot", "restore", text(&backup), "--data-dir", text(&dir)]);
+        let restored = restore.env_clear().uid(USER).gid(USER).output()?;
+        assert!(restored.status.success(), "{restored:?}");
+        Ok(())
+    });
+}

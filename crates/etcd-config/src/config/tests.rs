@@ -1,0 +1,141 @@
+//! Defaults, and the flags that are refused.
+
+use super::*;
+use crate::{ErrorKind, cli};
+
+fn config(line: &str) -> Result<Config, ConfigError> {
+    let args = std::iter::once("oarlock").chain(line.split_whitespace()).map(String::from);
+    Config::new(&cli::parse(args, []).expect(line).cli.serve)
+}
+
+#[test]
+fn an_advertised_url_without_tls_is_warned_of_if_no_port_serves_it() {
+    for (scheme, count) in [("http", 1), ("https", 0)] {
+        let listen = "--auto-tls --listen-client-urls https://127.0.0.1:1";
+        let line = format!("{listen} --advertise-client-urls {scheme}://127.0.0.1:1");
+        assert_eq!(config(&line).expect("allowed").warnings().len(), count, "{scheme}");
+    }
+}
+
+#[test]
+fn defaults_are_etcds() {
+    let config = config("").expect("defaults");
+    assert_eq!(config.data_dir, PathBuf::from("default.oarlock"));
+    assert_eq!(config.listen_client[0].tcp(), "127.0.0.1:2379".parse().ok());
+    assert_eq!(config.advertise_peer, ["http://localhost:2380"]);
+    assert_eq!(
+        config.initial_cluster,
+        [("default".to_owned(), vec!["http://localhost:2380".to_owned()])]
+    );
+    assert_eq!((config.heartbeat, config.election_ticks), (Duration::from_millis(100), 10));
+    assert_eq!((config.snapshot_count, config.snapshot_catchup), (10_000, 5_000));
+    assert_eq!(config.quota_bytes, Some(2 << 30));
+    assert!(config.has_default_client_url() && config.pre_vote && config.force_new.is_none());
+    config.check_initial().expect("alone");
+}
+
+#[test]
+fn a_star_allows_all_names() {
+    assert_eq!(allow_list("db.example, 127.0.0.1,::1"), ["db.example", "127.0.0.1", "::1"]);
+    assert!(allow_list("db.example,*").is_empty() && allow_list("").is_empty());
+}
+
+#[test]
+fn defaults_follow_other_flags() {
+    let config = config("--name n --snapshot-count 1000 --quota-backend-bytes=-1").expect("valid");
+    assert_eq!(config.data_dir, PathBuf::from("n.oarlock"));
+    assert_eq!((config.snapshot_catchup, config.quota_bytes), (1_000, None));
+}
+
+#[test]
+fn retention_is_a_time_or_a_number_of_revisions() {
+    let minutes = |minutes: u64| Retention::Time(Duration::from_secs(60 * minutes));
+    for (line, expected) in [
+        ("", Retention::WithinQuota(2 << 30)),
+        ("--quota-backend-bytes=1000", Retention::WithinQuota(1000)),
+        ("--auto-compaction-retention=0", Retention::All),
+        ("--auto-compaction-retention=0s", Retention::All),
+        ("--auto-compaction-retention=2", minutes(120)),
+        ("--auto-compaction-retention=5m", minutes(5)),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=0", Retention::All),
+        (
+            "--auto-compaction-mode=revision --auto-compaction-retention=1000",
+            Retention::Revisions(1000),
+        ),
+    ] {
+        assert_eq!(config(line).expect(line).retention, expected, "{line}");
+    }
+}
+
+#[test]
+fn what_cannot_work_is_refused_by_name() {
+    let cases = [
+        ("--heartbeat-interval 0", "--heartbeat-interval must be more than 0 ms"),
+        (
+            "--election-timeout 400",
+            "should be at least 5 times as long as --heartbeat-interval[100ms]",
+        ),
+        ("--election-timeout 50001", "is too long"),
+        ("--initial-cluster-state old", "unexpected --initial-cluster-state \"old\""),
+        ("--initial-cluster a", "--initial-cluster: \"a\""),
+        ("--listen-peer-urls http://example.com:1", "expected an IP address or localhost"),
+        ("--listen-peer-urls https://127.0.0.1:1", "--peer-key-file) must be provided"),
+        ("--listen-peer-urls http://127.0.0.1", "--listen-peer-urls: the URL"),
+        ("--listen-client-urls http://127.0.0.1:1", "--advertise-client-urls is required"),
+        (
+            "--uncommitted-tail keep",
+            "--uncommitted-tail has a meaning only together with --force-new-cluster",
+        ),
+        ("--moved-members a", "--moved-members: \"a\" is not of the form"),
+        ("--moved-members a=http://h", "--moved-members: the URL"),
+        ("--moved-members a=https://h:1", "https needs --peer-cert-file"),
+        ("--dry-run", "--dry-run has a meaning only"),
+        ("--snapshot-count 0", "--snapshot-count"),
+        ("--auto-compaction-mode never", "unexpected --auto-compaction-mode"),
+        ("--auto-compaction-retention 5x", "--auto-compaction-retention=5x: a time is expected"),
+        (
+            "--auto-compaction-mode revision --auto-compaction-retention 5m",
+            "a number of revisions is expected",
+        ),
+        ("--max-request-bytes 0", "--max-request-bytes"),
+        ("--listen-metrics-urls https://127.0.0.1:1", "must be provided for https://127.0.0.1:1"),
+        ("--cors https://a.example,b.example", "--cors: \"b.example\" is not an origin"),
+    ];
+    for (line, text) in cases {
+        let failure = config(line).expect_err(line);
+        assert_eq!(failure.kind, ErrorKind::Invalid, "{line}");
+        assert!(failure.message.contains(text), "{line}: {}", failure.message);
+    }
+}
+
+#[test]
+fn a_founder_has_to_be_in_its_own_list() {
+    let cases = [
+        ("--initial-cluster other=http://localhost:2380", "could not find the local name"),
+        (
+            "--initial-cluster default=http://localhost:9",
+            "--initial-advertise-peer-urls is http://localhost:2380",
+        ),
+    ];
+    for (line, text) in cases {
+        let failure = config(line).expect("in itself valid").check_initial().expect_err(line);
+        assert!(failure.message.contains(text), "{}", failure.message);
+    }
+    let spelled = "--initial-cluster default=http://[::1]:2380 --initial-advertise-peer-urls http://[0:0::1]:2380";
+    config(spelled).expect("in itself valid").check_initial().expect("one address");
+
+    let secure = "--initial-cluster default=http://localhost:2380,b=https://localhost:9";
+    let secure = config(secure).expect("in itself valid");
+    secure.check_initial().expect("a restore dials nobody");
+    let failure = secure.check_can_dial().expect_err("it has no certificate");
+    assert!(failure.message.contains("without --peer-cert-file"), "{}", failure.message);
+}
+
+#[test]
+fn forcing_keeps_the_tail_unless_told_otherwise() {
+    let force = config("--force-new-cluster").expect("valid").force_new.expect("set");
+    assert_eq!(force, ForceNew { tail: TailChoice::Keep, keep_cluster_id: false, dry_run: false });
+    let line = "--force-new-cluster --uncommitted-tail=discard --keep-cluster-id --dry-run";
+    let force = config(line).expect("valid").force_new.expect("set");
+    assert_eq!(force, ForceNew { tail: TailChoice::Discard, keep_cluster_id: true, dry_run: true });
+}
