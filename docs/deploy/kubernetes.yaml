@@ -62,6 +62,8 @@ spec:
       automountServiceAccountToken: false
       # A service called etcd would set ETCD_* variables, which the server reads as flags.
       enableServiceLinks: false
+      # This includes the 30 s of preStop.
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -131,6 +133,11 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
+          # A new pod is ready while DNS caches still have its old address, with CoreDNS for up to 30 s. The next pod
+          # serves that much longer, or a rollout would lose the majority. `sleep` needs Kubernetes 1.30.
+          lifecycle:
+            preStop:
+              sleep: {seconds: 30}
           resources:
             requests: {cpu: 250m, memory: 1600Mi}
             limits: {memory: 1600Mi}

@@ -123,6 +123,9 @@ pub(super) fn stateful_set() -> Vec<Container> {
     assert_eq!(budget["maxUnavailable"], "1");
 
     let (member, helper) = (&spec["template"]["spec"], &documents(VOLUME_POD)[0]["spec"]);
+    let pause = number(&member["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]);
+    assert!(pause >= 30, "a pod stops while DNS caches have the old address of the one before");
+    assert!(number(&member["terminationGracePeriodSeconds"]) >= pause + 30);
     assert_eq!(helper["securityContext"], member["securityContext"]);
     for field in ["image", "resources", "volumeMounts"] {
         assert_eq!(helper["containers"][0][field], member["containers"][0][field]);

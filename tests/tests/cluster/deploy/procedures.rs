@@ -70,11 +70,20 @@ impl Deployment {
             };
             refuse(Path::new("/dev/null"), "standard input is empty")?;
             refuse(Path::new(RESTORE), "not an etcd backup")?;
-            // A container without `--data-dir` would go on with its own directory.
-            let other = replica.volume.join("default.oarlock");
-            std::fs::create_dir(&other)?;
-            refuse(backup, "default.oarlock")?;
-            std::fs::rename(&other, other.with_extension("oarlock.old"))?;
+            // A container with another `--data-dir` would go on with its own directory.
+            for (other, below) in
+                [("default.oarlock", ""), ("member", ""), ("etcd", "member"), ("a", "b/member")]
+            {
+                let path = replica.volume.join(other);
+                std::fs::create_dir_all(path.join(below))?;
+                refuse(backup, &format!("to {other}.old"))?;
+                std::fs::rename(path, replica.volume.join(format!("{other}.old")))?;
+            }
+            // A member that starts holds this lock before it has a log.
+            let starting = File::open(replica.volume.join("data"))?;
+            starting.lock_shared()?;
+            refuse(backup, "stop it first")?;
+            starting.unlock()?;
 
             let restored = self.restore_volume(replica, backup)?;
             assert!(restored.status.success(), "{restored:?}");
