@@ -135,6 +135,7 @@ pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
     let hosts = parent.members().map(|member| host_of(member.id)).collect();
     let voters: Vec<_> = parent.voters().map(|voter| voter.id.to_string()).collect();
     let id = derive_id(&format!("{:x}/{index}/{child}/{}", parent.id(), voters.join(",")), &hosts);
+
     let mut cluster = Cluster::new(id).with_max_learners(parent.max_learners());
     let (mut configuration, in_child) =
         (Configuration::default(), |id| member_id(host_of(id), FORKED));
@@ -151,6 +152,7 @@ pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
         debug_assert!(added.is_ok(), "ids and URLs differ, as those of the parent do");
         configuration = added.unwrap_or(configuration);
     }
+
     let derive = |of: History| {
         History::new(derive_id(&format!("{:x}/{index}/{child}", of.id), &[1].into()), 1)
     };

@@ -153,6 +153,7 @@ impl fmt::Display for RescuePlan {
             groups.len(),
             refused.len()
         )?;
+
         if !groups.is_empty() {
             f.write_str("\nacknowledged writes that these survivors lack are lost")?;
         }

@@ -110,16 +110,19 @@ impl Judge {
         stage: Stage,
     ) -> Result<Round, UnknownHost> {
         let mut round = Round::default();
+
         let members = survey
             .values()
             .flatten()
             .map(|report| ((report.group, report.host()), report.obstacle_to_running()));
         self.members = members.collect();
+
         let leavers = survey.values().flatten().filter(|report| report.is_leaving);
         let leavers = Vec::from_iter(
             leavers.map(|leaver| (leaver.group, leaver.host(), leaver.obstacle_to_running())),
         );
         survey.retain(|_, reports| self.set_leavers_aside(reports, hosts, &mut round));
+
         let obstacles = self.splits.obstacles(survey);
         for (&group, reports) in &*survey {
             let leads = |report: &&Report| {
@@ -141,9 +144,11 @@ impl Judge {
                 self.revive(best, reports, hosts, obstacles.get(&group).copied(), &mut round);
             }
         }
+
         if stage == Stage::Rescuing {
             self.bury_ancestors(survey, hosts, &mut round);
         }
+
         // A new member may be waiting for keys that a leaving member owns. The program cannot see leaving members.
         for (group, host, why) in
             leavers.into_iter().filter(|leaver| round.awaited.contains(&leaver.1))
@@ -163,6 +168,7 @@ impl Judge {
                 !survey.contains_key(&creation.group) || refused.contains(&creation.group)
             })
             .flat_map(|creation| creation.founders.iter().map(|host| (creation.group, *host)));
+
         for key @ (group, host) in BTreeSet::from_iter(founders) {
             let may_come = self.tombstones.get(&key).is_none_or(|last| *last == 0);
             if hosts.contains(&host) && may_come && !self.members.contains_key(&key) {
@@ -208,6 +214,7 @@ impl Judge {
         };
         let mut leavers = Vec::from_iter(reports.iter().filter(may_have_last_copy));
         leavers.sort_by_key(|leaver| Reverse(leaver.rank()));
+
         for leaver in leavers {
             let (group, host) = (leaver.group, leaver.host());
             // Voters that have left do not count towards a majority. A member on an unknown host is not an obstacle by
@@ -215,11 +222,13 @@ impl Judge {
             if !self.knows_absent_members(leaver, reports, hosts, round).unwrap_or(true) {
                 return false;
             }
+
             let failure =
                 leaver.obstacle_to_running().or_else(|| self.needed_failure(leaver, reports));
             if failure.is_none() && self.has_majority(leaver, reports) {
                 continue;
             }
+
             if let Some(busy) = reports.iter().find(|report| report.condition() == Condition::Busy)
             {
                 round.busy.push((group, busy.host()));
@@ -229,6 +238,7 @@ impl Judge {
             }
             return false;
         }
+
         reports.retain(|report| !report.is_leaving);
         !reports.is_empty()
     }
@@ -308,9 +318,11 @@ impl Judge {
                 && reports.iter().all(|report| report.host() != *host)
         };
         let open: BTreeSet<_> = best.members.iter().copied().map(host_of).filter(is_open).collect();
+
         if let Some(&host) = open.difference(hosts).next() {
             return Err(UnknownHost(host));
         }
+
         for host in &open {
             round.order(*host, best.group, Action::Probe, 0);
         }
@@ -345,10 +357,12 @@ impl Judge {
             }
             return;
         }
+
         if let Some(obstacle) = obstacle(best, reports, has_majority).or(of_splits) {
             round.release(best, reports); // so that backups can be taken
             return round.refused.push((group, obstacle));
         }
+
         let others = reports.iter().filter(|report| !best.removed.contains(&report.member));
         let listed = best.members.iter().filter(|id| self.survives(group, **id, reports));
         let mut rejoining: BTreeSet<_> =
@@ -362,8 +376,10 @@ impl Judge {
             uncommitted: best.last_index.saturating_sub(best.commit),
             rejoining: rejoining.iter().copied().collect(),
         };
+
         round.unsettled.push(group);
         round.rescues.push(rescue.clone());
+
         // Logs are compared only when all members are held, so that no log can change, even after a crash (H18).
         if !reports.iter().all(Report::is_held) {
             return round
@@ -372,6 +388,7 @@ impl Judge {
         if !self.bury_founders(best, reports, hosts, round) {
             return;
         }
+
         round.order_each(Action::Force, [best]);
         let has_left = |other: &u32| *other != host && !rejoining.contains(other);
         self.left.insert(group, reports.iter().map(Report::host).filter(has_left).collect());
@@ -416,6 +433,7 @@ impl Judge {
     ) {
         let group = leader.group;
         round.release(leader, reports);
+
         let has_left = |report: &&Report| {
             self.left.get(&group).is_some_and(|left| left.contains(&report.host()))
         };
@@ -424,6 +442,7 @@ impl Judge {
         round.order_each(Action::Retire, superseded().filter(has_left));
         let outdated = || superseded().filter(|report| !has_left(report));
         let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
+
         let mut hosts = self.incomplete.remove(&group).unwrap_or_default();
         hosts.retain(|host| !member_on(*host).is_some_and(|id| leader.has_voter(id)));
         hosts.extend(outdated().map(Report::host));
@@ -431,6 +450,7 @@ impl Judge {
         hosts.extend(
             leader.joining.iter().copied().map(host_of).filter(|host| surveyed.contains(host)),
         );
+
         let mut successors =
             reports.iter().filter(|report| leader.joining.contains(&report.member));
         round.is_catching_up |=
@@ -443,10 +463,12 @@ impl Judge {
         if hosts.is_empty() {
             return;
         }
+
         round.rejoining.push(group);
         for host in hosts.iter() {
             self.await_start(leader, *host, round);
         }
+
         if stage != Stage::Rescuing {
             // Retire one survivor at a time, so that the group is never more than one replica short (H18).
             let is_empty = |host: &u32| {

@@ -26,6 +26,7 @@ impl Splits {
                 known.clone_from(lineage);
             }
         }
+
         let (mut obstacles, mut ancestors) = (BTreeMap::new(), Ancestors::new(survey));
         // By split, the rank and the id of the child that may be rescued.
         let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
@@ -41,9 +42,11 @@ impl Splits {
             let Some(end) = own().map(|report| (is_unknown(report), report.end())).max() else {
                 continue;
             };
+
             let has_child = |host| own().any(|report| report.host() == host);
             ancestors.check(child, split, lineage, has_child, &mut obstacles);
             with_data.extend(own().any(|report| report.last_index > 0).then_some(split));
+
             let owner = owners.entry(split).or_insert((end, child));
             let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
             *owner = winner;
@@ -52,6 +55,7 @@ impl Splits {
             }
         }
         ancestors.check_distant(&mut obstacles);
+
         for (&group, reports) in survey {
             let is_only_copy = |report: &&Report| {
                 report.paused_at != 0
@@ -105,6 +109,7 @@ impl<'a> Ancestors<'a> {
                 if let Some(best) = best_of(reports).filter(|_| !reports.iter().any(has_split)) {
                     obstacles.insert(group, Obstacle::LacksSplit { host: best.host(), child });
                 }
+
                 // A member that an earlier release has invited may know fewer ancestors.
                 let mut depths =
                     reports.iter().filter_map(|report| Some(report.lineage.as_ref()?.depth));
@@ -115,6 +120,7 @@ impl<'a> Ancestors<'a> {
                 return;
             }
         }
+
         let unlisted = (lineage.depth.saturating_sub(1 + lineage.splits.len() as u64), child);
         let known = self.unlisted.entry(lineage.root).or_default();
         *known = unlisted.max(*known);

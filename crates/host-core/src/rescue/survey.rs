@@ -87,15 +87,18 @@ pub(super) fn obstacle(best: &Report, reports: &[Report], has_majority: bool) ->
     {
         return Some(Obstacle::Unreadable { host: unreadable.host() });
     }
+
     // The rescue would replace a member in quarantine, which may have acknowledged writes that `best` lacks (M20).
     if let Some(other) =
         reports.iter().find(|report| report.is_quarantined && report.member != best.member)
     {
         return Some(Obstacle::Quarantined { host: other.host() });
     }
+
     if let Some(other) = reports.iter().find(|report| best.is_foreign(report)) {
         return Some(Obstacle::TwoHistories { hosts: [best.host(), other.host()] });
     }
+
     // The bootstrap entries have term 1. A child or a restored group has its content at index 1.
     let is_blank_founder = best.last_term == 1 && best.last_index > 1 && !has_majority;
     (best.last_index == 0 || is_blank_founder).then(|| Obstacle::Empty { host: best.host() })
