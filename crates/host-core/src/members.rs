@@ -137,24 +137,32 @@ pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
     let id = derive_id(&format!("{:x}/{index}/{child}/{}", parent.id(), voters.join(",")), &hosts);
 
     let mut cluster = Cluster::new(id).with_max_learners(parent.max_learners());
-    let (mut configuration, in_child) =
-        (Configuration::default(), |id| member_id(host_of(id), FORKED));
+    let mut configuration = Configuration::default();
     for member in parent.voters().chain(parent.learners()) {
         let replaced = replaced_by(&member.peer_urls).filter(|old| parent.member(*old).is_some());
         let name = name_of(child, host_of(member.id));
-        let founder = Member { name, ..new_member(in_child(member.id), replaced.map(in_child)) };
-        let request = match (member.is_voter(), parent.awaits_promotion(member.id)) {
-            (true, _) => ChangeRequest::new(Change::AddVoter(founder)),
-            (false, true) => ChangeRequest::add_future_voter(founder),
-            (false, false) => ChangeRequest::new(Change::AddLearner(founder)),
+        let founder =
+            Member { name, ..new_member(id_in_child(member.id), replaced.map(id_in_child)) };
+        let request = if member.is_voter() {
+            ChangeRequest::new(Change::AddVoter(founder))
+        } else if parent.awaits_promotion(member.id) {
+            ChangeRequest::add_future_voter(founder)
+        } else {
+            ChangeRequest::new(Change::AddLearner(founder))
         };
         let added = cluster.apply_request(&configuration, &request.with_max_learners(u64::MAX));
         debug_assert!(added.is_ok(), "ids and URLs differ, as those of the parent do");
         configuration = added.unwrap_or(configuration);
     }
 
-    let derive = |of: History| {
-        History::new(derive_id(&format!("{:x}/{index}/{child}", of.id), &[1].into()), 1)
-    };
-    cluster.founded_at(parent.levels()).with_history(parent.history().map(derive))
+    let history = parent.history().map(|of| {
+        let id = derive_id(&format!("{:x}/{index}/{child}", of.id), &[1].into());
+        History::new(id, 1)
+    });
+    cluster.founded_at(parent.levels()).with_history(history)
+}
+
+/// The id that a parent's `member` has in a forked group.
+const fn id_in_child(member: u64) -> u64 {
+    member_id(host_of(member), FORKED)
 }

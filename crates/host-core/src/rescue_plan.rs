@@ -164,6 +164,9 @@ impl fmt::Display for RescuePlan {
                  entries kept: {uncommitted}; hosts that rejoin: {rejoining:?}"
             )?;
         }
-        refused.iter().try_for_each(|(group, why)| write!(f, "\ngroup {group} is refused: {why}"))
+        for (group, obstacle) in refused {
+            write!(f, "\ngroup {group} is refused: {obstacle}")?;
+        }
+        Ok(())
     }
 }

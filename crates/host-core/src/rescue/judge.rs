@@ -66,14 +66,19 @@ impl Round {
         }
     }
 
+    fn wait_for(&mut self, group: u64, host: u32) {
+        self.busy.push((group, host));
+        self.unsettled.push(group);
+    }
+
     /// Restarts the held members that still belong to the group of `best`, except copies and members with a verdict.
     fn release(&mut self, best: &Report, reports: &[Report]) {
-        let belongs = |report: &&Report| {
+        let belonging = reports.iter().filter(|report| {
             report.condition() == Condition::Held
                 && !report.is_quarantined
                 && !best.supersedes(report)
-        };
-        self.order_each(Action::Release, reports.iter().filter(belongs));
+        });
+        self.order_each(Action::Release, belonging);
     }
 
     /// Takes the refused groups in ascending order, each with one obstacle.
@@ -93,8 +98,16 @@ impl Round {
 
 impl Judge {
     pub fn new(lost: BTreeSet<u32>) -> Self {
-        let (tombstones, forced, incomplete, left, buried, splits, members) = Default::default();
-        Self { lost, tombstones, forced, incomplete, left, buried, splits, members }
+        Self {
+            lost,
+            tombstones: BTreeMap::new(),
+            forced: BTreeMap::new(),
+            incomplete: BTreeMap::new(),
+            left: BTreeMap::new(),
+            buried: BTreeSet::new(),
+            splits: Splits::default(),
+            members: BTreeMap::new(),
+        }
     }
 
     #[must_use]
@@ -111,33 +124,26 @@ impl Judge {
     ) -> Result<Round, UnknownHost> {
         let mut round = Round::default();
 
-        let members = survey
+        self.members = survey
             .values()
             .flatten()
-            .map(|report| ((report.group, report.host()), report.obstacle_to_running()));
-        self.members = members.collect();
+            .map(|report| ((report.group, report.host()), report.obstacle_to_running()))
+            .collect();
 
-        let leavers = survey.values().flatten().filter(|report| report.is_leaving);
-        let leavers = Vec::from_iter(
-            leavers.map(|leaver| (leaver.group, leaver.host(), leaver.obstacle_to_running())),
-        );
+        let leavers: Vec<_> = survey
+            .values()
+            .flatten()
+            .filter(|report| report.is_leaving)
+            .map(|leaver| (leaver.group, leaver.host(), leaver.obstacle_to_running()))
+            .collect();
         survey.retain(|_, reports| self.set_leavers_aside(reports, hosts, &mut round));
 
         let obstacles = self.splits.obstacles(survey);
         for (&group, reports) in &*survey {
-            let leads = |report: &&Report| {
-                report.condition() == Condition::Leading
-                    && self.has_majority(report, reports)
-                    && !report.needs_copy(reports)
-                    && self.needed_failure(report, reports).is_none()
-            };
-            if let Some(leader) = reports.iter().filter(leads).max_by_key(|report| report.rank()) {
+            if let Some(leader) = self.working_leader(reports) {
                 self.complete(leader, reports, hosts, stage, &mut round);
-            } else if let Some(busy) =
-                reports.iter().find(|report| report.condition() == Condition::Busy)
-            {
-                round.busy.push((group, busy.host()));
-                round.unsettled.push(group);
+            } else if let Some(busy) = busy_member(reports) {
+                round.wait_for(group, busy.host());
             } else if let Some(best) = best_of(reports)
                 && self.knows_absent_members(best, reports, hosts, &mut round)?
             {
@@ -150,12 +156,23 @@ impl Judge {
         }
 
         // A new member may be waiting for keys that a leaving member owns. The program cannot see leaving members.
-        for (group, host, why) in
-            leavers.into_iter().filter(|leaver| round.awaited.contains(&leaver.1))
-        {
-            round.stalled.push((group, why.unwrap_or(Obstacle::Leaving { host })));
+        for (group, host, obstacle) in leavers {
+            if round.awaited.contains(&host) {
+                round.stalled.push((group, obstacle.unwrap_or(Obstacle::Leaving { host })));
+            }
         }
         Ok(round)
+    }
+
+    /// The most advanced leader whose majority survives, and needs neither a copy nor a failed voter.
+    fn working_leader<'a>(&self, reports: &'a [Report]) -> Option<&'a Report> {
+        let leaders = reports.iter().filter(|report| {
+            report.condition() == Condition::Leading
+                && self.has_majority(report, reports)
+                && !report.needs_copy(reports)
+                && self.needed_failure(report, reports).is_none()
+        });
+        leaders.max_by_key(|report| report.rank())
     }
 
     /// Orders tombstones for the absent founders of each root ancestor that is not rescued. Otherwise, a founder that
@@ -181,16 +198,19 @@ impl Judge {
     /// Notes that a group waits for its member on a host. The host defers the member's start while an ancestor there is
     /// down (H13).
     fn await_start(&self, of: &Report, host: u32, round: &mut Round) {
-        if !self.members.contains_key(&(of.group, host)) {
-            let first = of.creation.as_ref().map(|creation| creation.group);
-            let mut ancestors = of.split.map(|split| split.parent).into_iter().chain(first);
-            round.refused.extend(
-                ancestors.find_map(|ancestor| {
-                    Some((ancestor, (*self.members.get(&(ancestor, host))?)?))
-                }),
-            );
-            round.awaited.insert(host);
+        if self.members.contains_key(&(of.group, host)) {
+            return;
         }
+
+        let parent = of.split.map(|split| split.parent);
+        let root = of.creation.as_ref().map(|creation| creation.group);
+        for ancestor in parent.into_iter().chain(root) {
+            if let Some(&Some(obstacle)) = self.members.get(&(ancestor, host)) {
+                round.refused.push((ancestor, obstacle));
+                break;
+            }
+        }
+        round.awaited.insert(host);
     }
 
     /// Removes the leaving members from a group's reports, and returns whether to judge the remaining ones. Returns
@@ -202,21 +222,13 @@ impl Judge {
         hosts: &BTreeSet<u32>,
         round: &mut Round,
     ) -> bool {
-        let may_have_last_copy = |leaver: &&Report| {
-            let is_busy = leaver.condition() == Condition::Busy;
-            let covers = |report: &Report| {
-                report.condition() == Condition::Leading && self.has_majority(report, reports)
-                    || !is_busy && report.end() >= leaver.end()
-            };
-            leaver.is_leaving
-                && !leaver.has_committed_log()
-                && !reports.iter().filter(|report| !report.is_leaving).any(covers)
-        };
-        let mut leavers = Vec::from_iter(reports.iter().filter(may_have_last_copy));
+        let mut leavers: Vec<_> = reports
+            .iter()
+            .filter(|report| report.is_leaving && self.may_have_last_copy(report, reports))
+            .collect();
         leavers.sort_by_key(|leaver| Reverse(leaver.rank()));
 
         for leaver in leavers {
-            let (group, host) = (leaver.group, leaver.host());
             // Voters that have left do not count towards a majority. A member on an unknown host is not an obstacle by
             // itself.
             if !self.knows_absent_members(leaver, reports, hosts, round).unwrap_or(true) {
@@ -229,12 +241,11 @@ impl Judge {
                 continue;
             }
 
-            if let Some(busy) = reports.iter().find(|report| report.condition() == Condition::Busy)
-            {
-                round.busy.push((group, busy.host()));
-                round.unsettled.push(group);
+            if let Some(busy) = busy_member(reports) {
+                round.wait_for(leaver.group, busy.host());
             } else {
-                round.refused.push((group, failure.unwrap_or(Obstacle::Leaving { host })));
+                let obstacle = failure.unwrap_or(Obstacle::Leaving { host: leaver.host() });
+                round.refused.push((leaver.group, obstacle));
             }
             return false;
         }
@@ -243,17 +254,35 @@ impl Judge {
         !reports.is_empty()
     }
 
+    /// Whether a `leaver` may have unapplied entries that no remaining member has.
+    fn may_have_last_copy(&self, leaver: &Report, reports: &[Report]) -> bool {
+        if leaver.has_committed_log() {
+            return false;
+        }
+
+        let is_busy = leaver.condition() == Condition::Busy;
+        let is_covered = reports.iter().filter(|report| !report.is_leaving).any(|report| {
+            let leads =
+                report.condition() == Condition::Leading && self.has_majority(report, reports);
+            let has_entries = !is_busy && report.end() >= leaver.end();
+            leads || has_entries
+        });
+        !is_covered
+    }
+
     /// Whether a member runs, or may still start. A founder or a child that has never run on its host can start by
     /// itself.
     fn survives(&self, group: u64, member: u64, reports: &[Report]) -> bool {
         let host = host_of(member);
-        let may_come = || {
-            self.buried.contains(&(group, host))
-                || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
-        };
-        let present = reports.iter().find(|report| report.host() == host);
-        !self.lost.contains(&host)
-            && present.map_or_else(may_come, |report| report.member == member)
+        if self.lost.contains(&host) {
+            return false;
+        }
+        if let Some(present) = reports.iter().find(|report| report.host() == host) {
+            return present.member == member;
+        }
+
+        let is_buried = self.buried.contains(&(group, host));
+        is_buried || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
@@ -268,40 +297,44 @@ impl Judge {
         reports: &[Report],
         counts: impl Fn(Option<&Report>) -> bool,
     ) -> bool {
-        // A host that had the child's old id joins the renamed group only after that group has had a leader (H14).
-        let awaits_none = of.group == renamed_id(of.cluster) && of.commit <= FORK_INDEX;
-        let survives = |id: &&u64| {
-            let report = reports.iter().find(|report| report.member == **id);
-            // No invitation starts an outgoing voter that its group has removed, but `create` starts a founder (H13).
-            let may_start = !awaits_none && (generation_of(**id) == 0 || !of.removed.contains(id));
-            self.survives(of.group, **id, reports)
-                && (may_start || report.is_some())
-                && counts(report)
-        };
-        let is_met = |ids: &[u64]| 2 * ids.iter().filter(survives).count() > ids.len();
-        !of.quorums.is_empty() && of.quorums.iter().all(|voters| is_met(&voters.ids))
+        for voters in &of.quorums {
+            let mut counted = 0;
+            for &id in &voters.ids {
+                let report = reports.iter().find(|report| report.member == id);
+                let is_available = report.is_some() || may_start(of, id);
+                if is_available && self.survives(of.group, id, reports) && counts(report) {
+                    counted += 1;
+                }
+            }
+            if 2 * counted <= voters.ids.len() {
+                return false;
+            }
+        }
+        !of.quorums.is_empty()
     }
 
     /// The failure of a voter that the majority needs (H17).
     fn needed_failure(&self, of: &Report, reports: &[Report]) -> Option<Obstacle> {
-        let is_sound =
-            |report: Option<&Report>| report.is_none_or(|report| of.failure_of(report).is_none());
         let mut voters = reports.iter().filter(|report| of.has_voter(report.member));
-        voters
-            .find_map(|report| of.failure_of(report))
-            .filter(|_| !self.has_majority_with(of, reports, is_sound))
+        let failure = voters.find_map(|report| of.failure_of(report))?;
+
+        let has_sound_majority = self.has_majority_with(of, reports, |report| {
+            report.is_none_or(|report| of.failure_of(report).is_none())
+        });
+        if has_sound_majority { None } else { Some(failure) }
     }
 
     /// The host of a voter that the majority needs, and that has yet to start.
     fn needed_absentee(&self, of: &Report, reports: &[Report]) -> Option<u32> {
-        let is_sound =
-            |report: Option<&Report>| report.is_some_and(|report| of.failure_of(report).is_none());
-        let is_absent = |id: &&u64| {
-            self.survives(of.group, **id, reports)
-                && reports.iter().all(|report| report.member != **id)
-        };
-        let absent = of.quorums.iter().flat_map(|voters| &voters.ids).find(is_absent)?;
-        (!self.has_majority_with(of, reports, is_sound)).then(|| host_of(*absent))
+        let mut voters = of.quorums.iter().flat_map(|voters| &voters.ids).copied();
+        let absent = voters.find(|&id| {
+            self.survives(of.group, id, reports) && reports.iter().all(|report| report.member != id)
+        })?;
+
+        let has_present_majority = self.has_majority_with(of, reports, |report| {
+            report.is_some_and(|report| of.failure_of(report).is_none())
+        });
+        if has_present_majority { None } else { Some(host_of(absent)) }
     }
 
     /// Whether the tombstones of all members without a report are known. If not, their hosts are probed.
@@ -312,22 +345,28 @@ impl Judge {
         hosts: &BTreeSet<u32>,
         round: &mut Round,
     ) -> Result<bool, UnknownHost> {
-        let is_open = |host: &u32| {
-            !self.lost.contains(host)
-                && !self.tombstones.contains_key(&(best.group, *host))
-                && reports.iter().all(|report| report.host() != *host)
-        };
-        let open: BTreeSet<_> = best.members.iter().copied().map(host_of).filter(is_open).collect();
+        let unprobed: BTreeSet<_> = best
+            .members
+            .iter()
+            .copied()
+            .map(host_of)
+            .filter(|host| !self.lost.contains(host))
+            .filter(|host| !self.tombstones.contains_key(&(best.group, *host)))
+            .filter(|host| reports.iter().all(|report| report.host() != *host))
+            .collect();
+        if unprobed.is_empty() {
+            return Ok(true);
+        }
 
-        if let Some(&host) = open.difference(hosts).next() {
+        if let Some(&host) = unprobed.difference(hosts).next() {
             return Err(UnknownHost(host));
         }
 
-        for host in &open {
-            round.order(*host, best.group, Action::Probe, 0);
+        for host in unprobed {
+            round.order(host, best.group, Action::Probe, 0);
         }
-        round.unsettled.extend((!open.is_empty()).then_some(best.group));
-        Ok(open.is_empty())
+        round.unsettled.push(best.group);
+        Ok(false)
     }
 
     /// Takes the next step for a group without a leader.
@@ -339,7 +378,7 @@ impl Judge {
         of_splits: Option<Obstacle>,
         round: &mut Round,
     ) {
-        let (group, host) = (best.group, best.host());
+        let group = best.group;
         let has_majority = self.has_majority(best, reports);
         let absentee = self.needed_absentee(best, reports);
         let needs_buried = absentee.is_some_and(|host| self.buried.contains(&(group, host)));
@@ -360,9 +399,23 @@ impl Judge {
 
         if let Some(obstacle) = obstacle(best, reports, has_majority).or(of_splits) {
             round.release(best, reports); // so that backups can be taken
-            return round.refused.push((group, obstacle));
+            round.refused.push((group, obstacle));
+            return;
         }
 
+        self.force_restart(best, reports, hosts, round);
+    }
+
+    /// Takes the next step towards the restart of a group from its `best` survivor alone.
+    fn force_restart(
+        &mut self,
+        best: &Report,
+        reports: &[Report],
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) {
+        let group = best.group;
+        let host = best.host();
         let others = reports.iter().filter(|report| !best.removed.contains(&report.member));
         let listed = best.members.iter().filter(|id| self.survives(group, **id, reports));
         let mut rejoining: BTreeSet<_> =
@@ -382,16 +435,19 @@ impl Judge {
 
         // Logs are compared only when all members are held, so that no log can change, even after a crash (H18).
         if !reports.iter().all(Report::is_held) {
-            return round
-                .order_each(Action::Hold, reports.iter().filter(|report| !report.is_held()));
+            round.order_each(Action::Hold, reports.iter().filter(|report| !report.is_held()));
+            return;
         }
         if !self.bury_founders(best, reports, hosts, round) {
             return;
         }
 
         round.order_each(Action::Force, [best]);
-        let has_left = |other: &u32| *other != host && !rejoining.contains(other);
-        self.left.insert(group, reports.iter().map(Report::host).filter(has_left).collect());
+        let left = reports
+            .iter()
+            .map(Report::host)
+            .filter(|other| *other != host && !rejoining.contains(other));
+        self.left.insert(group, left.collect());
         self.forced.insert(group, rescue);
         self.incomplete.insert(group, rejoining);
     }
@@ -405,9 +461,10 @@ impl Judge {
         hosts: &BTreeSet<u32>,
         round: &mut Round,
     ) -> bool {
+        let group = best.group;
         let mut are_buried = true;
         for &member in best.members.iter().chain(&best.removed) {
-            let (group, host) = (best.group, host_of(member));
+            let host = host_of(member);
             if generation_of(member) == 0
                 && hosts.contains(&host)
                 && reports.iter().all(|report| report.host() != host)
@@ -434,18 +491,16 @@ impl Judge {
         let group = leader.group;
         round.release(leader, reports);
 
-        let has_left = |report: &&Report| {
-            self.left.get(&group).is_some_and(|left| left.contains(&report.host()))
-        };
-        let superseded =
-            || reports.iter().filter(|report| report.is_held() && leader.supersedes(report));
-        round.order_each(Action::Retire, superseded().filter(has_left));
-        let outdated = || superseded().filter(|report| !has_left(report));
-        let member_on = |host| leader.members.iter().copied().find(|id| host_of(*id) == host);
+        let left = self.left.get(&group);
+        let (departed, outdated): (Vec<_>, Vec<_>) = reports
+            .iter()
+            .filter(|report| report.is_held() && leader.supersedes(report))
+            .partition(|report| left.is_some_and(|left| left.contains(&report.host())));
+        round.order_each(Action::Retire, departed);
 
         let mut hosts = self.incomplete.remove(&group).unwrap_or_default();
-        hosts.retain(|host| !member_on(*host).is_some_and(|id| leader.has_voter(id)));
-        hosts.extend(outdated().map(Report::host));
+        hosts.retain(|host| !leader.member_on(*host).is_some_and(|id| leader.has_voter(id)));
+        hosts.extend(outdated.iter().map(|report| report.host()));
         // An earlier call may have added the joining members.
         hosts.extend(
             leader.joining.iter().copied().map(host_of).filter(|host| surveyed.contains(host)),
@@ -455,11 +510,9 @@ impl Judge {
             reports.iter().filter(|report| leader.joining.contains(&report.member));
         round.is_catching_up |=
             successors.clone().any(|report| leader.failure_of(report).is_none());
-        round.refused.extend(
-            successors
-                .find_map(|report| leader.failure_of(report))
-                .map(|obstacle| (group, obstacle)),
-        );
+        if let Some(obstacle) = successors.find_map(|report| leader.failure_of(report)) {
+            round.refused.push((group, obstacle));
+        }
         if hosts.is_empty() {
             return;
         }
@@ -470,25 +523,51 @@ impl Judge {
         }
 
         if stage != Stage::Rescuing {
-            // Retire one survivor at a time, so that the group is never more than one replica short (H18).
-            let is_empty = |host: &u32| {
-                member_on(*host).is_some() && outdated().all(|report| report.host() != *host)
-            };
-            if !hosts.iter().any(is_empty) {
-                round.order_each(
-                    Action::Retire,
-                    outdated().find(|report| member_on(report.host()).is_some()),
-                );
-            }
-            if let Some(&host) = hosts.iter().find(|host| member_on(**host).is_none()) {
-                // The rescued log may not list the host's last member, whose tombstone would refuse too low an id.
-                let present =
-                    reports.iter().find(|report| report.host() == host).map(|report| report.member);
-                let last = present.max(self.tombstones.get(&(group, host)).copied()).unwrap_or(0);
-                let lowest = member_id(host, generation_of(last).saturating_add(1));
-                round.order(leader.host(), group, Action::Add, lowest);
-            }
+            self.replace_next(leader, reports, &outdated, &hosts, round);
         }
         self.incomplete.insert(group, hosts);
     }
+
+    /// Retires one `outdated` survivor and adds one successor, if they are due. `hosts` still lack a new voter.
+    fn replace_next(
+        &self,
+        leader: &Report,
+        reports: &[Report],
+        outdated: &[&Report],
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) {
+        // Retire one survivor at a time, so that the group is never more than one replica short (H18).
+        let is_one_short = hosts.iter().any(|&host| {
+            leader.member_on(host).is_some() && outdated.iter().all(|report| report.host() != host)
+        });
+        if !is_one_short {
+            let next = outdated.iter().find(|report| leader.member_on(report.host()).is_some());
+            round.order_each(Action::Retire, next.copied());
+        }
+
+        let group = leader.group;
+        if let Some(&host) = hosts.iter().find(|host| leader.member_on(**host).is_none()) {
+            // The rescued log may not list the host's last member, whose tombstone would refuse too low an id.
+            let present =
+                reports.iter().find(|report| report.host() == host).map(|report| report.member);
+            let last = present.max(self.tombstones.get(&(group, host)).copied()).unwrap_or(0);
+            let lowest = member_id(host, generation_of(last).saturating_add(1));
+            round.order(leader.host(), group, Action::Add, lowest);
+        }
+    }
+}
+
+fn busy_member(reports: &[Report]) -> Option<&Report> {
+    reports.iter().find(|report| report.condition() == Condition::Busy)
+}
+
+/// Whether an absent `voter` may start while the group in the report `of` has no leader.
+fn may_start(of: &Report, voter: u64) -> bool {
+    // A host that had the child's old id joins the renamed group only after that group has had a leader (H14).
+    if of.commit <= FORK_INDEX && of.group == renamed_id(of.cluster) {
+        return false;
+    }
+    // No invitation starts an outgoing voter that its group has removed, but `create` starts a founder (H13).
+    generation_of(voter) == 0 || !of.removed.contains(&voter)
 }

@@ -17,38 +17,31 @@ pub(super) struct Splits(BTreeMap<(u64, Split), Lineage>);
 
 impl Splits {
     pub(super) fn obstacles(&mut self, survey: &ReportsByGroup) -> BTreeMap<u64, Obstacle> {
-        for report in survey.values().flatten() {
-            let Some(split) = report.split else { continue };
-            let known = self.0.entry((report.group, split)).or_default();
-            if let Some(lineage) =
-                report.lineage.as_ref().filter(|lineage| lineage.depth > known.depth)
-            {
-                known.clone_from(lineage);
-            }
-        }
+        self.learn_lineages(survey);
 
-        let (mut obstacles, mut ancestors) = (BTreeMap::new(), Ancestors::new(survey));
+        let mut obstacles = BTreeMap::new();
+        let mut ancestors = Ancestors::new(survey);
+        let mut with_data = BTreeSet::new();
         // By split, the rank and the id of the child that may be rescued.
-        let (mut owners, mut with_data) = (BTreeMap::new(), BTreeSet::new());
+        let mut owners = BTreeMap::new();
         for (&(child, split), lineage) in &self.0 {
-            // A member whose log is unknown may be the most advanced, and its report may lack its split.
-            let is_unknown = |report: &Report| {
-                matches!(report.condition(), Condition::Busy | Condition::Unreadable)
-            };
-            let is_own = |report: &&Report| {
-                report.split.map_or(is_unknown(report), |reported| reported == split)
-            };
-            let own = || survey.get(&child).into_iter().flatten().filter(is_own);
-            let Some(end) = own().map(|report| (is_unknown(report), report.end())).max() else {
+            let reports = survey.get(&child).into_iter().flatten();
+            let own: Vec<_> = reports.filter(|report| report.may_come_from(split)).collect();
+            // A member whose log is unknown may be the most advanced.
+            let Some(end) = own.iter().map(|report| (report.has_unknown_log(), report.end())).max()
+            else {
                 continue;
             };
 
-            let has_child = |host| own().any(|report| report.host() == host);
+            let has_child = |host| own.iter().any(|report| report.host() == host);
             ancestors.check(child, split, lineage, has_child, &mut obstacles);
-            with_data.extend(own().any(|report| report.last_index > 0).then_some(split));
+            if own.iter().any(|report| report.last_index > 0) {
+                with_data.insert(split);
+            }
 
             let owner = owners.entry(split).or_insert((end, child));
-            let (loser, winner) = ((*owner).min((end, child)), (*owner).max((end, child)));
+            let loser = (*owner).min((end, child));
+            let winner = (*owner).max((end, child));
             *owner = winner;
             if loser != winner {
                 obstacles.insert(loser.1, Obstacle::SameChild { other: winner.1 });
@@ -57,21 +50,39 @@ impl Splits {
         ancestors.check_distant(&mut obstacles);
 
         for (&group, reports) in survey {
-            let is_only_copy = |report: &&Report| {
-                report.paused_at != 0
-                    && best_of(reports).is_some_and(|best| best.paused_at != report.paused_at)
-                    && !with_data.contains(&Split {
-                        parent: group,
-                        cluster: report.cluster,
-                        index: report.paused_at,
-                    })
-            };
-            let paused = reports.iter().find(is_only_copy);
-            obstacles
-                .extend(paused.map(|report| (group, Obstacle::Paused { host: report.host() })));
+            if let Some(paused) = paused_with_only_copy(group, reports, &with_data) {
+                obstacles.insert(group, Obstacle::Paused { host: paused.host() });
+            }
         }
         obstacles
     }
+
+    /// Keeps the deepest lineage that any report has for each child.
+    fn learn_lineages(&mut self, survey: &ReportsByGroup) {
+        for report in survey.values().flatten() {
+            let Some(split) = report.split else { continue };
+            let known = self.0.entry((report.group, split)).or_default();
+            if let Some(lineage) = &report.lineage
+                && lineage.depth > known.depth
+            {
+                known.clone_from(lineage);
+            }
+        }
+    }
+}
+
+/// A member of `group` that is paused at a split, and may have the only copy of the child's data. The children of the
+/// splits in `with_data` have data of their own.
+fn paused_with_only_copy<'a>(
+    group: u64,
+    reports: &'a [Report],
+    with_data: &BTreeSet<Split>,
+) -> Option<&'a Report> {
+    let best = best_of(reports)?;
+    reports.iter().find(|report| {
+        let split = Split { parent: group, cluster: report.cluster, index: report.paused_at };
+        report.paused_at != 0 && report.paused_at != best.paused_at && !with_data.contains(&split)
+    })
 }
 
 /// Checks the surviving ancestors of children.
@@ -103,10 +114,10 @@ impl<'a> Ancestors<'a> {
             let mut is_checked_itself = false;
             for &(_, group) in self.groups.range((split.cluster, 0)..=(split.cluster, u64::MAX)) {
                 let reports = &self.survey[&group];
-                let has_split = |report: &Report| {
+                let has_split = reports.iter().any(|report| {
                     report.has_split(split, split == own && has_child(report.host()))
-                };
-                if let Some(best) = best_of(reports).filter(|_| !reports.iter().any(has_split)) {
+                });
+                if !has_split && let Some(best) = best_of(reports) {
                     obstacles.insert(group, Obstacle::LacksSplit { host: best.host(), child });
                 }
 
@@ -143,11 +154,20 @@ impl<'a> Ancestors<'a> {
 }
 
 impl Report {
+    fn has_unknown_log(&self) -> bool {
+        matches!(self.condition(), Condition::Busy | Condition::Unreadable)
+    }
+
+    /// Whether `split` may have created this member's group. The report on an unknown log may lack its split.
+    fn may_come_from(&self, split: Split) -> bool {
+        self.split.map_or(self.has_unknown_log(), |reported| reported == split)
+    }
+
     /// Whether this member of a parent is known to have a `split`. An uncommitted entry at that index may be a
     /// different one, unless the member's host `has_child`.
     const fn has_split(&self, split: Split, has_child: bool) -> bool {
-        self.cluster != split.cluster
-            || split.index <= if has_child { self.last_index } else { self.commit }
+        let known_up_to = if has_child { self.last_index } else { self.commit };
+        self.cluster != split.cluster || split.index <= known_up_to
     }
 }
 

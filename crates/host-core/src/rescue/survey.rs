@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::Obstacle;
 use crate::messages::{Condition, Report};
+use crate::{Obstacle, host_of};
 
 /// The reports of one round, by group.
 pub type ReportsByGroup = BTreeMap<u64, Vec<Report>>;
@@ -32,6 +32,11 @@ impl Report {
         self.quorums.iter().any(|voters| voters.ids.contains(&member))
     }
 
+    /// The member on `host` in this member's configuration.
+    pub(super) fn member_on(&self, host: u32) -> Option<u64> {
+        self.members.iter().copied().find(|id| host_of(*id) == host)
+    }
+
     /// Whether the member runs, and knows that all its entries are committed. It then applies them without help.
     pub(super) fn has_committed_log(&self) -> bool {
         matches!(self.condition(), Condition::Running | Condition::Leading)
@@ -41,11 +46,14 @@ impl Report {
     /// Why the member does not run until an operator acts.
     pub(super) fn obstacle_to_running(&self) -> Option<Obstacle> {
         let host = self.host();
+        if self.is_leaving && (self.is_held() || self.is_quarantined) {
+            return Some(Obstacle::Leaving { host });
+        }
+        if self.is_quarantined {
+            return Some(Obstacle::Quarantined { host });
+        }
+
         match self.condition() {
-            _ if self.is_leaving && (self.is_held() || self.is_quarantined) => {
-                Some(Obstacle::Leaving { host })
-            }
-            _ if self.is_quarantined => Some(Obstacle::Quarantined { host }),
             Condition::Unreadable => Some(Obstacle::Unreadable { host }),
             Condition::Down if self.paused_at != 0 => Some(Obstacle::Paused { host }),
             Condition::Down => Some(Obstacle::Down { host }),
@@ -55,17 +63,22 @@ impl Report {
 
     /// The obstacle that keeps `other` from participating in this member's group until an operator acts.
     pub(super) fn failure_of(&self, other: &Self) -> Option<Obstacle> {
+        if let Some(obstacle) = other.obstacle_to_running() {
+            return Some(obstacle);
+        }
+
         let is_foreign = other.condition() != Condition::Busy && self.is_foreign(other);
-        let hosts = [self.host(), other.host()];
-        other
-            .obstacle_to_running()
-            .or_else(|| is_foreign.then_some(Obstacle::TwoHistories { hosts }))
+        is_foreign.then(|| Obstacle::TwoHistories { hosts: [self.host(), other.host()] })
     }
 
     /// Whether the `other` member belongs to a different group with the same id.
     pub(super) fn is_foreign(&self, other: &Self) -> bool {
-        let differs = other.history != 0 && self.history != 0 && other.history != self.history;
-        other.cluster != self.cluster || differs && !self.supersedes(other)
+        if other.cluster != self.cluster {
+            return true;
+        }
+        let has_other_history =
+            other.history != 0 && self.history != 0 && other.history != self.history;
+        has_other_history && !self.supersedes(other)
     }
 
     /// Whether one of the `reports` is a copy that still counts as a member.
