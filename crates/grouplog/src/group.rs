@@ -80,12 +80,14 @@ impl Group {
         if let Some(metadata) = metadata {
             self.metadata = metadata;
         }
+
         if let Some(mark) = install {
             contradiction(mark.index < u64::MAX, "its snapshot is at the highest index")?;
             (self.first, self.end) = (mark.index + 1, mark.index + 1);
             (self.terms, self.extents) = ([(mark.index, mark.term)].into(), VecDeque::new());
             (self.mark, self.live, self.rewrites) = (Some(mark), 0, self.rewrites + 1);
         }
+
         if let Some(Span { first, end, term }) = entries {
             contradiction((self.first..=self.end).contains(&first), "its entries leave a gap")?;
             if first < self.end {
@@ -97,15 +99,18 @@ impl Group {
             self.push(Extent { first, record, bytes });
             self.end = end;
         }
+
         if let Some(hard_state) = hard_state {
             self.hard_state = hard_state;
         }
+
         if let Some(mark) = compact {
             contradiction(mark.index < self.end, "its snapshot is beyond the last entry")?;
             if mark.index >= self.covered() {
                 self.mark = Some(mark);
             }
         }
+
         if let Some(before) = release {
             contradiction(self.may_release(before), "no snapshot covers what it releases")?;
             self.release(before);
@@ -138,6 +143,7 @@ impl Group {
         let dead =
             if self.first == self.end { self.extents.len() } else { self.extent_at(self.first) };
         self.remove(0..dead);
+
         let known = self.terms.partition_point(|(first, _)| *first < self.first);
         self.terms.drain(..known - 1);
     }

@@ -150,6 +150,7 @@ impl Journal {
         if staged.bytes >= self.round_bytes {
             MutexGuard::unlocked(&mut staged, || self.write())?;
         }
+
         let take = |mut staged: MutexGuard<'_, Staged>, is_certain: bool| {
             // The end of a segment stays empty if the next round does not fit there.
             let waiting = staged.bytes + staged.admitted + bytes;
@@ -161,6 +162,7 @@ impl Journal {
         if let Some(admitted) = take(staged, false) {
             return Ok(admitted);
         }
+
         let prepared = self.after_preparing(self.wal.reserve_space());
         self.check()?;
         take(self.staged.lock(), prepared.is_ok())
@@ -243,6 +245,7 @@ impl Journal {
         let mut round = self.writing.lock();
         self.check()?;
         let end = self.staged.lock().next;
+
         loop {
             let staged = self.staged.lock();
             let (mut bytes, mut whole) = (0, (0, 0));
@@ -262,10 +265,12 @@ impl Journal {
             if count == 0 {
                 return Ok(end);
             }
+
             let written = self.noted(self.wal.append(&Batch::of(&round[..count])));
             round.clear();
             let _ticket = written?;
             self.measure();
+
             let mut staged = self.staged.lock();
             staged.records.drain(..count);
             staged.bytes -= bytes;
@@ -304,6 +309,7 @@ impl Journal {
             return Ok(entry);
         }
         drop(staged);
+
         if number < self.replayed_from {
             // Replay has not checked this block. If it is unreadable, an mmap read would crash every start (W16).
             return self.wal.without_maps().entry(number);

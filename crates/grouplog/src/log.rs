@@ -57,6 +57,7 @@ pub struct Stats {
 impl GroupLog {
     pub(crate) fn new(wal: Wal, options: &Options) -> Result<Self, Error> {
         let Replayed { groups, tombstones, bytes } = replay(&wal)?;
+
         let counters = Counters::default();
         let slot = |(owner, group): (Owner, Group)| {
             counters.update(Usage::NONE, Usage::of(Some(&group)));
@@ -65,11 +66,13 @@ impl GroupLog {
         let slots = groups.into_iter().map(slot).collect();
         counters.update(Usage::NONE, Usage::of_tombstones(tombstones.len() as u64));
         let groups = RwLock::new(Groups { slots, tombstones });
+
         let journal = Journal::new(wal);
         let sweeps =
             Mutex::new(Sweeps::new(options.sweep_bytes.max(2 * journal.unit_limit), bytes));
         let sweeps = Arc::new(sweeps);
         let shared = Arc::new(Shared { journal, groups, counters });
+
         let spawn = || {
             Ok::<_, Error>((
                 Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps))?,
@@ -93,6 +96,7 @@ impl GroupLog {
         let (shared, owner) = (self.shared(), Owner { group, member });
         let record = owner.begin();
         let _space = shared.admit(cost(&record), Purpose::Growth)?;
+
         let mut groups = shared.groups.write();
         let slot = groups.slots.get(&group);
         if let Some(slot) = slot.filter(|it| it.state.read().is_some()) {
@@ -103,10 +107,12 @@ impl GroupLog {
         if let Some(member) = removed.filter(|last| member <= *last) {
             return Err(Error::Removed { group, member }); // a removed member never returns (G6)
         }
+
         let before = Usage::of_tombstones(removed.is_some().into());
         shared.journal.stage([(Kind::Create, record.into())], Origin::Group);
         let state = Group::default();
         shared.counters.update(before, Usage::of(Some(&state)));
+
         let slot = Slot::new(owner, state);
         groups.tombstones.remove(&group);
         groups.slots.insert(group, Arc::clone(&slot));
@@ -133,8 +139,10 @@ impl GroupLog {
             Err(Error::Removed { .. }) => return self.sync(),
             slot => (self.shared(), slot?),
         };
+
         let record = slot.owner.begin();
         let _space = shared.admit(cost(&record), Purpose::Release)?;
+
         let mut state = slot.state.write();
         if let Some(removed) = state.take() {
             shared.journal.stage([(Kind::Remove, record.into())], Origin::Group);
@@ -142,12 +150,14 @@ impl GroupLog {
             shared.counters.removals.fetch_add(1, Relaxed);
         }
         drop(state);
+
         let mut groups = shared.groups.write();
         if groups.slots.get(&group).is_some_and(|it| Arc::ptr_eq(it, &slot)) {
             groups.slots.remove(&group);
             groups.tombstones.insert(group, slot.owner.member);
         }
         drop(groups);
+
         self.sync()
     }
 
@@ -221,6 +231,7 @@ impl GroupLog {
             sweeps: counters.sweeps.load(Relaxed),
             ..Stats::default()
         };
+
         let Groups { slots, tombstones } = &*groups.read();
         stats.tombstones = tombstones.len() as u64;
         for slot in slots.values() {

@@ -22,6 +22,7 @@ impl LogReader for GroupReader {
         let (mut entries, mut bytes) = (Vec::new(), 0_u64);
         // The group's rewrite count when `entries` were read, and the last record that turned out to be released.
         let (mut version, mut released) = (None, None);
+
         while let next = low + entries.len() as u64
             && next < high
         {
@@ -29,6 +30,7 @@ impl LogReader for GroupReader {
                 group.check_range(next, high)?;
                 Ok::<_, LogError>((group.rewrites, group.place(group.extent_at(next))))
             })?;
+
             // A read must not mix entries from before and after a rewrite, so it returns only the earlier ones.
             if *version.get_or_insert(rewrites) != rewrites && !entries.is_empty() {
                 break;
@@ -40,6 +42,7 @@ impl LogReader for GroupReader {
                     format!("entry {next} of group {group} was in a record that did not read back");
                 return Err(LogError::Corrupt { detail, place: None });
             }
+
             let span = Span { first: next, end: span.end.min(high), ..span };
             let read = read(&self.shared.journal, self.slot.owner, record, span, |entry| {
                 bytes = bytes.saturating_add(entry.data.len() as u64);
@@ -49,6 +52,7 @@ impl LogReader for GroupReader {
                 entries.push(entry);
                 ControlFlow::Continue(())
             });
+
             match read {
                 Ok(ControlFlow::Break(())) => break,
                 Ok(ControlFlow::Continue(())) => {}

@@ -52,6 +52,7 @@ pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
     if let ControlFlow::Break(error) = flow {
         return Err(error);
     }
+
     let finish = |(group, known)| match known {
         Known::Awaited(..) => {
             Err(Error::Corrupt { record: start, what: "its sweep lacks a table" })
@@ -75,6 +76,7 @@ fn apply(
 ) -> Result<(), Malformed> {
     let (kind, mut input) = (Kind::from_number(record.kind)?, Input(record.data));
     let Owner { group, member } = Owner::decode(&mut input)?;
+
     if kind == Kind::Remove {
         let own = match groups.remove(&group) {
             Some(Known::Live(own, _)) => own,
@@ -83,6 +85,7 @@ fn apply(
         let last = *tombstones.entry(group).or_insert(own);
         return if last == member { Ok(()) } else { Err(OTHER_MEMBER) };
     }
+
     let known = match groups.entry(group) {
         Entry::Occupied(known) => known.into_mut(),
         Entry::Vacant(place) => match tombstones.remove(&group) {
@@ -90,6 +93,7 @@ fn apply(
             _ => place.insert(Known::Awaited(Vec::new(), 0)),
         },
     };
+
     match (kind, &mut *known) {
         (Kind::Batch, Known::Live(own, state)) if *own == member => {
             state.extents.reserve(1); // doubling copies less, and replay frees the spare capacity at its end

@@ -65,10 +65,12 @@ impl GroupStore {
         if batch.is_empty() {
             return Ok(());
         }
+
         // Copy the metadata, so that the group does not keep a larger buffer alive.
         let metadata = batch.metadata.as_deref().map(Bytes::copy_from_slice);
         let mut change =
             Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
+
         let (mut records, mut rest) = (Vec::new(), batch.entries);
         loop {
             let mut bytes = 0;
@@ -104,6 +106,7 @@ impl GroupStore {
         if bytes > shared.journal.unit_limit {
             return Err(LogError::TooLarge { bytes });
         }
+
         let any = |has: fn(&Change) -> bool| records().any(|(change, _)| has(change));
         let purpose = match () {
             () if uses_reserve => Purpose::Release,
@@ -117,6 +120,7 @@ impl GroupStore {
             () => Purpose::State,
         };
         let _space = shared.admit(bytes, purpose)?;
+
         let mut state = self.slot.state.write();
         let group = state.as_mut().ok_or_else(|| self.slot.removed())?;
         let before = Usage::of(Some(group));
@@ -140,12 +144,14 @@ fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
             mark.index.checked_add(1).ok_or(LogError::Gap { found: mark.index, expected: next })?;
         lowest = next;
     }
+
     for Entry { index, .. } in batch.entries {
         if !(lowest..=next.min(u64::MAX - 1)).contains(index) {
             return Err(LogError::Gap { found: *index, expected: next });
         }
         (lowest, next) = (index + 1, index + 1);
     }
+
     match batch.compact.as_ref().filter(|mark| mark.index >= next) {
         Some(mark) => Err(LogError::Unavailable { index: mark.index, last: next - 1 }),
         None => Ok(()),
@@ -186,6 +192,7 @@ impl LogStore for GroupStore {
         if before <= first {
             return Ok(());
         }
+
         let change = Change { release: Some(before), ..Change::default() };
         self.write(Vec::new(), record(self.slot.owner, change, &[]), false)
     }

@@ -18,6 +18,7 @@ pub(crate) fn encode_table(group: &Group) -> Vec<u8> {
         ..Change::default()
     };
     head.encode(&mut out);
+
     for number in [group.first, group.end, group.terms.len() as u64] {
         put(&mut out, number);
     }
@@ -25,6 +26,7 @@ pub(crate) fn encode_table(group: &Group) -> Vec<u8> {
         put(&mut out, *first);
         put(&mut out, *term);
     }
+
     put(&mut out, group.extents.len() as u64);
     let (mut last_first, mut last_record) = (0, 0);
     for &Extent { first, record, bytes } in &group.extents {
@@ -46,9 +48,11 @@ pub(crate) fn decode_table(bytes: &[u8], number: u64) -> Result<Group, Malformed
     else {
         return Err(IMPOSSIBLE);
     };
+
     let (first, end) = (input.number()?, input.number()?);
     let terms = (0..input.count()?).map(|_| Ok((input.number()?, input.number()?)));
     let terms = terms.collect::<Result<VecDeque<_>, _>>()?;
+
     let count = input.count()?;
     let (mut extents, mut last) = (VecDeque::with_capacity(count), (0_u64, 0_u64));
     let mut live = 0;
@@ -62,6 +66,7 @@ pub(crate) fn decode_table(bytes: &[u8], number: u64) -> Result<Group, Malformed
         extents.push_back(Extent { first, record, bytes });
         (last, live) = ((first, record), live + u64::from(bytes));
     }
+
     let group = Group { metadata, hard_state, mark, first, end, terms, extents, live, rewrites: 0 };
     if input.0.is_empty() && group.is_consistent() { Ok(group) } else { Err(IMPOSSIBLE) }
 }

@@ -36,9 +36,11 @@ impl RecordBuffer {
         if !is_small {
             return record(owner, change, entries);
         }
+
         let Buffers { scratch, shared } = &mut *self.0.lock();
         scratch.clear();
         put_record(scratch, owner, &mut change, entries);
+
         if shared.capacity() < scratch.len() {
             *shared = BytesMut::with_capacity(BUFFER_BYTES);
         }

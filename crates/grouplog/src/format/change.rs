@@ -44,6 +44,7 @@ impl Change {
             release.is_some(),
         ];
         out.push(present.iter().rfold(0, |flags, is_there| flags << 1 | u8::from(*is_there)));
+
         if let Some(metadata) = metadata {
             put_bytes(out, metadata);
         }
@@ -74,6 +75,7 @@ impl Change {
         if flags >> 6 != 0 {
             return Err(Malformed("it has an unknown part"));
         }
+
         let (has, mut change) = (|bit: u8| flags >> bit & 1 == 1, Self::default());
         if has(0) {
             change.metadata = Some(Bytes::copy_from_slice(input.bytes()?));
@@ -104,6 +106,7 @@ impl Change {
 fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
     put(out, mark.index);
     put(out, mark.term);
+
     let conf = convert::conf_state_to_record(&mark.conf_state);
     for ids in [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] {
         put(out, ids.len() as u64);
@@ -116,6 +119,7 @@ fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
 
 fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
     let (index, term, mut conf) = (input.number()?, input.number()?, ConfState::default());
+
     let mut ids = || (0..input.count()?).map(|_| input.number()).collect::<Result<Vec<_>, _>>();
     conf.set_voters(ids()?);
     conf.set_learners(ids()?);
@@ -140,6 +144,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, owner: Owner, change: &mut Change, e
         term: first.term,
     };
     change.entries = entries.first().map(span);
+
     owner.encode(out);
     change.encode(out);
     for entry in entries {

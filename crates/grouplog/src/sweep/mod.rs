@@ -66,6 +66,7 @@ impl Sweeps {
     pub(crate) fn slice(&mut self, shared: &Shared) -> Result<bool, Error> {
         let journal = &shared.journal;
         journal.check()?;
+
         let appended = journal.total(Origin::Group);
         if self.running.is_none() {
             self.running = self.schedule.begin(shared).map(|plan| {
@@ -84,6 +85,7 @@ impl Sweeps {
             });
         }
         let Some(sweep) = &mut self.running else { return Ok(false) };
+
         // The sweep must keep pace with the appends, or the files would grow while it runs.
         let since = appended - std::mem::replace(&mut sweep.appended, appended);
         let mut bytes = 0;
@@ -106,6 +108,7 @@ impl Sweeps {
                 None => sweep.finish_group(shared, group)?,
             };
         }
+
         // Sync each slice, or the next group commit would have to sync all slices since the previous one.
         journal.sync()?;
         Ok(true)
@@ -122,6 +125,7 @@ impl Sweep {
         else {
             return Ok(None);
         };
+
         // The run of extents for one record: consecutive, old, and of one term.
         let (mut run, mut bytes) = (Vec::<(u64, Span)>::new(), 0);
         let from = group.extent_at(self.next_index.max(group.first));
@@ -165,10 +169,12 @@ impl Sweep {
                 Err(error) => return Err(error),
             }
         }
+
         let (_, data) = record(slot.owner, Change::default(), &entries);
         if cost(&data) > shared.journal.unit_limit {
             return Ok(Some(bytes)); // too large for the current segment size, so it stays until released
         }
+
         let purpose = if self.plan.is_rotation {
             // Keep the writes small, since the end of a segment stays empty if the next write does not fit there.
             shared.journal.write_from(self.plan.copy_bytes.saturating_sub(cost(&data)))?;
@@ -190,6 +196,7 @@ impl Sweep {
     /// staged bytes.
     fn finish_group(&mut self, shared: &Shared, group: u64) -> Result<u64, Error> {
         drop(shared.admit(0, Purpose::Sweep)?);
+
         // A later member must not be created meanwhile. For a removed group, only the map's lock prevents that.
         let groups = shared.groups.read();
         let slot = groups.slots.get(&group).cloned();
@@ -199,12 +206,14 @@ impl Sweep {
         let guard = slot.as_ref().map(|slot| slot.state.read());
         let state = guard.as_ref().and_then(|it| it.as_ref());
         let _groups = state.is_none().then_some(groups);
+
         let numbers = state.iter().flat_map(|it| &it.extents).map(|extent| extent.record);
         self.keep = numbers.filter(|record| *record != LOST).fold(self.keep, u64::min);
         (self.done, self.next_index) = (Some(group), 0);
         if self.plan.is_rotation {
             return Ok(0);
         }
+
         let piece = |bytes: &[u8]| Bytes::from([&owner.begin()[..], bytes].concat());
         let mut records = vec![(Kind::Remove, piece(&[]))];
         if let Some(state) = state {
@@ -217,6 +226,7 @@ impl Sweep {
                 *kind = Kind::Table;
             }
         }
+
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
         shared.journal.stage(records, Origin::Sweep);
         self.table_bytes += bytes;
@@ -233,6 +243,7 @@ fn relocate(shared: &Shared, slot: &Slot, run: &[(u64, Span)], copy: Option<Byte
     else {
         return false;
     };
+
     let from = group.extent_at(first);
     let extents = from..from + run.len();
     if extents.end > group.extents.len()
@@ -240,6 +251,7 @@ fn relocate(shared: &Shared, slot: &Slot, run: &[(u64, Span)], copy: Option<Byte
     {
         return false;
     }
+
     let bytes = copy.as_deref().map_or(0, cost);
     let record =
         copy.map_or(LOST, |data| shared.journal.stage([(Kind::Copy, data)], Origin::Sweep));

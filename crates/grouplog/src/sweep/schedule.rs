@@ -74,6 +74,7 @@ impl Schedule {
         let Shared { journal, counters, .. } = shared;
         let (appended, freed) = (journal.total(Origin::Group), counters.freed.load(Relaxed));
         let (used, live) = (journal.used(), counters.live.load(Relaxed));
+
         let interval = self.interval.max(TABLE_RATIO * self.table_bytes);
         let removals = counters.removals.load(Relaxed);
         let has_removed =
@@ -82,11 +83,13 @@ impl Schedule {
         let is_wasteful = used > slack.saturating_mul(2).saturating_add(SPACE_RATIO * live);
         let changed = (self.replayed + appended - self.appended).max(freed - self.freed);
         let is_due = has_removed || changed >= interval || (is_wasteful && !self.is_stuck);
+
         let is_full = (is_due || journal.may_be_full())
             && journal.prepare().is_err_and(|error| error.is_shortage());
         if is_full && self.lap_began.replace(appended) != Some(appended) {
             self.lap_end = journal.next();
         }
+
         let is_in_lap = journal.wal.first_index() < self.lap_end;
         let horizon = match is_in_lap.then(|| rotation(shared, used, live)).flatten() {
             Some((plan, bytes))
@@ -106,6 +109,7 @@ impl Schedule {
                 if is_wasteful { journal.wal.release_point(interval) } else { 0 }
             }
         };
+
         (self.appended, self.freed, self.replayed) = (appended, freed, 0);
         self.removals = removals;
         Some(Plan { horizon, is_rotation: false, copy_bytes: journal.record_bytes as u64 })
@@ -128,6 +132,7 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let journal = &shared.journal;
     let horizon = Some(journal.wal.release_point(1)).filter(|horizon| *horizon > 0)?;
     let copy_bytes = journal.record_bytes as u64 / 2;
+
     let (mut bytes, mut largest) = (0, copy_bytes);
     let slots: Vec<_> = shared.groups.read().slots.values().cloned().collect();
     for slot in slots {
@@ -138,6 +143,7 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
             largest = largest.max(extent.bytes.into());
         }
     }
+
     let is_worthwhile = used > live + live / 2 + journal.unit_limit;
     let needs_tables = horizon > replay_start(&journal.wal);
     let tables = if needs_tables { shared.counters.tables.load(Relaxed) } else { 0 };
