@@ -57,7 +57,8 @@ impl Default for Group {
 
 impl Group {
     pub(crate) fn state(&self) -> LogState {
-        let (metadata, mark) = (self.metadata.clone(), self.mark.as_deref().cloned());
+        let metadata = self.metadata.clone();
+        let mark = self.mark.as_deref().cloned();
         LogState::new(metadata, self.hard_state.clone(), mark, self.first, self.end - 1)
     }
 
@@ -76,20 +77,21 @@ impl Group {
         bytes: u32,
     ) -> Result<(), Malformed> {
         let Change { metadata, install, entries, hard_state, compact, release } = change;
-        let contradiction = |holds: bool, what| if holds { Ok(()) } else { Err(Malformed(what)) };
         if let Some(metadata) = metadata {
             self.metadata = metadata;
         }
 
         if let Some(mark) = install {
-            contradiction(mark.index < u64::MAX, "its snapshot is at the highest index")?;
-            (self.first, self.end) = (mark.index + 1, mark.index + 1);
-            (self.terms, self.extents) = ([(mark.index, mark.term)].into(), VecDeque::new());
-            (self.mark, self.live, self.rewrites) = (Some(mark), 0, self.rewrites + 1);
+            if mark.index == u64::MAX {
+                return Err(Malformed("its snapshot is at the highest index"));
+            }
+            self.install(mark);
         }
 
         if let Some(Span { first, end, term }) = entries {
-            contradiction((self.first..=self.end).contains(&first), "its entries leave a gap")?;
+            if !(self.first..=self.end).contains(&first) {
+                return Err(Malformed("its entries leave a gap"));
+            }
             if first < self.end {
                 self.truncate(first);
             }
@@ -105,14 +107,18 @@ impl Group {
         }
 
         if let Some(mark) = compact {
-            contradiction(mark.index < self.end, "its snapshot is beyond the last entry")?;
+            if mark.index >= self.end {
+                return Err(Malformed("its snapshot is beyond the last entry"));
+            }
             if mark.index >= self.covered() {
                 self.mark = Some(mark);
             }
         }
 
         if let Some(before) = release {
-            contradiction(self.may_release(before), "no snapshot covers what it releases")?;
+            if !self.may_release(before) {
+                return Err(Malformed("no snapshot covers what it releases"));
+            }
             self.release(before);
         }
         Ok(())
@@ -120,6 +126,17 @@ impl Group {
 
     pub(crate) fn may_release(&self, before: u64) -> bool {
         before <= self.end && before.saturating_sub(1) <= self.covered()
+    }
+
+    /// Replaces all entries with the snapshot of `mark`.
+    fn install(&mut self, mark: Box<SnapshotMark>) {
+        self.first = mark.index + 1;
+        self.end = self.first;
+        self.terms = [(mark.index, mark.term)].into();
+        self.extents = VecDeque::new();
+        self.mark = Some(mark);
+        self.live = 0;
+        self.rewrites += 1;
     }
 
     fn push(&mut self, extent: Extent) {
@@ -149,7 +166,7 @@ impl Group {
     }
 
     fn remove(&mut self, extents: Range<usize>) {
-        self.live -= self.extents.drain(extents).map(|it| u64::from(it.bytes)).sum::<u64>();
+        self.live -= self.extents.drain(extents).map(|extent| u64::from(extent.bytes)).sum::<u64>();
         if self.extents.len() < self.extents.capacity() / 4 {
             self.extents.shrink_to(2 * self.extents.len());
         }
@@ -164,16 +181,24 @@ impl Group {
 
     /// Replays a copy record that holds `span`. `record` is its number, and `bytes` its size.
     pub(crate) fn adopt(&mut self, span: Span, record: u64, bytes: u32) -> Result<(), Malformed> {
+        const LACKS_ENTRIES: Malformed = Malformed("it copies entries that its group lacks");
+
         let Span { first, end, term } = span;
-        if self.first <= first && end <= self.end {
-            let (from, to) = (self.extent_at(first), self.extent_at(end - 1));
-            let (head, tail) = (self.place(from).1, self.place(to).1);
-            if (head.first, tail.end, head.term, tail.term) == (first, end, term, term) {
-                self.relocate(from..to + 1, Extent { first, record, bytes });
-                return Ok(());
-            }
+        if first < self.first || end > self.end {
+            return Err(LACKS_ENTRIES);
         }
-        Err(Malformed("it copies entries that its group lacks"))
+
+        // A copy replaces whole extents of one term.
+        let from = self.extent_at(first);
+        let to = self.extent_at(end - 1);
+        let (_, head) = self.place(from);
+        let (_, tail) = self.place(to);
+        if head.first != first || tail.end != end || head.term != term || tail.term != term {
+            return Err(LACKS_ENTRIES);
+        }
+
+        self.relocate(from..to + 1, Extent { first, record, bytes });
+        Ok(())
     }
 
     /// The position of the extent that holds entry `index`. The entry must exist.
@@ -212,16 +237,24 @@ impl Group {
 
     /// Whether a decoded state satisfies the invariants on which the other methods rely.
     pub(crate) fn is_consistent(&self) -> bool {
-        let starts = || self.terms.iter().map(|(first, _)| *first);
-        let firsts = |at| self.extents.get(at).map(|extent: &Extent| extent.first);
         (1..=self.end).contains(&self.first)
-            && starts().next().is_some_and(|start| start < self.first)
-            && starts().is_sorted_by(|one, next| one < next)
-            && starts().all(|start| start < self.end)
-            && firsts(0).map_or(self.first == self.end, |first| {
-                first <= self.first && self.first < self.end
-            })
-            && firsts(1).is_none_or(|second| second > self.first)
+            && self.terms_fit_entries()
+            && self.extents_fit_entries()
+    }
+
+    fn terms_fit_entries(&self) -> bool {
+        let mut starts = self.terms.iter().map(|(first, _)| *first);
+        starts.clone().next().is_some_and(|start| start < self.first)
+            && starts.clone().is_sorted_by(|one, next| one < next)
+            && starts.all(|start| start < self.end)
+    }
+
+    /// Whether the first extent holds the first entry, or the group has neither.
+    fn extents_fit_entries(&self) -> bool {
+        let Some(head) = self.extents.front() else { return self.first == self.end };
+        head.first <= self.first
+            && self.first < self.end
+            && self.extents.get(1).is_none_or(|second| second.first > self.first)
     }
 
     /// The memory that the index uses, in bytes.

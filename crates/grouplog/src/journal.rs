@@ -151,22 +151,31 @@ impl Journal {
             MutexGuard::unlocked(&mut staged, || self.write())?;
         }
 
-        let take = |mut staged: MutexGuard<'_, Staged>, is_certain: bool| {
-            // The end of a segment stays empty if the next round does not fit there.
-            let waiting = staged.bytes + staged.admitted + bytes;
-            let fits =
-                is_certain || waiting + waiting.min(self.unit_limit / 4) + floor <= staged.space;
-            staged.admitted += if fits { bytes } else { 0 };
-            fits.then(|| Admitted { journal: self, bytes })
-        };
-        if let Some(admitted) = take(staged, false) {
-            return Ok(admitted);
+        if self.has_room(&staged, bytes, floor) {
+            staged.admitted += bytes;
+            return Ok(Admitted { journal: self, bytes });
         }
+        drop(staged);
 
         let prepared = self.after_preparing(self.wal.reserve_space());
         self.check()?;
-        take(self.staged.lock(), prepared.is_ok())
-            .ok_or_else(|| prepared.err().unwrap_or(Error::Closed))
+
+        let mut staged = self.staged.lock();
+        if let Err(error) = prepared
+            && !self.has_room(&staged, bytes, floor)
+        {
+            return Err(error);
+        }
+        staged.admitted += bytes;
+        Ok(Admitted { journal: self, bytes })
+    }
+
+    /// Whether the prepared segments can take `bytes` more, and still have `floor` bytes free.
+    fn has_room(&self, staged: &Staged, bytes: u64, floor: u64) -> bool {
+        let waiting = staged.bytes + staged.admitted + bytes;
+        // The end of a segment stays empty if the next round does not fit there.
+        let unused_end = waiting.min(self.unit_limit / 4);
+        waiting + unused_end + floor <= staged.space
     }
 
     /// Preallocates segments, unless they are ready. Only preallocation reveals whether the disk is full.
@@ -178,7 +187,9 @@ impl Journal {
         let prepared = self.noted(prepared);
         let _writing = self.writing.lock();
         self.measure();
-        prepared.map(|()| self.may_be_full.store(false, Relaxed))
+        prepared?;
+        self.may_be_full.store(false, Relaxed);
+        Ok(())
     }
 
     /// The preallocated space that is neither used nor reserved.
@@ -205,7 +216,8 @@ impl Journal {
     /// Refreshes the cached free space. The caller holds `writing`.
     fn measure(&self) {
         let space = self.wal.space_left();
-        if space > std::mem::replace(&mut self.staged.lock().space, space) {
+        let earlier = std::mem::replace(&mut self.staged.lock().space, space);
+        if space > earlier {
             self.reserve.store(reserve(&self.wal), Relaxed);
         }
     }
@@ -218,10 +230,13 @@ impl Journal {
         origin: Origin,
     ) -> u64 {
         let mut staged = self.staged.lock();
-        let (first, mut records) = (staged.next, records.into_iter().peekable());
+        let first = staged.next;
+        let mut records = records.into_iter().peekable();
         while let Some((kind, data)) = records.next() {
-            let (bytes, entry) = (cost(&data), Entry::new(staged.next, TERM, kind as u8, data));
-            staged.records.push_back((entry, origin == Origin::Sweep || records.peek().is_none()));
+            let bytes = cost(&data);
+            let entry = Entry::new(staged.next, TERM, kind as u8, data);
+            let may_end = origin == Origin::Sweep || records.peek().is_none();
+            staged.records.push_back((entry, may_end));
             staged.next += 1;
             staged.bytes += bytes;
             staged.totals[origin as usize] += bytes;
@@ -247,21 +262,7 @@ impl Journal {
         let end = self.staged.lock().next;
 
         loop {
-            let staged = self.staged.lock();
-            let (mut bytes, mut whole) = (0, (0, 0));
-            round.clear();
-            for (entry, may_end) in staged.records.iter().take_while(|(it, _)| it.index < end) {
-                bytes += cost(&entry.data);
-                if bytes > self.unit_limit.min(4 * self.round_bytes) && whole.0 > 0 {
-                    break;
-                }
-                round.push(entry.clone());
-                if *may_end {
-                    whole = (round.len(), bytes);
-                }
-            }
-            drop(staged);
-            let (count, bytes) = whole;
+            let (count, bytes) = self.fill_round(&mut round, end);
             if count == 0 {
                 return Ok(end);
             }
@@ -275,6 +276,30 @@ impl Journal {
             staged.records.drain(..count);
             staged.bytes -= bytes;
         }
+    }
+
+    /// Fills `round` with the oldest staged records before `end`. Returns how many of them to write, and their size:
+    /// a write does not end within a batch.
+    fn fill_round(&self, round: &mut Vec<Entry>, end: u64) -> (usize, u64) {
+        let limit = self.unit_limit.min(4 * self.round_bytes);
+        let staged = self.staged.lock();
+        round.clear();
+
+        let mut bytes = 0;
+        let mut whole_count = 0;
+        let mut whole_bytes = 0;
+        for (entry, may_end) in staged.records.iter().take_while(|(entry, _)| entry.index < end) {
+            bytes += cost(&entry.data);
+            if bytes > limit && whole_count > 0 {
+                break;
+            }
+            round.push(entry.clone());
+            if *may_end {
+                whole_count = round.len();
+                whole_bytes = bytes;
+            }
+        }
+        (whole_count, whole_bytes)
     }
 
     /// Writes the staged records if their size is at least `bytes`.

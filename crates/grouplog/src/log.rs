@@ -59,28 +59,29 @@ impl GroupLog {
         let Replayed { groups, tombstones, bytes } = replay(&wal)?;
 
         let counters = Counters::default();
-        let slot = |(owner, group): (Owner, Group)| {
-            counters.update(Usage::NONE, Usage::of(Some(&group)));
-            (owner.group, Slot::new(owner, group))
-        };
-        let slots = groups.into_iter().map(slot).collect();
+        for (_, group) in &groups {
+            counters.update(Usage::NONE, Usage::of(Some(group)));
+        }
         counters.update(Usage::NONE, Usage::of_tombstones(tombstones.len() as u64));
+
+        let slots = groups
+            .into_iter()
+            .map(|(owner, group)| (owner.group, Slot::new(owner, group)))
+            .collect();
         let groups = RwLock::new(Groups { slots, tombstones });
 
         let journal = Journal::new(wal);
-        let sweeps =
-            Mutex::new(Sweeps::new(options.sweep_bytes.max(2 * journal.unit_limit), bytes));
-        let sweeps = Arc::new(sweeps);
+        let interval = options.sweep_bytes.max(2 * journal.unit_limit);
+        let sweeps = Arc::new(Mutex::new(Sweeps::new(interval, bytes)));
         let shared = Arc::new(Shared { journal, groups, counters });
 
-        let spawn = || {
-            Ok::<_, Error>((
-                Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps))?,
-                Maintainer::spawn(&shared.journal.wal)?,
-            ))
-        };
-        let threads = Mutex::new(options.has_threads.then(spawn).transpose()?);
-        Ok(Self(Arc::new(Open { shared, sweeps, threads })))
+        let mut threads = None;
+        if options.has_threads {
+            let sweeper = Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps))?;
+            let maintainer = Maintainer::spawn(&shared.journal.wal)?;
+            threads = Some((sweeper, maintainer));
+        }
+        Ok(Self(Arc::new(Open { shared, sweeps, threads: Mutex::new(threads) })))
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -93,17 +94,20 @@ impl GroupLog {
     /// [`Error::Exists`]; [`Error::Removed`] unless `member` is higher than all that were removed from the group; a
     /// full disk, or a poisoned log.
     pub fn create_group(&self, group: u64, member: u64) -> Result<GroupStore, Error> {
-        let (shared, owner) = (self.shared(), Owner { group, member });
+        let shared = self.shared();
+        let owner = Owner { group, member };
         let record = owner.begin();
         let _space = shared.admit(cost(&record), Purpose::Growth)?;
 
         let mut groups = shared.groups.write();
         let slot = groups.slots.get(&group);
-        if let Some(slot) = slot.filter(|it| it.state.read().is_some()) {
+        if let Some(slot) = slot
+            && slot.state.read().is_some()
+        {
             return Err(Error::Exists { group, member: slot.owner.member });
         }
         let removed =
-            slot.map(|it| it.owner.member).or_else(|| groups.tombstones.get(&group).copied());
+            slot.map(|slot| slot.owner.member).or_else(|| groups.tombstones.get(&group).copied());
         if let Some(member) = removed.filter(|last| member <= *last) {
             return Err(Error::Removed { group, member }); // a removed member never returns (G6)
         }
@@ -135,9 +139,10 @@ impl GroupLog {
     /// # Errors
     /// [`Error::NotFound`]; as for [`sync`](Self::sync).
     pub fn remove_group(&self, group: u64) -> Result<(), Error> {
-        let (shared, slot) = match self.slot(group) {
+        let shared = self.shared();
+        let slot = match self.slot(group) {
             Err(Error::Removed { .. }) => return self.sync(),
-            slot => (self.shared(), slot?),
+            slot => slot?,
         };
 
         let record = slot.owner.begin();
@@ -152,7 +157,7 @@ impl GroupLog {
         drop(state);
 
         let mut groups = shared.groups.write();
-        if groups.slots.get(&group).is_some_and(|it| Arc::ptr_eq(it, &slot)) {
+        if groups.slots.get(&group).is_some_and(|current| Arc::ptr_eq(current, &slot)) {
             groups.slots.remove(&group);
             groups.tombstones.insert(group, slot.owner.member);
         }
@@ -292,7 +297,8 @@ impl Open {
 impl Drop for Open {
     fn drop(&mut self) {
         let was_usable = self.shared.journal.check().is_ok();
-        if let Some(error) = self.close().err().filter(|_| was_usable) {
+        let closed = self.close();
+        if was_usable && let Err(error) = closed {
             log::warn!(
                 "the log of the groups could not be closed, and is recovered at the next start: {error:?}"
             );

@@ -19,9 +19,12 @@ pub(crate) struct GroupReader {
 
 impl LogReader for GroupReader {
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0_u64);
-        // The group's rewrite count when `entries` were read, and the last record that turned out to be released.
-        let (mut version, mut released) = (None, None);
+        let mut entries = Vec::new();
+        let mut bytes = 0_u64;
+        // The group's rewrite count when `entries` were read.
+        let mut version = None;
+        // The last record that turned out to be released.
+        let mut released = None;
 
         while let next = low + entries.len() as u64
             && next < high
@@ -32,7 +35,7 @@ impl LogReader for GroupReader {
             })?;
 
             // A read must not mix entries from before and after a rewrite, so it returns only the earlier ones.
-            if *version.get_or_insert(rewrites) != rewrites && !entries.is_empty() {
+            if !entries.is_empty() && version != Some(rewrites) {
                 break;
             }
             version = Some(rewrites);
@@ -57,13 +60,11 @@ impl LogReader for GroupReader {
                 Ok(ControlFlow::Break(())) => break,
                 Ok(ControlFlow::Continue(())) => {}
                 // A sweep has moved the entries since they were looked up.
-                Err(Error::Wal(oarlock_wal::Error::OutOfRange { .. }))
-                    if released != Some(record) =>
-                {
-                    released = Some(record);
-                }
                 Err(Error::Wal(oarlock_wal::Error::OutOfRange { .. })) => {
-                    return Err(Error::Corrupt { record, what: "it is missing" }.into());
+                    if released == Some(record) {
+                        return Err(Error::Corrupt { record, what: "it is missing" }.into());
+                    }
+                    released = Some(record);
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -94,31 +95,43 @@ pub(crate) fn read(
     owner: Owner,
     record: u64,
     wanted: Span,
-    mut visit: impl FnMut(Entry) -> ControlFlow<()>,
+    visit: impl FnMut(Entry) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, Error> {
     let stored = journal.read(record)?;
-    let mut decode = || {
-        let mut input = Input(&stored.data);
-        let is_own = matches!(Kind::from_number(stored.kind)?, Kind::Batch | Kind::Copy)
-            && Owner::decode(&mut input)? == owner;
-        let covers = |span: &Span| {
-            span.first <= wanted.first && wanted.end <= span.end && span.term == wanted.term
-        };
-        let span = if is_own { Change::decode(&mut input)?.entries.filter(covers) } else { None };
-        let span = span.ok_or(Malformed("it lacks the entries that the index expects"))?;
-        let mut bodies = Bodies(input);
-        for index in span.first..wanted.end {
-            let (kind, data, context) = bodies.next()?;
-            if index < wanted.first {
-                continue;
-            }
-            let mut entry = convert::entry(index, span.term, kind, stored.data.slice_ref(data));
-            entry.set_context(convert::to_raft(stored.data.slice_ref(context)));
-            if visit(entry).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+    decode(&stored, owner, wanted, visit).map_err(|Malformed(what)| Error::Corrupt { record, what })
+}
+
+fn decode(
+    stored: &oarlock_wal::Entry,
+    owner: Owner,
+    wanted: Span,
+    mut visit: impl FnMut(Entry) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, Malformed> {
+    const LACKS_ENTRIES: Malformed = Malformed("it lacks the entries that the index expects");
+
+    let mut input = Input(&stored.data);
+    let has_entries = matches!(Kind::from_number(stored.kind)?, Kind::Batch | Kind::Copy);
+    if !has_entries || Owner::decode(&mut input)? != owner {
+        return Err(LACKS_ENTRIES);
+    }
+    let span = Change::decode(&mut input)?.entries.ok_or(LACKS_ENTRIES)?;
+    let covers_wanted =
+        span.first <= wanted.first && wanted.end <= span.end && span.term == wanted.term;
+    if !covers_wanted {
+        return Err(LACKS_ENTRIES);
+    }
+
+    let mut bodies = Bodies(input);
+    for index in span.first..wanted.end {
+        let (kind, data, context) = bodies.next()?;
+        if index < wanted.first {
+            continue;
         }
-        Ok(ControlFlow::Continue(()))
-    };
-    decode().map_err(|Malformed(what)| Error::Corrupt { record, what })
+        let mut entry = convert::entry(index, span.term, kind, stored.data.slice_ref(data));
+        entry.set_context(convert::to_raft(stored.data.slice_ref(context)));
+        if visit(entry).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
 }

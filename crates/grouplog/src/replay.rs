@@ -38,8 +38,12 @@ pub(crate) struct Replayed {
 }
 
 pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
-    let (start, end) = (replay_start(wal), wal.last_index() + 1);
-    let (mut groups, mut tombstones, mut bytes) = (HashMap::new(), BTreeMap::new(), 0);
+    let start = replay_start(wal);
+    let end = wal.last_index() + 1;
+
+    let mut groups = HashMap::new();
+    let mut tombstones = BTreeMap::new();
+    let mut bytes = 0;
     let flow = wal.without_maps().visit(start..end, |record| {
         bytes += cost(record.data);
         match apply(&mut groups, &mut tombstones, record) {
@@ -53,20 +57,15 @@ pub(crate) fn replay(wal: &Wal) -> Result<Replayed, Error> {
         return Err(error);
     }
 
-    let finish = |(group, known)| match known {
-        Known::Awaited(..) => {
-            Err(Error::Corrupt { record: start, what: "its sweep lacks a table" })
-        }
-        Known::Live(member, mut state) => {
-            state.extents.shrink_to_fit();
-            Ok((Owner { group, member }, *state))
-        }
-    };
-    Ok(Replayed {
-        groups: groups.into_iter().map(finish).collect::<Result<_, _>>()?,
-        tombstones,
-        bytes,
-    })
+    let mut live = Vec::with_capacity(groups.len());
+    for (group, known) in groups {
+        let Known::Live(member, mut state) = known else {
+            return Err(Error::Corrupt { record: start, what: "its sweep lacks a table" });
+        };
+        state.extents.shrink_to_fit();
+        live.push((Owner { group, member }, *state));
+    }
+    Ok(Replayed { groups: live, tombstones, bytes })
 }
 
 fn apply(
@@ -74,7 +73,8 @@ fn apply(
     tombstones: &mut BTreeMap<u64, u64>,
     record: EntryRef<'_>,
 ) -> Result<(), Malformed> {
-    let (kind, mut input) = (Kind::from_number(record.kind)?, Input(record.data));
+    let kind = Kind::from_number(record.kind)?;
+    let mut input = Input(record.data);
     let Owner { group, member } = Owner::decode(&mut input)?;
 
     if kind == Kind::Remove {

@@ -71,15 +71,10 @@ impl GroupStore {
         let mut change =
             Change { metadata, install: batch.install.clone().map(Box::new), ..Change::default() };
 
-        let (mut records, mut rest) = (Vec::new(), batch.entries);
+        let mut records = Vec::new();
+        let mut rest = batch.entries;
         loop {
-            let mut bytes = 0;
-            let fits = |entry: &&Entry| {
-                let is_first = bytes == 0;
-                bytes += body_len(entry);
-                is_first || (bytes <= journal.record_bytes && entry.term == rest[0].term)
-            };
-            let (entries, later) = rest.split_at(rest.iter().take_while(fits).count());
+            let (entries, later) = rest.split_at(entries_in_record(rest, journal.record_bytes));
             if later.is_empty() {
                 change.hard_state.clone_from(&batch.hard_state);
                 change.compact = batch.compact.clone().map(Box::new);
@@ -101,30 +96,24 @@ impl GroupStore {
         last: (Change, Bytes),
         uses_reserve: bool,
     ) -> Result<(), LogError> {
-        let (shared, records) = (self.log.shared(), || earlier.iter().chain([&last]));
-        let bytes = records().map(|(_, data)| cost(data)).sum();
+        let shared = self.log.shared();
+        let records = earlier.iter().chain([&last]);
+        let bytes = records.clone().map(|(_, data)| cost(data)).sum();
         if bytes > shared.journal.unit_limit {
             return Err(LogError::TooLarge { bytes });
         }
 
-        let any = |has: fn(&Change) -> bool| records().any(|(change, _)| has(change));
-        let purpose = match () {
-            () if uses_reserve => Purpose::Release,
-            () if any(|it| it.entries.is_some()) => Purpose::Growth,
-            () if any(|it| {
-                it.install.is_some() || it.compact.is_some() || it.release.is_some()
-            }) =>
-            {
-                Purpose::Release
-            }
-            () => Purpose::State,
+        let purpose = if uses_reserve {
+            Purpose::Release
+        } else {
+            purpose_of(records.clone().map(|(change, _)| change))
         };
         let _space = shared.admit(bytes, purpose)?;
 
         let mut state = self.slot.state.write();
         let group = state.as_mut().ok_or_else(|| self.slot.removed())?;
         let before = Usage::of(Some(group));
-        let staged = records().map(|(_, data)| (Kind::Batch, data.clone()));
+        let staged = records.map(|(_, data)| (Kind::Batch, data.clone()));
         let first = shared.journal.stage(staged, Origin::Group);
         for (record, (change, data)) in (first..).zip(earlier.into_iter().chain([last])) {
             self.end = record + 1;
@@ -136,9 +125,35 @@ impl GroupStore {
     }
 }
 
+/// How many of `entries` go into the next record: the first, and further ones of its term up to `max_bytes`.
+fn entries_in_record(entries: &[Entry], max_bytes: usize) -> usize {
+    let mut bytes = 0;
+    for (count, entry) in entries.iter().enumerate() {
+        bytes += body_len(entry);
+        if count > 0 && (bytes > max_bytes || entry.term != entries[0].term) {
+            return count;
+        }
+    }
+    entries.len()
+}
+
+fn purpose_of<'a>(changes: impl Iterator<Item = &'a Change>) -> Purpose {
+    let mut purpose = Purpose::State;
+    for change in changes {
+        if change.entries.is_some() {
+            return Purpose::Growth;
+        }
+        if change.install.is_some() || change.compact.is_some() || change.release.is_some() {
+            purpose = Purpose::Release;
+        }
+    }
+    purpose
+}
+
 /// Validates `batch` by the rules of [`LogState::after`], but without copying the state.
 fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
-    let (mut lowest, mut next) = (group.first, group.end);
+    let mut lowest = group.first;
+    let mut next = group.end;
     if let Some(mark) = &batch.install {
         next =
             mark.index.checked_add(1).ok_or(LogError::Gap { found: mark.index, expected: next })?;
@@ -149,13 +164,16 @@ fn check(group: &Group, batch: &LogBatch<'_>) -> Result<(), LogError> {
         if !(lowest..=next.min(u64::MAX - 1)).contains(index) {
             return Err(LogError::Gap { found: *index, expected: next });
         }
-        (lowest, next) = (index + 1, index + 1);
+        next = index + 1;
+        lowest = next;
     }
 
-    match batch.compact.as_ref().filter(|mark| mark.index >= next) {
-        Some(mark) => Err(LogError::Unavailable { index: mark.index, last: next - 1 }),
-        None => Ok(()),
+    if let Some(mark) = &batch.compact
+        && mark.index >= next
+    {
+        return Err(LogError::Unavailable { index: mark.index, last: next - 1 });
     }
+    Ok(())
 }
 
 impl LogStore for GroupStore {
@@ -185,9 +203,12 @@ impl LogStore for GroupStore {
 
     /// Releases exactly the entries before `before`, at once. The files shrink with the next sweeps.
     fn release(&mut self, before: u64) -> Result<(), LogError> {
-        let first = self.slot.read(|group| match group.may_release(before) {
-            true => Ok(group.first),
-            false => Err(LogError::NoMark { before }),
+        let first = self.slot.read(|group| {
+            if group.may_release(before) {
+                Ok(group.first)
+            } else {
+                Err(LogError::NoMark { before })
+            }
         })?;
         if before <= first {
             return Ok(());

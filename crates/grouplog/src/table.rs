@@ -19,23 +19,26 @@ pub(crate) fn encode_table(group: &Group) -> Vec<u8> {
     };
     head.encode(&mut out);
 
-    for number in [group.first, group.end, group.terms.len() as u64] {
-        put(&mut out, number);
-    }
+    put(&mut out, group.first);
+    put(&mut out, group.end);
+    put(&mut out, group.terms.len() as u64);
     for (first, term) in &group.terms {
         put(&mut out, *first);
         put(&mut out, *term);
     }
 
     put(&mut out, group.extents.len() as u64);
-    let (mut last_first, mut last_record) = (0, 0);
+    let mut last_first = 0;
+    let mut last_record = 0;
     for &Extent { first, record, bytes } in &group.extents {
         // Zigzag, as in protobuf, since a copy has a higher number than the records after it.
         let step = record.wrapping_sub(last_record).cast_signed();
-        for number in [first - last_first, (step << 1 ^ step >> 63).cast_unsigned(), bytes.into()] {
-            put(&mut out, number);
-        }
-        (last_first, last_record) = (first, record);
+        let zigzag = (step << 1 ^ step >> 63).cast_unsigned();
+        put(&mut out, first - last_first);
+        put(&mut out, zigzag);
+        put(&mut out, bytes.into());
+        last_first = first;
+        last_record = record;
     }
     out
 }
@@ -49,24 +52,39 @@ pub(crate) fn decode_table(bytes: &[u8], number: u64) -> Result<Group, Malformed
         return Err(IMPOSSIBLE);
     };
 
-    let (first, end) = (input.number()?, input.number()?);
+    let first = input.number()?;
+    let end = input.number()?;
     let terms = (0..input.count()?).map(|_| Ok((input.number()?, input.number()?)));
     let terms = terms.collect::<Result<VecDeque<_>, _>>()?;
 
-    let count = input.count()?;
-    let (mut extents, mut last) = (VecDeque::with_capacity(count), (0_u64, 0_u64));
-    let mut live = 0;
-    for _ in 0..count {
-        let (gap, step, bytes) = (input.number()?, input.number()?, input.number()?);
-        let first = last.0.checked_add(gap).filter(|first| gap > 0 && *first < end);
-        let record = last.1.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg());
-        let (Some(first), Ok(bytes), true) = (first, u32::try_from(bytes), record < number) else {
-            return Err(IMPOSSIBLE);
-        };
-        extents.push_back(Extent { first, record, bytes });
-        (last, live) = ((first, record), live + u64::from(bytes));
-    }
+    let extents = decode_extents(input, end, number)?;
+    let live = extents.iter().map(|extent| u64::from(extent.bytes)).sum();
 
     let group = Group { metadata, hard_state, mark, first, end, terms, extents, live, rewrites: 0 };
     if input.0.is_empty() && group.is_consistent() { Ok(group) } else { Err(IMPOSSIBLE) }
+}
+
+/// Reads extents that begin before the entry `end`, and lie in records before `table_record`.
+fn decode_extents(
+    input: &mut Input<'_>,
+    end: u64,
+    table_record: u64,
+) -> Result<VecDeque<Extent>, Malformed> {
+    let count = input.count()?;
+    let mut extents = VecDeque::with_capacity(count);
+    let mut first = 0_u64;
+    let mut record = 0_u64;
+    for _ in 0..count {
+        let gap = input.number()?;
+        let zigzag = input.number()?;
+        let bytes = u32::try_from(input.number()?).map_err(|_| IMPOSSIBLE)?;
+
+        first = first.checked_add(gap).ok_or(IMPOSSIBLE)?;
+        record = record.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
+        if gap == 0 || first >= end || record >= table_record {
+            return Err(IMPOSSIBLE);
+        }
+        extents.push_back(Extent { first, record, bytes });
+    }
+    Ok(extents)
 }

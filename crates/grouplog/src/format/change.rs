@@ -76,7 +76,8 @@ impl Change {
             return Err(Malformed("it has an unknown part"));
         }
 
-        let (has, mut change) = (|bit: u8| flags >> bit & 1 == 1, Self::default());
+        let has = |bit: u8| flags >> bit & 1 == 1;
+        let mut change = Self::default();
         if has(0) {
             change.metadata = Some(Bytes::copy_from_slice(input.bytes()?));
         }
@@ -84,13 +85,17 @@ impl Change {
             change.install = Some(mark(input)?);
         }
         if has(2) {
-            let (first, count, term) = (input.number()?, input.count()?, input.number()?);
+            let first = input.number()?;
+            let count = input.count()?;
+            let term = input.number()?;
             let end = first.checked_add(count as u64).filter(|end| *end > first);
             let end = end.ok_or(Malformed("its indexes are impossible"))?;
             change.entries = Some(Span { first, end, term });
         }
         if has(3) {
-            let (term, vote, commit) = (input.number()?, input.number()?, input.number()?);
+            let term = input.number()?;
+            let vote = input.number()?;
+            let commit = input.number()?;
             change.hard_state = Some(convert::hard_state(term, vote, commit));
         }
         if has(4) {
@@ -118,15 +123,20 @@ fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
 }
 
 fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
-    let (index, term, mut conf) = (input.number()?, input.number()?, ConfState::default());
+    let index = input.number()?;
+    let term = input.number()?;
 
-    let mut ids = || (0..input.count()?).map(|_| input.number()).collect::<Result<Vec<_>, _>>();
-    conf.set_voters(ids()?);
-    conf.set_learners(ids()?);
-    conf.set_voters_outgoing(ids()?);
-    conf.set_learners_next(ids()?);
+    let mut conf = ConfState::default();
+    conf.set_voters(ids(input)?);
+    conf.set_learners(ids(input)?);
+    conf.set_voters_outgoing(ids(input)?);
+    conf.set_learners_next(ids(input)?);
     conf.auto_leave = input.byte()? != 0;
     Ok(Box::new(SnapshotMark::new(index, term, conf)))
+}
+
+fn ids(input: &mut Input<'_>) -> Result<Vec<u64>, Malformed> {
+    (0..input.count()?).map(|_| input.number()).collect()
 }
 
 /// Encodes `change` and `entries` as one record. The entries must be consecutive, and have the same term.
@@ -138,12 +148,11 @@ pub(crate) fn record(owner: Owner, mut change: Change, entries: &[Entry]) -> (Ch
 
 /// Writes the bytes of [`record`].
 pub(super) fn put_record(out: &mut Vec<u8>, owner: Owner, change: &mut Change, entries: &[Entry]) {
-    let span = |first: &Entry| Span {
+    change.entries = entries.first().map(|first| Span {
         first: first.index,
         end: first.index + entries.len() as u64,
         term: first.term,
-    };
-    change.entries = entries.first().map(span);
+    });
 
     owner.encode(out);
     change.encode(out);
@@ -174,8 +183,12 @@ impl<'a> Bodies<'a> {
     /// The kind, the data and the context of the next entry.
     pub(crate) fn next(&mut self) -> Result<(EntryType, &'a [u8], &'a [u8]), Malformed> {
         let tag = self.0.byte()?;
-        let kind = convert::entry_kind_from_number(tag & 0x7f);
-        let (kind, data) = (kind.ok_or(Malformed("an entry's kind is unknown"))?, self.0.bytes()?);
-        Ok((kind, data, if tag >> 7 == 1 { self.0.bytes()? } else { &[] }))
+        let kind = convert::entry_kind_from_number(tag & 0x7f)
+            .ok_or(Malformed("an entry's kind is unknown"))?;
+        let has_context = tag >> 7 == 1;
+
+        let data = self.0.bytes()?;
+        let context = if has_context { self.0.bytes()? } else { &[] };
+        Ok((kind, data, context))
     }
 }

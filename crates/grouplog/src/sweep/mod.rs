@@ -20,8 +20,8 @@ use self::schedule::{Plan, Schedule};
 use crate::{
     Error,
     format::{Change, Kind, Owner, Span, record},
-    group::{Extent, LOST},
-    journal::{Origin, cost, replay_start},
+    group::{Extent, Group, LOST},
+    journal::{Journal, Origin, cost, replay_start},
     reader,
     shared::{Shared, Slot, Usage},
     space::Purpose,
@@ -69,20 +69,8 @@ impl Sweeps {
 
         let appended = journal.total(Origin::Group);
         if self.running.is_none() {
-            self.running = self.schedule.begin(shared).map(|plan| {
-                let start =
-                    if plan.is_rotation { replay_start(&journal.wal) } else { journal.next() };
-                Sweep {
-                    plan,
-                    start,
-                    keep: start,
-                    copies: plan.horizon > 0,
-                    done: None,
-                    next_index: 0,
-                    table_bytes: 0,
-                    appended,
-                }
-            });
+            self.running =
+                self.schedule.begin(shared).map(|plan| Sweep::new(plan, journal, appended));
         }
         let Some(sweep) = &mut self.running else { return Ok(false) };
 
@@ -90,20 +78,18 @@ impl Sweeps {
         let since = appended - std::mem::replace(&mut sweep.appended, appended);
         let mut bytes = 0;
         while bytes < SLICE_BYTES.min(journal.unit_limit / 4) + since {
-            let after = sweep.done.map_or(Bound::Unbounded, Bound::Excluded);
-            let groups = shared.groups.read();
-            let range = (after, Bound::Unbounded);
-            let live = groups.slots.range(range).next().map(|(id, it)| (*id, Some(Arc::clone(it))));
-            let removed = groups.tombstones.range(range).next().map(|(id, _)| (*id, None));
-            drop(groups);
-            let Some((group, slot)) = live.into_iter().chain(removed).min_by_key(|it| it.0) else {
+            let Some((group, slot)) = next_group(shared, sweep.done) else {
                 journal.restart_at(sweep.start, sweep.keep)?;
                 shared.counters.sweeps.fetch_add(1, Relaxed);
                 self.schedule.finish(sweep.plan, sweep.table_bytes, journal.wal.first_index());
                 self.running = None;
                 return Ok(true);
             };
-            bytes += match slot.map_or(Ok(None), |slot| sweep.copy(shared, &slot))? {
+            let copied = match slot {
+                Some(slot) => sweep.copy(shared, &slot)?,
+                None => None,
+            };
+            bytes += match copied {
                 Some(work) => work,
                 None => sweep.finish_group(shared, group)?,
             };
@@ -115,34 +101,41 @@ impl Sweeps {
     }
 }
 
+/// The group with the lowest id above `done`, and its slot unless the group is only a tombstone.
+fn next_group(shared: &Shared, done: Option<u64>) -> Option<(u64, Option<Arc<Slot>>)> {
+    let range = (done.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+    let groups = shared.groups.read();
+    let live = groups.slots.range(range).next().map(|(id, slot)| (*id, Some(Arc::clone(slot))));
+    let removed = groups.tombstones.range(range).next().map(|(id, _)| (*id, None));
+    drop(groups);
+    live.into_iter().chain(removed).min_by_key(|(id, _)| *id)
+}
+
 impl Sweep {
+    fn new(plan: Plan, journal: &Journal, appended: u64) -> Self {
+        let start = if plan.is_rotation { replay_start(&journal.wal) } else { journal.next() };
+        Self {
+            plan,
+            start,
+            keep: start,
+            copies: plan.horizon > 0,
+            done: None,
+            next_index: 0,
+            table_bytes: 0,
+            appended,
+        }
+    }
+
     /// Copies the next entries of the group that are in records before the horizon. Returns the work in bytes, or
     /// `None` if nothing is left to copy.
     fn copy(&mut self, shared: &Shared, slot: &Slot) -> Result<Option<u64>, Error> {
         let state = slot.state.read();
-        let Some(group) =
-            state.as_ref().filter(|it| self.copies && self.next_index.max(it.first) < it.end)
-        else {
+        let Some(group) = state.as_ref() else { return Ok(None) };
+        if !self.copies || self.next_index.max(group.first) >= group.end {
             return Ok(None);
-        };
-
-        // The run of extents for one record: consecutive, old, and of one term.
-        let (mut run, mut bytes) = (Vec::<(u64, Span)>::new(), 0);
-        let from = group.extent_at(self.next_index.max(group.first));
-        for position in (from..group.extents.len()).take(STEP_EXTENTS) {
-            let (record, span) = group.place(position);
-            let is_old = (LOST + 1..self.plan.horizon).contains(&record);
-            let size = group.extents[position].bytes;
-            let fits = bytes + u64::from(size) <= self.plan.copy_bytes;
-            if run.first().is_some_and(|(_, first)| !is_old || !fits || first.term != span.term) {
-                break;
-            }
-            self.next_index = span.end;
-            if is_old {
-                run.push((record, span));
-                bytes += u64::from(size);
-            }
         }
+
+        let (run, bytes) = self.next_run(group);
         drop(state);
         let Some(&(_, first)) = run.first() else { return Ok(Some(STEP_EXTENTS as u64)) };
 
@@ -160,10 +153,14 @@ impl Sweep {
                     error
                     @ (Error::Corrupt { .. } | Error::Wal(Corrupt { .. } | OutOfRange { .. })),
                 ) => {
-                    let (group, first, last) = (slot.owner.group, span.first, span.end - 1);
-                    log::error!("entries {first} to {last} of group {group} are lost: {error}");
+                    let group = slot.owner.group;
+                    log::error!(
+                        "entries {} to {} of group {group} are lost: {error}",
+                        span.first,
+                        span.end - 1
+                    );
                     relocate(shared, slot, &run[at..=at], None);
-                    self.next_index = run[0].1.first;
+                    self.next_index = first.first;
                     return Ok(Some(bytes));
                 }
                 Err(error) => return Err(error),
@@ -183,13 +180,40 @@ impl Sweep {
             Purpose::Copy
         };
         match shared.admit(cost(&data), purpose) {
-            Ok(_space) if relocate(shared, slot, &run, Some(data)) => {}
-            // The group has released or replaced some of the entries. Retry the remaining ones.
-            Ok(_) => self.next_index = first.first,
+            Ok(_space) => {
+                if !relocate(shared, slot, &run, Some(data)) {
+                    // The group has released or replaced some of the entries. Retry the remaining ones.
+                    self.next_index = first.first;
+                }
+            }
             Err(Error::Wal(error)) if error.is_shortage() => self.copies = false,
             Err(error) => return Err(error),
         }
         Ok(Some(bytes))
+    }
+
+    /// Advances to the extents for the next copy, which are consecutive, old, and of one term. Returns the record and
+    /// the entries of each, and their total size.
+    fn next_run(&mut self, group: &Group) -> (Vec<(u64, Span)>, u64) {
+        let mut run = Vec::<(u64, Span)>::new();
+        let mut bytes = 0;
+        let from = group.extent_at(self.next_index.max(group.first));
+        for position in (from..group.extents.len()).take(STEP_EXTENTS) {
+            let (record, span) = group.place(position);
+            let is_old = (LOST + 1..self.plan.horizon).contains(&record);
+            let size = group.extents[position].bytes;
+            let fits = bytes + u64::from(size) <= self.plan.copy_bytes;
+            if run.first().is_some_and(|(_, first)| !is_old || !fits || first.term != span.term) {
+                break;
+            }
+
+            self.next_index = span.end;
+            if is_old {
+                run.push((record, span));
+                bytes += u64::from(size);
+            }
+        }
+        (run, bytes)
     }
 
     /// Notes which records a group needs and, except in a rotation, stages its table or its tombstone. Returns the
@@ -200,38 +224,45 @@ impl Sweep {
         // A later member must not be created meanwhile. For a removed group, only the map's lock prevents that.
         let groups = shared.groups.read();
         let slot = groups.slots.get(&group).cloned();
-        let owner = slot
-            .as_ref()
-            .map_or_else(|| Owner { group, member: groups.tombstones[&group] }, |it| it.owner);
+        let owner = match &slot {
+            Some(slot) => slot.owner,
+            None => Owner { group, member: groups.tombstones[&group] },
+        };
         let guard = slot.as_ref().map(|slot| slot.state.read());
-        let state = guard.as_ref().and_then(|it| it.as_ref());
+        let state = guard.as_ref().and_then(|guard| guard.as_ref());
         let _groups = state.is_none().then_some(groups);
 
-        let numbers = state.iter().flat_map(|it| &it.extents).map(|extent| extent.record);
+        let numbers = state.iter().flat_map(|state| &state.extents).map(|extent| extent.record);
         self.keep = numbers.filter(|record| *record != LOST).fold(self.keep, u64::min);
-        (self.done, self.next_index) = (Some(group), 0);
+        self.done = Some(group);
+        self.next_index = 0;
         if self.plan.is_rotation {
             return Ok(0);
         }
 
-        let piece = |bytes: &[u8]| Bytes::from([&owner.begin()[..], bytes].concat());
-        let mut records = vec![(Kind::Remove, piece(&[]))];
-        if let Some(state) = state {
-            let table = encode_table(state);
-            records = table
-                .chunks(shared.journal.record_bytes)
-                .map(|it| (Kind::TablePart, piece(it)))
-                .collect();
-            if let Some((kind, _)) = records.last_mut() {
-                *kind = Kind::Table;
-            }
-        }
+        let records = match state {
+            Some(state) => table_records(owner, state, shared.journal.record_bytes),
+            None => vec![(Kind::Remove, Bytes::from(owner.begin()))],
+        };
 
         let bytes = records.iter().map(|(_, data)| cost(data)).sum();
         shared.journal.stage(records, Origin::Sweep);
         self.table_bytes += bytes;
         Ok(bytes)
     }
+}
+
+/// The group's table, in fragments of `max_bytes`.
+fn table_records(owner: Owner, group: &Group, max_bytes: usize) -> Vec<(Kind, Bytes)> {
+    let prefix = owner.begin();
+    let mut records: Vec<_> = encode_table(group)
+        .chunks(max_bytes)
+        .map(|fragment| (Kind::TablePart, Bytes::from([prefix.as_slice(), fragment].concat())))
+        .collect();
+    if let Some((kind, _)) = records.last_mut() {
+        *kind = Kind::Table;
+    }
+    records
 }
 
 /// Stages `copy`, and points the index at it instead of `run`. Without a copy, marks the entries as lost. Returns

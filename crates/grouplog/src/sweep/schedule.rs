@@ -72,8 +72,10 @@ impl Schedule {
     /// next replay.
     pub(super) fn begin(&mut self, shared: &Shared) -> Option<Plan> {
         let Shared { journal, counters, .. } = shared;
-        let (appended, freed) = (journal.total(Origin::Group), counters.freed.load(Relaxed));
-        let (used, live) = (journal.used(), counters.live.load(Relaxed));
+        let appended = journal.total(Origin::Group);
+        let freed = counters.freed.load(Relaxed);
+        let used = journal.used();
+        let live = counters.live.load(Relaxed);
 
         let interval = self.interval.max(TABLE_RATIO * self.table_bytes);
         let removals = counters.removals.load(Relaxed);
@@ -84,25 +86,30 @@ impl Schedule {
         let changed = (self.replayed + appended - self.appended).max(freed - self.freed);
         let is_due = has_removed || changed >= interval || (is_wasteful && !self.is_stuck);
 
-        let is_full = (is_due || journal.may_be_full())
-            && journal.prepare().is_err_and(|error| error.is_shortage());
-        if is_full && self.lap_began.replace(appended) != Some(appended) {
-            self.lap_end = journal.next();
+        let should_prepare = is_due || journal.may_be_full();
+        let is_full = should_prepare && journal.prepare().is_err_and(|error| error.is_shortage());
+        if is_full {
+            let is_new_lap = self.lap_began.replace(appended) != Some(appended);
+            if is_new_lap {
+                self.lap_end = journal.next();
+            }
         }
 
         let is_in_lap = journal.wal.first_index() < self.lap_end;
-        let horizon = match is_in_lap.then(|| rotation(shared, used, live)).flatten() {
-            Some((plan, bytes))
-                if plan.horizon <= replay_start(&journal.wal)
-                    && (is_full || changed < interval) =>
-            {
-                self.replayed += bytes;
-                return Some(plan);
+        let rotation = if is_in_lap { rotation(shared, used, live) } else { None };
+        let horizon = match rotation {
+            Some((plan, bytes)) => {
+                let is_before_replay = plan.horizon <= replay_start(&journal.wal);
+                if is_before_replay && (is_full || changed < interval) {
+                    self.replayed += bytes;
+                    return Some(plan);
+                }
+                0 // a sweep with tables must first advance the start of replay
             }
-            Some(_) => 0, // a sweep with tables must first advance the start of replay
             None if is_full => return None,
             None => {
-                (self.lap_began, self.lap_end) = (None, 0);
+                self.lap_began = None;
+                self.lap_end = 0;
                 if !is_due {
                     return None;
                 }
@@ -110,7 +117,9 @@ impl Schedule {
             }
         };
 
-        (self.appended, self.freed, self.replayed) = (appended, freed, 0);
+        self.appended = appended;
+        self.freed = freed;
+        self.replayed = 0;
         self.removals = removals;
         Some(Plan { horizon, is_rotation: false, copy_bytes: journal.record_bytes as u64 })
     }
@@ -130,10 +139,14 @@ impl Schedule {
 /// too little garbage (G5).
 fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let journal = &shared.journal;
-    let horizon = Some(journal.wal.release_point(1)).filter(|horizon| *horizon > 0)?;
+    let horizon = journal.wal.release_point(1);
+    if horizon == 0 {
+        return None;
+    }
     let copy_bytes = journal.record_bytes as u64 / 2;
 
-    let (mut bytes, mut largest) = (0, copy_bytes);
+    let mut bytes = 0;
+    let mut largest = copy_bytes;
     let slots: Vec<_> = shared.groups.read().slots.values().cloned().collect();
     for slot in slots {
         let state = slot.state.read();
@@ -149,6 +162,8 @@ fn rotation(shared: &Shared, used: u64, live: u64) -> Option<(Plan, u64)> {
     let tables = if needs_tables { shared.counters.tables.load(Relaxed) } else { 0 };
     // Allow for two more records: one for the unused end of a segment, and one for the margin that `admit` demands.
     let fits = tables + bytes + 2 * largest <= journal.free();
-    (bytes == 0 || (is_worthwhile && fits))
-        .then_some((Plan { horizon, is_rotation: true, copy_bytes }, bytes))
+    if bytes > 0 && !(is_worthwhile && fits) {
+        return None;
+    }
+    Some((Plan { horizon, is_rotation: true, copy_bytes }, bytes))
 }

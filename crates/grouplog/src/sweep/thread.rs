@@ -28,33 +28,37 @@ pub(crate) struct Sweeper {
 impl Sweeper {
     pub(crate) fn spawn(shared: Arc<Shared>, sweeps: Arc<Mutex<Sweeps>>) -> Result<Self, Error> {
         let (stop, stopping) = mpsc::channel();
-        let run = move || {
-            let (mut pause, mut has_failed) = (Duration::ZERO, false);
-            while stopping.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let began = Instant::now();
-                let swept = sweeps.lock().slice(&shared);
-                if let Some(error) = swept.as_ref().err().filter(|_| !has_failed) {
-                    log::warn!(
-                        "cannot sweep the log, whose files grow until that works again: {error:?}"
-                    );
-                }
-                has_failed = swept.is_err();
-                pause = if swept.unwrap_or(false) {
-                    PERIOD.min(began.elapsed() * PAUSE_FACTOR)
-                } else {
-                    PERIOD
-                };
-            }
+        let thread = thread::Builder::new()
+            .name("oarlock-sweep".into())
+            .spawn(move || run(&shared, &sweeps, &stopping))
+            .map_err(Error::Thread)?;
+        Ok(Self { stop, thread: Some(thread) })
+    }
+}
+
+fn run(shared: &Shared, sweeps: &Mutex<Sweeps>, stopping: &mpsc::Receiver<()>) {
+    let mut pause = Duration::ZERO;
+    let mut has_failed = false;
+    while stopping.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let began = Instant::now();
+        let swept = sweeps.lock().slice(shared);
+        if !has_failed && let Err(error) = &swept {
+            log::warn!("cannot sweep the log, whose files grow until that works again: {error:?}");
+        }
+        has_failed = swept.is_err();
+
+        pause = match swept {
+            Ok(true) => PERIOD.min(began.elapsed() * PAUSE_FACTOR),
+            Ok(false) | Err(_) => PERIOD,
         };
-        let thread = thread::Builder::new().name("oarlock-sweep".into()).spawn(run);
-        Ok(Self { stop, thread: Some(thread.map_err(Error::Thread)?) })
     }
 }
 
 impl Drop for Sweeper {
     fn drop(&mut self) {
         let _ = self.stop.send(()); // an error means that the thread has ended
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        let Some(thread) = self.thread.take() else { return };
+        if thread.join().is_err() {
             log::error!("the thread that sweeps the log has panicked");
         }
     }
