@@ -12,7 +12,7 @@ use oarlock_wire::levels::Gate;
 use oarlock_wire::{Hello, LogSummary};
 
 pub struct Admission {
-    /// The first release knows neither levels, nor reverse connections, nor what peers remember of each other.
+    /// Preview 1 knows neither levels, nor reverse connections, nor what peers remember of each other.
     pub is_first_release: bool,
     pub identity: Identity,
     pub birth: u64,
@@ -73,6 +73,7 @@ impl Admission {
         if self.is_first_release {
             hello = Hello::decode(hello).map_err(|error| error.to_string())?.encode();
         }
+
         let mut info = PeerInfo::new(id, cluster);
         (info.incarnation, info.urls, info.hello) = (incarnation, urls.clone(), hello);
         Ok(info)
@@ -102,6 +103,7 @@ impl Admission {
                 0 => is_connected,
                 start => self.admitted.get(&peer.id) == Some(&start),
             })?;
+
         let is_member = core.cluster().member(peer.id).is_some();
         handshake::check_levels(peer, is_member, gate)?;
         if !self.is_first_release {

@@ -46,6 +46,7 @@ impl<P: Process> Node<P> {
             let (_, content) = open_snapshot(&*self.snapshots, id).map_err(StartError::from)?;
             content.restore(&mut self.machine.state)?;
         }
+
         self.show_members()?;
         snapshot.map_or(Ok(()), |_| self.show_state(cx))
     }
@@ -90,6 +91,7 @@ impl<P: Process> Node<P> {
             );
             return Err(Error::Violation(what));
         }
+
         let before = Arc::clone(self.core.cluster());
         let mut applier = self.applier.take().expect(APPLIER);
         let action = applier.take(entry.clone(), |entry| {
@@ -103,9 +105,11 @@ impl<P: Process> Node<P> {
         });
         self.applier = Some(applier);
         let action = action?;
+
         self.schedule.applied(entry_bytes(entry));
         self.call_machine(&action, ends_batch, cx)
             .map_err(|source| Error::Apply { index, source })?;
+
         let proposal = match &action {
             Action::Command(command) => Some(command.id),
             Action::Contained(id) => Some(*id),
@@ -139,6 +143,7 @@ impl<P: Process> Node<P> {
             Action::Members { changed: true } => self.show_members()?,
             _ => {}
         }
+
         self.machine.set_level(self.applier().members().cluster.levels().machine);
         if ends_batch {
             answers.extend(self.machine.end_batch()?.into_iter().flatten());
@@ -159,16 +164,19 @@ impl<P: Process> Node<P> {
             )));
         }
         P::crash_point(cx, CrashPoint::BeforeRestore)?;
+
         let open = || open_snapshot(&*self.snapshots, id).map_err(NodeError::from);
         let (head, content) = self.applier().begin_restore(id.index, open)?;
         self.machine.set_level(head.cluster.levels().machine);
         content.restore(&mut self.machine.state)?;
         self.applier.as_mut().expect(APPLIER).restored(&mark, &head);
         self.schedule.restored(id.index, &announcement);
+
         self.show_members()?;
         P::notify(self, cx, Activity::Restored(&head));
         self.show_state(cx)?;
         cx.witness.members(self.id, id.index, self.applier().members());
+
         self.with_compactor(cx, |compactor, core, sent| {
             compactor.restored(core, mark, head, announcement, sent);
             Ok(())

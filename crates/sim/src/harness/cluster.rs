@@ -92,6 +92,7 @@ impl<P: Process> Cluster<P> {
     ) -> Result<Recovered, Error> {
         let member = self.members.get_mut(&id).ok_or_else(|| unknown(id))?;
         member.node = None;
+
         // A rescue that was cut short may have replaced the end of the log already.
         let is_rescue = matches!(how, Boot::Standalone(_) | Boot::StandaloneWithData { .. });
         if !(member.model.explains(store)? || member.model.is_half_booted && is_rescue) {
@@ -106,6 +107,7 @@ impl<P: Process> Cluster<P> {
                 ));
             }
         }
+
         Ok(boot(store, snapshots, how)?)
     }
 
@@ -152,6 +154,7 @@ impl<P: Process> Cluster<P> {
         if !member.is_intact {
             return;
         }
+
         let commit = self.witness.observe(&Seen {
             id,
             core: &node.core,

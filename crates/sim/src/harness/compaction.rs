@@ -55,6 +55,7 @@ impl<P: Process> Node<P> {
         if flushes {
             P::crash_point(cx, CrashPoint::AfterFlush)?;
         }
+
         let Some(applier) = &self.applier else { return Ok(()) };
         let head = self.schedule.begin(applier, has_content);
         self.spawn(Task::WriteFile(Box::new(head), view), cx)
@@ -106,12 +107,14 @@ impl<P: Process> Node<P> {
             written => written?,
         };
         P::notify(self, cx, Activity::SnapshotWritten(&head));
+
         let point = match view {
             _ if self.core.has_mark(head.mark.index) => CrashPoint::AfterReplacement,
             Some(_) => CrashPoint::AfterContent,
             None => CrashPoint::AfterHead,
         };
         P::crash_point(cx, point)?;
+
         self.with_compactor(cx, |compactor, core, sent| {
             compactor.snapshot_written(core, head.mark, announcement, sent)
         })
@@ -161,6 +164,7 @@ impl<P: Process> Node<P> {
             if self.compacts_in_background { self.recipients.oldest_sent() } else { Some(0) };
         let before = self.core.log_bounds().0 - 1;
         call(&mut self.compactor, &mut self.core, sent)?;
+
         // The compactor counts whole writes, so it may count up to one more than the entries after `index`.
         let fits = |index: u64| {
             let entries = (index + 1..=self.log.last()).filter_map(|index| self.log.get(index));
@@ -174,6 +178,7 @@ impl<P: Process> Node<P> {
         {
             P::notify(self, cx, Activity::LogKept);
         }
+
         while let Some(task) = self.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {

@@ -25,6 +25,7 @@ impl LogModel {
             let install = SnapshotMark { index: before, term, ..SnapshotMark::default() };
             durable.append(&LogBatch { install: Some(install), ..LogBatch::default() })?;
         }
+
         let entries = reader.entries(state.first_index, state.last_index + 1, u64::MAX)?;
         durable.append(&LogBatch {
             metadata: Some(state.metadata),
@@ -81,6 +82,7 @@ fn holds(store: &dyn LogStore, model: &MemStore, more: bool) -> Result<bool, Log
     if !(same || later) || real.first_index > known.first_index {
         return Ok(false);
     }
+
     for index in known.first_index..=known.last_index {
         if reader.term(index)? != model.term(index)? {
             return Ok(false);

@@ -113,6 +113,7 @@ impl<P: Process> Node<P> {
         if has_own_data {
             record_own_data(&mut store)?;
         }
+
         *cx.model = LogModel::of(&store)?;
         let mut core =
             Core::new(&config, recovered, recovered.view(store.reader(), options.cache_bytes)?)?;
@@ -120,6 +121,7 @@ impl<P: Process> Node<P> {
         if recovered.is_bare() && core.offered_snapshot().is_some() {
             cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
         }
+
         let mut node = Self {
             id: recovered.id,
             incarnation: recovered.incarnation,
@@ -152,6 +154,7 @@ impl<P: Process> Node<P> {
             reads: BTreeMap::new(),
             recipients: Recipients::default(),
         };
+
         if !is_intact && recovered.incarnation > 1 {
             node.begin_sequence_at(cx.witness.committed() * wire::Window::SPAN);
         }
@@ -175,6 +178,7 @@ impl<P: Process> Node<P> {
             Event::ForwardReply { to, reply } => Some(wire::encode_forward_reply(*to, reply)?),
             _ => None,
         };
+
         match &event {
             Event::Refused { id, error } if error.is_definite() => {
                 cx.witness.refused_for_good(self.id, *id);
@@ -198,6 +202,7 @@ impl<P: Process> Node<P> {
             }
             _ => {}
         }
+
         let sent = envelope.map(|envelope| Transmission::decode(self.id, envelope)).transpose()?;
         P::notify(self, cx, sent.map_or(Activity::Event(event), Activity::Sent));
         Ok(())

@@ -61,6 +61,7 @@ impl Transmission {
     ) -> Result<Self, Error> {
         let (mut source, mut content) = (snapshots.open(snapshot_id(message))?, Vec::new());
         source.content.read_to_end(&mut content)?;
+
         let message = wire::decode_snapshot(wire::encode_snapshot(message, source.len)?.head)?;
         let (to, packet) = (message.to, Packet::Snapshot(Box::new(message), content.into()));
         Ok(Self {

@@ -42,6 +42,7 @@ impl<P: Process> Node<P> {
                 break;
             }
         }
+
         self.answer_reads(cx);
         P::notify(self, cx, Activity::Idle);
         Ok(())

@@ -76,6 +76,7 @@ impl<P: Process> Node<P> {
         }
         let synced = self.appended.iter().filter_map(Write::number).max();
         self.synced.append(&mut self.appended);
+
         let due = self.acks.partition_point(|(number, _)| Some(*number) <= synced);
         let acks = self.acks.drain(..due).map(|(_, ack)| ack).collect();
         self.send(acks, false, cx);

@@ -70,6 +70,7 @@ impl Search {
         let next = AtomicU64::new(self.seeds.start);
         let has_ended = AtomicBool::new(false);
         let summary = Mutex::new(Summary::default());
+
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {
@@ -78,6 +79,7 @@ impl Search {
                         if !self.seeds.contains(&seed) {
                             break;
                         }
+
                         let simulation = simulation(seed);
                         let result = simulation.run_once();
                         let is_new = summary.lock().add(seed, &result);

@@ -214,10 +214,12 @@ impl Witness {
             .count() as u64
             + first
             - 1;
+
         if let Some(last) = kept {
             let held = last.min(old.len() as u64);
             self.expect(common >= held, || format!("the rescue of {id} lost entry {}", common + 1));
         }
+
         let mut beginning = self
             .fold
             .first()
@@ -231,12 +233,14 @@ impl Witness {
         self.leaders.clear();
         self.votes.clear();
         self.seen.clear();
+
         let kept = old.iter().take(common as usize);
         let kept: BTreeSet<ProposalId> =
             kept.filter_map(|entry| Payload::of(entry).ok()?.id()).collect();
         self.ends.retain(|id, end| *end == End::TookEffect && kept.contains(id));
         self.states.retain(|index, _| *index <= common);
         self.applied = self.applied.min(common);
+
         for entry in old.into_iter().take(first as usize - 1).chain(log.iter().cloned()) {
             self.commit(entry, 0); // by decree
         }
@@ -269,6 +273,7 @@ impl Witness {
         if self.agreed.get(&id).is_some_and(same) {
             return;
         }
+
         let (_, cluster, configuration) = &self.fold[place];
         let agrees = *cluster == *members.cluster
             && configuration.to_conf_state() == convert::conf_state_to_record(&members.conf_state);
@@ -279,6 +284,7 @@ impl Witness {
             );
             return self.violation(what);
         }
+
         let agreed = (place, Arc::clone(&members.cluster), members.conf_state.clone());
         self.agreed.insert(id, agreed);
     }
@@ -322,6 +328,7 @@ impl Witness {
         let kind = message.get_msg_type();
         let durable = state.hard_state;
         let text = || text::message(message);
+
         let term_is_own = !matches!(
             kind,
             MessageType::MsgRequestPreVote
@@ -337,6 +344,7 @@ impl Witness {
                 )
             });
         }
+
         match kind {
             MessageType::MsgAppend => {
                 self.entries(
@@ -413,10 +421,12 @@ impl Witness {
                 && committed.data == entry.data
         });
         self.expect(committed, || format!("{id} applies {term}/{index}, which is not committed"));
+
         let durable = store.term(index).is_ok_and(|durable| durable == term);
         self.expect(durable, || {
             format!("{id} applies {term}/{index}, which is not on its disk (O3)")
         });
+
         if let Ok(Some(ChangeEntry { proposal: Some(proposal), .. })) =
             ChangeEntry::read(&convert::entry_view(entry))
         {
@@ -427,6 +437,7 @@ impl Witness {
                 )
             });
         }
+
         let bound =
             Payload::of(entry).ok().and_then(|payload| self.bound.get(&payload.id()?).copied());
         self.expect(bound.is_none_or(|bound| bound == term), || {
@@ -524,11 +535,13 @@ impl Witness {
                 vitals.applied, vitals.commit
             )
         });
+
         let on_disk = (seen.disk)(id).and_then(|disk| disk.term(durable).ok());
         let in_memory = log.term(durable);
         self.expect(in_memory.is_none() || on_disk == in_memory, || {
             format!("{id} takes {in_memory:?}/{durable} for durable, its disk has {on_disk:?}")
         });
+
         if vitals.role == Role::Leader {
             let first = *self.leaders.entry(vitals.term).or_insert(id);
             self.expect(first == id, || format!("{first} and {id} both lead term {}", vitals.term));
@@ -537,6 +550,7 @@ impl Witness {
             }
             self.matched(seen);
         }
+
         let known = self.committed();
         // While a snapshot waits to be installed, its entries count as committed, but the log is still the old one. So
         // that log says nothing about entries up to the snapshot or after it. They are checked after the installation.

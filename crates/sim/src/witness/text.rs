@@ -32,6 +32,7 @@ fn content(entry: &Entry) -> String {
             Err(error) => format!("unreadable change: {error}"),
         };
     }
+
     match Payload::of(entry) {
         Ok(Payload::Empty) => "\"\"".into(),
         Ok(Payload::Application { data, .. }) => {
@@ -120,6 +121,7 @@ pub const fn role(role: Role) -> &'static str {
 pub fn message(message: &Message) -> String {
     let Message { to, term, index, log_term, commit, reject, reject_hint, .. } = message;
     let yes = if *reject { "no" } else { "yes" };
+
     match message.get_msg_type() {
         MessageType::MsgAppend => {
             let entries = self::entries(message.get_entries());

@@ -50,12 +50,14 @@ impl Events {
         if std::mem::replace(&mut self.published, leadership) == leadership {
             return;
         }
+
         if leads_in.is_some_and(|term| term != applied_term) {
             witness.violation(format!(
                 "{leader} gains leadership with a state of term {applied_term} (O41)"
             ));
         }
         env.features.coverage.count_if(Situation::Leadership, leads_in.is_some());
+
         self.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
         self.readers.push(Reader { subscription: self.subscribers.subscribe(), leads_in: None });
         for reader in self.readers.iter_mut().filter(|_| env.features.random.coin()) {

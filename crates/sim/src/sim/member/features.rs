@@ -68,6 +68,7 @@ impl Features {
         if !self.cuts_power || !self.random.one_in(points_per_cut) {
             return Ok(());
         }
+
         self.coverage.count(situation);
         switch_off(disk);
         Err(Error::PowerCut(situation.name()))

@@ -111,6 +111,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
     fn notify(node: &mut Node<M>, cx: &mut Context<'_, M>, activity: Activity<'_, Self>) {
         let (id, process) = (node.id, &mut node.process);
         let Env { trace, features, sent } = &mut *cx.env;
+
         match activity {
             Activity::Started(recovered) => {
                 let (first, last) = (recovered.first_index, recovered.last_index);

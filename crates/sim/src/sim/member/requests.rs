@@ -54,12 +54,14 @@ impl<M: StateMachine> Node<M> {
     pub(crate) fn check_request(&self, entry: &Entry, before: &Cluster, cx: &mut Context<'_, M>) {
         let Ok(Some(request)) = ChangeRequest::read(&convert::entry_view(entry)) else { return };
         let Some(proposal) = request.entry().proposal else { return };
+
         let (requests, index) = (&mut cx.env.features.requests, entry.index);
         let (old, new) = (roles(before), roles(self.core.cluster()));
         let is_voter = |id: &u64| new.get(id) == Some(&true);
         let expects_others =
             requests.expected.get(&proposal).is_some_and(|seen| roles(seen) != old);
         let demoted = request.demoted().filter(|_| old != new);
+
         let witness = &mut *cx.witness;
         if let Some(absent) = requests.absent.iter().find(|id| is_voter(id)) {
             witness.violation(format!("{absent} has never started, and is a voter (M4)"));
@@ -74,6 +76,7 @@ impl<M: StateMachine> Node<M> {
         if demoted.is_some() && demoted == witness.leader_of(entry.term) {
             witness.violation(format!("a leader has appended its own demotion at {index} (M6)"));
         }
+
         if index > requests.counted {
             requests.counted = index;
             let (coverage, origin) = (&mut cx.env.features.coverage, proposal.origin);

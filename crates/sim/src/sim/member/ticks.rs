@@ -36,6 +36,7 @@ impl<M: StateMachine> Node<M> {
         let stalls = self.detect_stall(config.election_timeout(), cx);
         self.publish();
         self.poll(cx)?;
+
         if cx.env.features.are_on {
             if cx.env.features.random.one_in(TICKS_PER_RECONFIGURATION) {
                 self.change_settings(config, &mut cx.env.features)?;
@@ -65,6 +66,7 @@ impl<M: StateMachine> Node<M> {
             cx.env.trace.log(self.id, || format!("finds that its disk hangs: {hangs}"));
             self.core.handle_disk_stall(hangs);
         }
+
         // Time counts from when another voter could take over.
         let matters = hangs && !self.core.is_sole_voter();
         self.process.stalled_for = if matters { self.process.stalled_for + 1 } else { 0 };
@@ -81,6 +83,7 @@ impl<M: StateMachine> Node<M> {
         {
             return;
         }
+
         let Some(own) = self.core.cluster().member(self.id) else { return };
         let update = Attributes::unpublished(None, own, self.process.admission.birth, &self.core);
         let Some(update) = update.or_else(|| self.unpublished_profile()) else { return };
@@ -99,6 +102,7 @@ impl<M: StateMachine> Node<M> {
             .restore_log_bytes(1 << random.within(8..24));
         start.check_change(&next).map_err(|error| Error::Violation(format!("{error} (O42)")))?;
         self.reconfigure(&next);
+
         let kept = self.core.snapshot_index() - self.core.superseded(None);
         if kept != next.snapshot_catchup_entries.min(self.core.snapshot_index()) {
             return Err(Error::Violation(format!(

@@ -49,6 +49,7 @@ impl Failure {
             }
             before = letter;
         }
+
         while kind.contains("#, #") {
             kind = kind.replace("#, #", "#");
         }
@@ -61,6 +62,7 @@ impl fmt::Display for Failure {
         for line in &self.trace {
             writeln!(f, "{line}")?;
         }
+
         let Self { case, events, time, disturbances, reason, .. } = self;
         writeln!(f, "seed {} fails after {time:?}, at event {events}: {reason}", case.seed)?;
         if !disturbances.is_empty() {

@@ -96,6 +96,7 @@ impl Outcome {
             stranded,
             coverage,
         } = *self;
+
         let mut counts = vec![
             ("events", events),
             ("entries committed", committed),

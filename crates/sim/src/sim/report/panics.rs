@@ -35,6 +35,7 @@ pub(crate) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, St
             }
         }));
     });
+
     let outer = CAUGHT.replace(Some(String::new()));
     let done = panic::catch_unwind(AssertUnwindSafe(work));
     let text = CAUGHT.replace(outer).unwrap_or_default();

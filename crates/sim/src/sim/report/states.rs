@@ -29,6 +29,7 @@ impl States {
         content.hash(&mut hasher);
         let digest = hasher.finish();
         (id, index, digest).hash(&mut self.all);
+
         if self.are_kept {
             let (other, known) = self.kept.entry(index).or_insert_with(|| (id, content.clone()));
             if *known != content && self.difference.is_none() {

@@ -190,6 +190,7 @@ impl<M: StateMachine, C: Clients<M>> CallRecorder<M> for CheckedHistory<M, C> {
         let calls = calls.filter(|(_, number)| !self.refused.contains(number));
         let (history, numbers): (Vec<_>, Vec<u64>) = calls.unzip();
         let order = order.iter().filter_map(|number| numbers.binary_search(number).ok());
+
         let model = self.clients.model();
         follow(&model, &history, &order.collect::<Vec<_>>()).map_err(|misfit| {
             let found = if in_full { around(&model, &history, &misfit, &LIMITS) } else { None };

@@ -49,6 +49,7 @@ impl Map {
             }
             MapOperation::Swap { write, .. } => (write, MapAnswer::Swapped(true)),
         };
+
         for &(key, value) in write {
             match value {
                 Some(value) => self.values.insert(key, value),
@@ -133,6 +134,7 @@ impl<M: StateMachine<Output = Answer> + AsRef<Map>> Clients<M> for MapClients {
             _ => None,
         };
         let swapped = seen.filter(|_| turn.below(2) == 0);
+
         let keys = match &swapped {
             Some(seen) => seen.iter().map(|(key, _)| *key).collect(),
             None => Self::keys(turn),
@@ -143,6 +145,7 @@ impl<M: StateMachine<Output = Answer> + AsRef<Map>> Clients<M> for MapClients {
             Some(expect) => MapOperation::Swap { expect, write },
             None => MapOperation::Write(write),
         };
+
         let mut command = serde_json::to_vec(&operation).unwrap_or_default();
         if turn.number.is_multiple_of(8) {
             command.resize(LONG, b' ');

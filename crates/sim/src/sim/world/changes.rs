@@ -41,6 +41,7 @@ impl<M: StateMachine> World<'_, M> {
         if missing.is_empty() {
             return;
         }
+
         let cluster = Cluster::clone(cluster);
         for id in missing {
             let how = Boot::Join { id, cluster: cluster.clone() };
@@ -58,6 +59,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = self.cluster.node(leader) else {
             return;
         };
+
         let configuration = node.core.configuration().clone();
         let change = if configuration.is_joint() && !configuration.auto_leave() {
             ChangeEntry::leave_joint()

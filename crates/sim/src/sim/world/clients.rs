@@ -80,6 +80,7 @@ impl<M: StateMachine> World<'_, M> {
         if self.env.features.clients_pause(self.env.trace.now) {
             return;
         }
+
         self.schedule_leadership_checks();
         let running = self.running_pids();
         let random = &mut self.clients.random;
@@ -99,6 +100,7 @@ impl<M: StateMachine> World<'_, M> {
         let call = self.clients.recorder.read(client, at, &mut self.clients.choices);
         self.set_timeout(call);
         self.after(0, SimEvent::ReadArrives(pid, self.cluster.witness.applied(), call));
+
         if times > 1 {
             let delay = self.clients.random.within(20..100);
             self.after(delay, SimEvent::RepeatRead(pid, times - 1));
@@ -125,6 +127,7 @@ impl<M: StateMachine> World<'_, M> {
         let (client, at) = (self.clients.client(), self.clients.time(self.env.trace.now));
         let (call, command) = self.clients.recorder.write(client, at, &mut self.clients.choices);
         self.set_timeout(call);
+
         let proposal = self.propose(pid, Caller::Command(call), command, term);
         // A member with an older copy of its disk reuses proposal ids. It is in quarantine, so these have no effect.
         if self.cluster.members.get(&pid.0).is_some_and(|member| member.is_intact) {
@@ -213,6 +216,7 @@ impl<M: StateMachine> World<'_, M> {
             let ids = entries.iter().filter_map(|entry| Payload::of(entry).ok()?.id());
             ids.filter_map(|id| proposals.get(&id).copied()).collect()
         };
+
         let ledger = self.cluster.witness.ledger();
         let (before, after) = ledger.split_at(common.min(ledger.len() as u64) as usize);
         let kept = calls(before);
@@ -226,6 +230,7 @@ impl<M: StateMachine> World<'_, M> {
                 recorder.is_refused(*call);
             }
         }
+
         reads.retain(|(index, call)| {
             let holds = *index <= common;
             if !holds {
@@ -248,6 +253,7 @@ impl<M: StateMachine> World<'_, M> {
                 self.answer_read(asked, call);
             }
         }
+
         let order = self.order_of_the_log();
         let judged = self.clients.recorder.check_history(&order, self.env.trace.is_read());
         judged.map_err(|error| format!("clients are answered wrongly\n{error}"))
@@ -264,6 +270,7 @@ impl<M: StateMachine> World<'_, M> {
             let call = proposals.get(&id).filter(|_| has_effect)?;
             Some((entry.index, false, *call))
         });
+
         let mut order: Vec<(u64, bool, u64)> = writes.collect();
         order.extend(reads.iter().map(|(index, call)| (*index, true, *call)));
         order.sort_unstable();

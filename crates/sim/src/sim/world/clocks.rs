@@ -100,11 +100,13 @@ impl<M: StateMachine> World<'_, M> {
         let drifts = self.faults.contains(&Fault::Drift);
         let tick = if drifts { random.within(TICK - MAX_SKEW..TICK + MAX_SKEW + 1) } else { TICK };
         let shown = Duration::from_secs(random.within(1..1_000_000));
+
         let interval = Duration::from_millis(TICK);
         let epoch = self.clocks.epoch;
         let ticker = Ticker::new(interval, epoch + shown);
         let new = Clock { tick, shown, at: now, ticker };
         let clock = self.clocks.clocks.entry(id).or_insert(new);
+
         // The members start at the same time, and do not tick at the same time.
         let since = Duration::from_millis(self.clocks.random.below(TICK));
         clock.ticker = Ticker::new(interval, epoch + clock.shows(now) - since);
@@ -147,11 +149,13 @@ impl<M: StateMachine> World<'_, M> {
             return;
         };
         self.resume(id); // what has waited for an earlier process
+
         let longest = random.choice(&[500, 2_000, 10_000]).unwrap_or(500);
         let length = random.within(100..longest);
         // Leases need clocks that go on while others work: `Config::lease_reads` says so.
         let stands = random.coin() && !self.has_leases();
         let clock = stands.then(|| self.clocks.shows(id, self.env.trace.now));
+
         let and_clock = if stands { ", and so does its clock" } else { "" };
         self.env.trace.log(id, || format!("stands still for {length} ms{and_clock}"));
         self.outcome.pauses += 1;
@@ -165,6 +169,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(pause) = self.clocks.pauses.remove(&id) else { return };
         let waits = pause.waits.len();
         self.env.trace.log(id, || format!("goes on; {waits} events have waited"));
+
         // If it lost power meanwhile, its next process has a clock that runs, and does not answer handshakes with the
         // last one.
         let has_ended = self.pid_of(id) != Some((id, pause.start));
@@ -172,6 +177,7 @@ impl<M: StateMachine> World<'_, M> {
         if let (Some(shown), Some(clock)) = (still, self.clocks.clocks.get_mut(&id)) {
             clock.set(shown, self.env.trace.now);
         }
+
         let delays = self.clocks.random.branch(self.env.trace.now);
         let is_lost = |what: &SimEvent| has_ended && matches!(what, SimEvent::HandshakeArrives(_));
         for what in pause.waits.into_iter().filter(|what| !is_lost(what)) {
@@ -207,6 +213,7 @@ impl<M: StateMachine> World<'_, M> {
         if self.has_leases() {
             return;
         }
+
         let now = self.env.trace.now;
         if let Some(clock) = self.clocks.clocks.get_mut(&id) {
             clock.set(clock.shows(now) + by, now);

@@ -148,6 +148,7 @@ impl<M: StateMachine> World<'_, M> {
             self.lose(&packet);
             return None;
         };
+
         let known = self.connections.links.get_mut(&link).filter(|known| known.sender == sender);
         match known.map(|known| &mut known.state) {
             Some(State::Open(receiver)) => return Some((packet, *receiver)),
@@ -169,6 +170,7 @@ impl<M: StateMachine> World<'_, M> {
         if !node.process.admission.search.is_due(has_leader, timeout, time) {
             return;
         }
+
         let own = Arc::clone(node.core.cluster());
         let answers = own.members().filter_map(|other| {
             let cut = self.network.is_cut((id, other.id)) || self.network.is_cut((other.id, id));
@@ -193,6 +195,7 @@ impl<M: StateMachine> World<'_, M> {
             let dialler = sender;
             return self.say_hello(Handshake { link, number, dialler, step: Step::Ask });
         }
+
         // The hidden member opens the connection itself, when it is asked to on a connection of its own.
         let is_asked = |pid: &ProcessId| self.connections.is_open(*pid, link.0);
         if let Some(dialler) = self.pid_of(to).filter(is_asked) {
@@ -239,6 +242,7 @@ impl<M: StateMachine> World<'_, M> {
         if !matches!(step, Step::Hello(_)) && self.pid_of(dialler.0) != Some(dialler) {
             return;
         }
+
         match step {
             Step::Ask => self.say_hello(next(Step::Ask)),
             Step::Hello(peer) => {
@@ -289,6 +293,7 @@ impl<M: StateMachine> World<'_, M> {
             Ok(identified
                 .and_then(|()| admission.admit(&mut node.core, &mut node.gate, peer, is_connected)))
         });
+
         let verdict = verdict.unwrap_or(Err(Refusal::Stopping));
         if let Err(refusal) = &verdict {
             self.env.trace.log(id, || format!("refuses {}: {refusal}", peer.id));
@@ -338,6 +343,7 @@ impl<M: StateMachine> World<'_, M> {
         if *current != number {
             return;
         }
+
         let waits = std::mem::take(waits);
         connection.state = receiver.map_or(State::Failed(until), State::Open);
         for packet in waits {

@@ -55,6 +55,7 @@ impl<M: StateMachine> World<'_, M> {
             if !tidies {
                 return Ok(());
             }
+
             node.poll(cx)?;
             let wal = node.store.wal();
             match wal.prepare().and_then(|_| wal.finish_segment()).and_then(|_| wal.idle()) {
@@ -82,6 +83,7 @@ impl<M: StateMachine> World<'_, M> {
         else {
             return;
         };
+
         let room = random.below(MOST_ROOM) as usize;
         member.host.disk_is_full = true;
         member.host.disk.set_capacity(Some(member.host.disk.used() + room));
@@ -120,6 +122,7 @@ impl<M: StateMachine> World<'_, M> {
         else {
             return;
         };
+
         self.outcome.crashes += 1;
         if let Some(changes) = changes {
             self.env
@@ -127,6 +130,7 @@ impl<M: StateMachine> World<'_, M> {
                 .log(id, || format!("will lose power after {changes} changes of its disk"));
             return member.host.disk.cut_power_after(changes);
         }
+
         self.env.trace.log(id, || format!("loses power: {left:?}"));
         member.host.reboot(left, &mut self.env.features);
         member.kill();

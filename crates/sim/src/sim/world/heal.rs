@@ -22,6 +22,7 @@ impl<M: StateMachine> World<'_, M> {
         self.resume_all();
         self.end_drift();
         self.upgrade_all();
+
         for member in self.cluster.members.values_mut() {
             member.host.disk_is_full = false;
             if !member.host.disk.is_off() {
@@ -29,6 +30,7 @@ impl<M: StateMachine> World<'_, M> {
                 member.host.disk_fails = false;
             }
         }
+
         self.after(0, SimEvent::RetryWrites);
     }
 
@@ -61,6 +63,7 @@ impl<M: StateMachine> World<'_, M> {
         if !self.have_risen(&expected) || self.unfinished_work().is_some() {
             return Ok(false);
         }
+
         let mut states = BTreeSet::new();
         for id in expected {
             let Some(node) = self.cluster.node_mut(id).filter(|node| !node.is_data_ahead()) else {
@@ -71,11 +74,13 @@ impl<M: StateMachine> World<'_, M> {
                 .map_err(|error| error.to_string())?;
             states.insert(((node.applied().index, node.applied().term), digest));
         }
+
         let indexes: BTreeSet<_> = states.iter().map(|(applied, _)| *applied).collect();
         if states.len() > indexes.len() {
             let failure = "members have different states at the same index";
             return Err(self.env.trace.states.explain(failure.into()));
         }
+
         // The leader of a joint configuration may be a removed member, and have answered more than these have applied.
         Ok(states.len() == 1
             && indexes.iter().all(|(index, _)| *index >= self.cluster.witness.applied()))

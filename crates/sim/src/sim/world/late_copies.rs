@@ -28,6 +28,7 @@ impl<M: StateMachine> World<'_, M> {
         if !is_of_read || !self.faults.contains(&Fault::Double) {
             return;
         }
+
         let period = self.env.trace.now / PERIOD;
         let mut random = Random::new(self.case.seed).named("late copies").branch(period);
         if random.coin() {

@@ -91,6 +91,7 @@ impl<M: StateMachine> World<'_, M> {
         if !self.can_spare(id) {
             return;
         }
+
         // If rot takes all that was written since the last mark, the log looks torn (W3); if that is all, it looks new.
         let has_mark = |member: &&mut Member<M>| {
             member.model.durable.state().is_ok_and(|state| state.hard_state.term > 1)
@@ -101,6 +102,7 @@ impl<M: StateMachine> World<'_, M> {
             member.loss = Some(Loss::Rot);
             self.env.trace.log(id, || format!("rots: {rot:?}"));
         }
+
         if random.coin() && member.node.is_some() {
             member.kill(); // its next process meets what the running one may never read
             self.after(random.within(10..1_000), SimEvent::Start(id));
@@ -124,6 +126,7 @@ impl<M: StateMachine> World<'_, M> {
         else {
             return;
         };
+
         match member.host.copy.clone() {
             Some((copy, last)) => {
                 let is_remembered = acknowledged.is_some_and(|index| index > last);
@@ -139,7 +142,7 @@ impl<M: StateMachine> World<'_, M> {
         }
     }
 
-    /// Whether all members tell each other what they remember. Those of the first release do not.
+    /// Whether all members tell each other what they remember. Those of preview 1 do not.
     pub(super) fn can_detect_losses(&self) -> bool {
         !self.faults.contains(&Fault::Levels)
     }
@@ -160,6 +163,7 @@ impl<M: StateMachine> World<'_, M> {
         let damaged = self.cluster.members.get(&id).filter(|member| !member.is_intact);
         let Some(node) = damaged.and_then(|member| member.node.as_ref()) else { return };
         let last = node.core.durable_index();
+
         let is_cut =
             |leader: &u64| self.network.is_cut((id, *leader)) || self.network.is_cut((*leader, id));
         let leader = self.leader().filter(|leader| *leader != id && !is_cut(leader));
@@ -169,6 +173,7 @@ impl<M: StateMachine> World<'_, M> {
             let leader = self.cluster.node(peer.id);
             leader.is_some_and(|node| node.process.admission.remembered(&node.core, id) > last)
         });
+
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         if member.node.as_ref().is_none_or(|node| !node.core.is_driven()) {
             return;

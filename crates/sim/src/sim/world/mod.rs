@@ -116,6 +116,7 @@ impl<'a, M: StateMachine> World<'a, M> {
         let faults = case.faults.clone().unwrap_or_default();
         let often = random.within(10..60);
         let snapshot_every = if faults.contains(&Fault::Snapshots) { often } else { 2_000 };
+
         let machine_level = (setup.machine)().max_level();
         let are_mixed = faults.contains(&Fault::Levels);
         let mut upgrades = Upgrades::new(seed.named("upgrades"), machine_level, are_mixed);
@@ -124,10 +125,12 @@ impl<'a, M: StateMachine> World<'a, M> {
         if features.are_on {
             upgrades.name_all_levels();
         }
+
         let subscribers = setup.subscribers.as_ref().map(|make| make(case.seed));
         let services = setup.services.as_ref().map(|make| make(case.seed));
         let mut blackouts = seed.named("power");
         let has_blackouts = setup.open_data.is_some() && blackouts.one_in(4);
+
         Self {
             setup,
             config: config.snapshot_count(snapshot_every),
@@ -163,6 +166,7 @@ impl<'a, M: StateMachine> World<'a, M> {
         let cluster = founders(CLUSTER, 1..=self.highest_id).map_err(|error| error.to_string())?;
         let cluster = cluster.founded_at(self.founding_levels());
         self.cluster.found(&cluster);
+
         for id in 1..=self.highest_id {
             self.add_member(id, Boot::New { id, cluster: cluster.clone() });
             self.after(0, SimEvent::Start(id));
@@ -185,10 +189,12 @@ impl<'a, M: StateMachine> World<'a, M> {
         let Some((now, what)) = self.queue.pop() else { return Ok(false) };
         self.env.trace.now = now;
         self.outcome.events += 1;
+
         let concerned = what.concerns().and_then(|id| self.pid_of(id));
         if let Some(what) = self.clocks.hold(concerned, what) {
             self.dispatch(what);
         }
+
         let violations = self.cluster.witness.take_violations();
         if violations.is_empty() {
             return Ok(true);

@@ -18,10 +18,12 @@ impl<M: StateMachine> World<'_, M> {
         if self.case.without.contains(&number) {
             return;
         }
+
         let rank = |fault: &Fault| random.named(fault.name()).next();
         let Some(fault) = self.faults.iter().copied().max_by_key(rank) else { return };
         let Some(id) = random.choice(&self.cluster.ids()) else { return };
         let random = &mut random;
+
         self.disturbances.push((number, fault));
         self.env.trace.disturbance = Some(number);
         match fault {

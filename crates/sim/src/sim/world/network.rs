@@ -62,6 +62,7 @@ impl<M: StateMachine> World<'_, M> {
         if lost || self.network.cut.contains(&link) {
             return self.lose(&packet);
         }
+
         let mut delay = random.within(1..5);
         #[cfg(test)]
         if let Some(lanes) = &mut self.network.narrow {
@@ -79,6 +80,7 @@ impl<M: StateMachine> World<'_, M> {
             delay = delay.max(last.saturating_sub(self.env.trace.now));
             *last = self.env.trace.now + delay;
         }
+
         if self.faults.contains(&Fault::Double) && random.one_in(16) {
             let again = delay + random.below(200);
             self.after(again, SimEvent::PacketArrives(Box::new(packet.clone()), receiver));
@@ -104,6 +106,7 @@ impl<M: StateMachine> World<'_, M> {
             self.connections.close(link);
             return self.lose(&packet);
         };
+
         self.env.trace.log(packet.to, || format!("hears of {}: {packet}", packet.from));
         self.check_packet(&packet);
         let is_snapshot = packet.snapshot_index().is_some();

@@ -58,6 +58,7 @@ impl<M: StateMachine> World<'_, M> {
         if let Some(leader) = self.leader() {
             self.refuse_left_over(leader);
         }
+
         let ids = self.cluster.ids();
         let damaged: Vec<u64> = ids
             .into_iter()
@@ -67,6 +68,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         self.operate();
+
         let Some(leader) = self.leader() else { return };
         let Some(node) = self.cluster.node(leader) else { return };
         let (cluster, configuration) = (node.core.cluster(), node.core.configuration());

@@ -16,6 +16,7 @@ impl<M: StateMachine> World<'_, M> {
         let running = self.cluster.node(via).filter(|node| node.has_request_level());
         let Some(seen) = running.map(|node| Cluster::clone(node.core.cluster())) else { return };
         let Some(mut request) = self.draw_request(&seen, random) else { return };
+
         let earlier = self.env.features.requests.last_seen.replace(seen.clone());
         let expected = match random.below(3) {
             0 => earlier,
@@ -25,6 +26,7 @@ impl<M: StateMachine> World<'_, M> {
         if let Some(expected) = &expected {
             request = request.expecting(expected);
         }
+
         let demotes_leader = request.demoted().is_some_and(|id| self.leader() == Some(id));
         self.env.trace.log(via, || format!("is to change the members: {request:?}"));
         self.act(pid, |node, cx| {
@@ -42,6 +44,7 @@ impl<M: StateMachine> World<'_, M> {
             let change = if random.coin() { Change::Promote } else { Change::Remove };
             return Some(ChangeRequest::new(change(learner.id)));
         }
+
         let voters: Vec<u64> = seen.voters().map(|member| member.id).collect();
         match random.below(4) {
             0 | 1 if self.has_room_beside(voters.len()) => {

@@ -42,12 +42,14 @@ impl<M: StateMachine> World<'_, M> {
             (log.term(log.last_index()).unwrap_or(0), log.last_index())
         };
         let Some(id) = left.into_iter().max_by_key(newest) else { return };
+
         let keep_cluster_id = random.coin();
         // Only a new id promises to keep members of the old cluster out.
         let others: Vec<u64> = if keep_cluster_id { Vec::new() } else { self.cluster.ids() };
         let others = others.into_iter().filter(|other| *other != id);
         self.operator.left_over = others.filter_map(|other| self.introduce(other, id)).collect();
         self.env.trace.log(id, || "is rescued: the majority is lost for good".into());
+
         for (other, member) in &mut self.cluster.members {
             if self.env.features.are_on {
                 switch_off(&member.host.disk); // the log loses its newest commit index
@@ -55,11 +57,13 @@ impl<M: StateMachine> World<'_, M> {
             member.kill();
             (member.host.is_retired, member.host.copy) = (*other != id, None);
         }
+
         let tail = if random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
         if let Some(member) = self.cluster.members.get_mut(&id) {
             let again = member.host.rescue.is_some();
             member.host.rescue = Some(Standalone { tail, keep_cluster_id, again });
         }
+
         self.outcome.rescues += 1;
         self.subscribers = self.setup.subscribers.as_ref().map(|make| make(self.case.seed));
         self.after(random.within(10..2_000), SimEvent::Start(id));
@@ -93,6 +97,7 @@ impl<M: StateMachine> World<'_, M> {
         });
         let mut store = wal_options(id, self.cluster.members[&id].host.disk.fork()).open()?;
         let held = store.state()?;
+
         // Entries that are known to be committed always stay. Later ones may differ from the majority's.
         let log = store.reader();
         let is_committed =
@@ -105,6 +110,7 @@ impl<M: StateMachine> World<'_, M> {
             }
             UncommittedTail::Discard => known,
         };
+
         let snapshots = store.snapshots();
         let is_data_at_risk =
             known > held.hard_state.commit && rescue.tail == UncommittedTail::Discard;
@@ -116,6 +122,7 @@ impl<M: StateMachine> World<'_, M> {
                 .witness
                 .violation(format!("a rescue of {id} discards without the applied index (O38)"));
         }
+
         // The real rescue has to draw the same history id.
         let seed = fastrand::get_seed();
         let recovered = boot(&mut store, &*snapshots, &how)?;
@@ -123,6 +130,7 @@ impl<M: StateMachine> World<'_, M> {
         if recovered.rescued.is_none() {
             return Ok(how);
         }
+
         let log = store.reader();
         let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?;
         self.env.features.coverage.count_if(Situation::RescueKeptData, is_data_at_risk);

@@ -21,12 +21,14 @@ pub(crate) fn run<M: StateMachine>(
 ) -> (Vec<String>, Result<Outcome, Box<Failure>>) {
     let case = case.resolved();
     let mut world = World::new(setup, case, lines);
+
     // Births of data directories and the like come from the thread's generator. No step of a run depends on their
     // values.
     let before = fastrand::get_seed();
     fastrand::seed(world.case.seed);
     let done = panics::catch(|| with_seeded_ids(|| run_to_end(&mut world)));
     fastrand::seed(before);
+
     let result = done.map(|()| world.outcome).map_err(|mut reason| {
         if let Some(applying) = &world.env.trace.applying {
             reason = format!("{reason}\n{applying}");
@@ -58,6 +60,7 @@ fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
 pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
     let end = world.env.trace.now;
     world.heal();
+
     let limit = end + HEALS_WITHIN.as_millis() as u64;
     let mut looked = world.wrote.len();
     let mut next = end;
@@ -81,10 +84,12 @@ pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Resul
             ));
         }
     }
+
     world.check_history()?;
     if world.outcome.stranded == 0 {
         world.end_subscribers()?;
     }
+
     world.outcome.time = Duration::from_millis(world.env.trace.now);
     world.outcome.healed_in = Duration::from_millis(world.env.trace.now - end);
     world.outcome.coverage = world.env.features.are_on.then_some(world.env.features.coverage);

@@ -69,6 +69,7 @@ impl<M: StateMachine> World<'_, M> {
         let now = self.env.trace.now;
         let at = Moment { now: Duration::from_millis(now), clock: self.clocks.shows(id, now) };
         clock::show(at.clock);
+
         let node = self
             .cluster
             .members

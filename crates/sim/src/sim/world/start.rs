@@ -69,14 +69,17 @@ impl<M: StateMachine> World<'_, M> {
         if self.pid_of(id).is_some() {
             return;
         }
+
         let mut random = Random::new(self.disks.random.next());
         let left = self.surviving_bytes(&mut random);
         let crashes = self.faults.contains(&Fault::Crash) && random.one_in(8);
         let wrong_data = self.wrong_data(id);
+
         let Some(Member { host, .. }) = self.cluster.members.get_mut(&id) else { return };
         if host.is_retired || host.is_refused {
             return;
         }
+
         // After a power cut the new process finds only the bytes that survived.
         let capacity = host.disk.capacity().filter(|_| host.disk_is_full);
         if host.disk.is_off() {
@@ -88,6 +91,7 @@ impl<M: StateMachine> World<'_, M> {
         if crashes {
             host.disk.cut_power_after(random.below(40));
         }
+
         (host.starts, host.disk_fails) = (host.starts + 1, false);
         host.reads = self.upgrades.program(id).reads;
         let (pid, data) =
@@ -95,6 +99,7 @@ impl<M: StateMachine> World<'_, M> {
         if let Err(refusal) = self.try_start(id, data.clone()) {
             return self.check_start_refusal(id, &refusal, wrong_data.is_some());
         }
+
         // After a refusal the operator puts the right data back. Without one, the log has rebuilt the wrong data.
         self.cluster.members.entry(id).and_modify(|member| member.host.data = data);
         self.env.features.coverage.count_if(Situation::DataRebuilt, wrong_data.is_some());
@@ -110,6 +115,7 @@ impl<M: StateMachine> World<'_, M> {
         let Setup { open_data, machine, sync, .. } = self.setup;
         let machine = open_data.as_ref().map_or_else(machine, |open| open(data));
         let data_index = open_data.is_some().then(|| machine.applied_index());
+
         let Member { host, loss, .. } = &self.cluster.members[&id];
         let mut store =
             wal_options(id, host.disk.clone()).unsafe_no_fsync(!sync).open_or_create()?;
@@ -125,6 +131,7 @@ impl<M: StateMachine> World<'_, M> {
         {
             rescue.again = false;
         }
+
         recovered.promise(&mut store, &self.config)?;
         let program = self.upgrades.program(id);
         let options = Options {
@@ -141,6 +148,7 @@ impl<M: StateMachine> World<'_, M> {
             compacts_in_background: true,
         };
         self.cluster.start(&recovered, options, &mut self.env)?;
+
         let is_ahead = data_index.is_some_and(|index| index > recovered.hard_state.commit);
         self.env.features.coverage.count_if(Situation::DataAhead, is_ahead);
         Ok(())
@@ -166,6 +174,7 @@ impl<M: StateMachine> World<'_, M> {
             }
             host.is_retired = true;
         }
+
         self.env.trace.log(id, || format!("does not start: {refusal}"));
         let is_retired = host.is_retired;
         if is_too_old {

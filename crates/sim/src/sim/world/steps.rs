@@ -33,6 +33,7 @@ impl<M: StateMachine> World<'_, M> {
         }
         let (shown, mut done) = (self.clocks.shows(id, self.env.trace.now), None);
         clock::show(shown);
+
         let mut raised = None;
         let polled = self.cluster.step(id, &mut self.env, |node, cx| {
             node.core.set_time(shown);
@@ -40,6 +41,7 @@ impl<M: StateMachine> World<'_, M> {
             raised = node.begin_history(|peer| self.connections.is_open(pid, peer));
             node.poll(cx)
         });
+
         if let Some(to) = raised {
             self.count_rise(id, to);
         }
@@ -65,6 +67,7 @@ impl<M: StateMachine> World<'_, M> {
         if is_bug || !member.host.may_fail(member.loss) {
             return self.cluster.witness.violation(format!("{id}: {}", Chain(error)));
         }
+
         self.env.trace.log(id, || format!("ends: {error}"));
         member.host.is_refused |= member.loss == Some(Loss::Rot); // the next process would read the same bytes
         self.ended = member.kill();
@@ -80,6 +83,7 @@ impl<M: StateMachine> World<'_, M> {
             self.send(packet);
         }
         self.schedule_threads(pid);
+
         let Some(node) = self.cluster.node_mut(id).or(self.ended.as_mut()) else { return };
         let (vitals, process) = (node.core.vitals(), &mut node.process);
         let leads = vitals.role == Role::Leader;
@@ -92,6 +96,7 @@ impl<M: StateMachine> World<'_, M> {
             vitals.applied,
             leads.into(),
         ]);
+
         let (reads, answers) = (take(&mut process.reads_served), take(&mut process.answers));
         let confirmed = take(&mut process.confirmed);
         for call in reads {
@@ -107,6 +112,7 @@ impl<M: StateMachine> World<'_, M> {
         for (caller, reply) in answers {
             self.answered(pid, caller, reply);
         }
+
         self.check_log(id);
         if self.ended.take().is_some() {
             self.outcome.ended += 1;
@@ -121,6 +127,7 @@ impl<M: StateMachine> World<'_, M> {
         let applies = !node.jobs.is_empty() && !replace(&mut node.process.is_applying, true);
         let extra_time = self.env.features.extra_time(node.jobs.front().filter(|_| applies));
         let (tasks, fetches) = (take(&mut node.tasks), take(&mut node.fetches));
+
         for task in tasks {
             let random = &mut self.env.features.random;
             let time = if random.one_in(8) { SLOW_TASK } else { QUICK_TASK };

@@ -41,7 +41,7 @@ impl Program {
         Self { reads: handshake::supported_levels(machine_level), cap: None }
     }
 
-    /// The first release knows neither levels, nor what peers remember of each other.
+    /// Preview 1 knows neither levels, nor what peers remember of each other.
     pub(super) fn is_first_release(self) -> bool {
         self.reads == Levels::ZERO
     }
@@ -57,7 +57,7 @@ impl Upgrades {
         Self { random, versions, installed: BTreeMap::new(), outdated: BTreeSet::new(), cap }
     }
 
-    /// There are no reverse connections with the first release.
+    /// There are no reverse connections with preview 1.
     pub(super) fn without_first_release(&mut self) {
         self.versions.remove(0);
     }
@@ -117,6 +117,7 @@ impl<M: StateMachine> World<'_, M> {
         }
         self.upgrades.installed.insert(id, program);
         self.env.trace.log(id, || format!("is given a program that reads {}", program.reads));
+
         let Some(member) = self.cluster.members.get_mut(&id).filter(|member| member.node.is_some())
         else {
             return; // its next start is with the new one
