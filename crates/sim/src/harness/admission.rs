@@ -45,13 +45,16 @@ impl Admission {
 
     /// Copies the peers' acknowledged indexes, which change too often to be published each time.
     pub fn count(&mut self, core: &Core) {
-        (self.matched, self.matched_term) = (core.matched_peers(), core.vitals().term);
+        self.matched = core.matched_peers();
+        self.matched_term = core.vitals().term;
     }
 
     /// The last index that this member has to tell `peer` that it acknowledged.
     pub fn remembered(&self, core: &Core, peer: u64) -> u64 {
-        let is_told = !self.is_first_release && self.matched_term == core.vitals().term;
-        self.matched.get(&peer).copied().filter(|_| is_told).unwrap_or(0)
+        if self.is_first_release || self.matched_term != core.vitals().term {
+            return 0;
+        }
+        self.matched.get(&peer).copied().unwrap_or(0)
     }
 
     /// This member's side of a handshake with `peer`.
@@ -75,7 +78,9 @@ impl Admission {
         }
 
         let mut info = PeerInfo::new(id, cluster);
-        (info.incarnation, info.urls, info.hello) = (incarnation, urls.clone(), hello);
+        info.incarnation = incarnation;
+        info.urls = urls.clone();
+        info.hello = hello;
         Ok(info)
     }
 

@@ -42,38 +42,52 @@ impl<P: Process> Node<P> {
         snapshot: Option<SnapshotId>,
         cx: &mut Context<'_, P>,
     ) -> Result<(), Error> {
-        if let Some(id) = snapshot.filter(|id| id.index > self.applier().state_applied()) {
+        if let Some(id) = snapshot
+            && id.index > self.applier().state_applied()
+        {
             let (_, content) = open_snapshot(&*self.snapshots, id).map_err(StartError::from)?;
             content.restore(&mut self.machine.state)?;
         }
 
         self.show_members()?;
-        snapshot.map_or(Ok(()), |_| self.show_state(cx))
+        if snapshot.is_some() {
+            self.show_state(cx)?;
+        }
+        Ok(())
     }
 
     /// Does the next job, and begins a snapshot if one is due. After an entry, the waiting ones up to the index `last`
     /// join its batch. Returns the end of the batch, which the caller passes to `Core::handle_applied` sooner or later.
     pub fn apply(&mut self, last: u64, cx: &mut Context<'_, P>) -> Result<Option<u64>, Error> {
-        let applied = loop {
-            match self.jobs.pop_front() {
-                Some(Job::Entry(entry)) => {
+        let applied = self.next_job(last, cx)?;
+        self.check_incarnation()?;
+        self.snapshot_if_due(cx)?;
+        Ok(applied)
+    }
+
+    /// Does the next job, or a batch of entries up to the index `last`. Returns the end of that batch.
+    fn next_job(&mut self, last: u64, cx: &mut Context<'_, P>) -> Result<Option<u64>, Error> {
+        while let Some(job) = self.jobs.pop_front() {
+            match job {
+                Job::Entry(entry) => {
                     let ends_batch =
                         entry.index >= last || !matches!(self.jobs.front(), Some(Job::Entry(_)));
                     self.apply_entry(&entry, ends_batch, cx)?;
                     if ends_batch {
-                        break Some(entry.index);
+                        return Ok(Some(entry.index));
                     }
-                    continue;
                 }
-                Some(Job::Restore(restore)) => self.restore(restore, cx)?,
-                Some(Job::Notice(notice)) => self.schedule.handle(notice),
-                None => {}
+                Job::Restore(restore) => {
+                    self.restore(restore, cx)?;
+                    break;
+                }
+                Job::Notice(notice) => {
+                    self.schedule.handle(notice);
+                    break;
+                }
             }
-            break None;
-        };
-        self.check_incarnation()?;
-        self.snapshot_if_due(cx)?;
-        Ok(applied)
+        }
+        Ok(None)
     }
 
     fn apply_entry(
@@ -82,7 +96,8 @@ impl<P: Process> Node<P> {
         ends_batch: bool,
         cx: &mut Context<'_, P>,
     ) -> Result<(), Error> {
-        let (index, last) = (entry.index, self.applier().index());
+        let index = entry.index;
+        let last = self.applier().index();
         P::notify(self, cx, Activity::Applying(entry));
         if index != last + 1 {
             // The applier would skip a repetition, but the core must not hand one over.
@@ -93,18 +108,7 @@ impl<P: Process> Node<P> {
         }
 
         let before = Arc::clone(self.core.cluster());
-        let mut applier = self.applier.take().expect(APPLIER);
-        let action = applier.take(entry.clone(), |entry| {
-            let mut members = None;
-            ready_loop::apply_members(&mut Io::new(self, cx), entry, |io, applied| {
-                io.node.publish_levels();
-                members = Some(applied);
-            })?;
-            members
-                .ok_or_else(|| Error::Violation("the node does not answer its apply loop".into()))
-        });
-        self.applier = Some(applier);
-        let action = action?;
+        let action = self.take_entry(entry, cx)?;
 
         self.schedule.applied(entry_bytes(entry));
         self.call_machine(&action, ends_batch, cx)
@@ -126,6 +130,22 @@ impl<P: Process> Node<P> {
         }
         P::notify(self, cx, Activity::Applied { entry, before: &before, action, proposal });
         Ok(())
+    }
+
+    /// Gives an entry to the applier, which lets the core apply a change of the members.
+    fn take_entry(&mut self, entry: &Entry, cx: &mut Context<'_, P>) -> Result<Action, Error> {
+        let mut applier = self.applier.take().expect(APPLIER);
+        let action = applier.take(entry.clone(), |entry| {
+            let mut members = None;
+            ready_loop::apply_members(&mut Io::new(self, cx), entry, |io, applied| {
+                io.node.publish_levels();
+                members = Some(applied);
+            })?;
+            members
+                .ok_or_else(|| Error::Violation("the node does not answer its apply loop".into()))
+        });
+        self.applier = Some(applier);
+        action
     }
 
     fn call_machine(

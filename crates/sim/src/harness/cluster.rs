@@ -52,8 +52,9 @@ pub fn founders(
     ids: impl IntoIterator<Item = u64>,
 ) -> Result<membership::Cluster, ChangeError> {
     let mut cluster = membership::Cluster::new(cluster_id);
-    ids.into_iter()
-        .try_for_each(|id| cluster.apply(&Change::AddVoter(new_member(id))).map(drop))?;
+    for id in ids {
+        cluster.apply(&Change::AddVoter(new_member(id)))?;
+    }
     Ok(cluster)
 }
 
@@ -75,8 +76,8 @@ impl<P: Process> Cluster<P> {
         let mut entries: Vec<_> =
             founders.founding_entries().iter().map(convert::planned_entry).collect();
         if founders.levels() != Levels::ZERO {
-            let (index, data) =
-                (entries.len() as u64 + 1, Payload::Levels(founders.levels()).encode());
+            let index = entries.len() as u64 + 1;
+            let data = Payload::Levels(founders.levels()).encode();
             entries.push(convert::entry(index, 1, EntryType::EntryNormal, data));
         }
         self.witness.found(membership::Cluster::new(founders.id()), entries);
@@ -95,11 +96,14 @@ impl<P: Process> Cluster<P> {
 
         // A rescue that was cut short may have replaced the end of the log already.
         let is_rescue = matches!(how, Boot::Standalone(_) | Boot::StandaloneWithData { .. });
-        if !(member.model.explains(store)? || member.model.is_half_booted && is_rescue) {
+        let is_explained = member.model.explains(store)?;
+        let is_excused = member.model.is_half_booted && is_rescue;
+        if !is_explained && !is_excused {
             if member.loss.is_some() {
                 member.is_intact = false;
             } else {
-                let (is, was) = (store.state()?, member.model.durable.state()?);
+                let is = store.state()?;
+                let was = member.model.durable.state()?;
                 self.witness.violation(format!(
                     "{id}: after a crash the log is not a prefix of what was written (W1, W2): {:?} {}..{}, synced \
                      were {:?} {}..{}",
@@ -133,20 +137,16 @@ impl<P: Process> Cluster<P> {
         step: impl FnOnce(&mut Node<P>, &mut Context<'_, P>) -> T,
     ) -> Option<T> {
         let Member { node, host, model, loss, .. } = self.members.get_mut(&id)?;
-        let done = step(
-            node.as_mut()?,
-            &mut Context { witness: &mut self.witness, env, host, model, loss: *loss },
-        );
+        let mut cx = Context { witness: &mut self.witness, env, host, model, loss: *loss };
+        let done = step(node.as_mut()?, &mut cx);
         self.observe(id);
         Some(done)
     }
 
     fn observe(&mut self, id: u64) {
         let members = &self.members;
-        let Some((member, node)) = members.get(&id).and_then(|it| Some((it, it.node.as_ref()?)))
-        else {
-            return;
-        };
+        let Some(member) = members.get(&id) else { return };
+        let Some(node) = &member.node else { return };
         if node.is_in_quarantine() && member.loss.is_none() {
             let what = format!("{id} goes into quarantine, and its disk has lost nothing (M1)");
             return self.witness.violation(what);
@@ -199,25 +199,43 @@ impl<P: Process> Cluster<P> {
     /// but cannot win. A remaining member that is down with an intact disk, or has not applied what it knows to be
     /// committed, may have the news, so the cluster is not stranded then.
     pub fn is_stranded(&self) -> bool {
-        let is_active = |id: u64| self.node(id).is_some_and(|node| node.core.is_driven());
-        let is_there = |id: &&u64| is_active(**id) || !self.witness.was_removed(**id);
-        let lacks = |half: &BTreeSet<u64>| {
-            !half.is_empty() && 2 * half.iter().filter(is_there).count() <= half.len()
-        };
-        let left =
-            self.nodes().filter(|node| is_active(node.id) && !self.witness.was_removed(node.id));
-        let mut left = left.map(|node| node.core.configuration()).peekable();
-        let may_have_news = |(id, member): (&u64, &Member<P>)| {
-            self.witness.configuration().is_some_and(|committed| committed.contains(*id))
-                && member.loss.is_none()
-                && member
-                    .node
-                    .as_ref()
-                    .is_none_or(|node| !node.core.is_driven() || node.core.has_unapplied_change())
-        };
-        left.peek().is_some()
-            && !self.members.iter().any(may_have_news)
-            && left.all(|known| lacks(known.voters()) || lacks(known.voters_outgoing()))
+        let mut remaining = self
+            .nodes()
+            .filter(|node| node.core.is_driven() && !self.witness.was_removed(node.id))
+            .peekable();
+        if remaining.peek().is_none() {
+            return false;
+        }
+        if self.members.iter().any(|(id, member)| self.may_have_news(*id, member)) {
+            return false;
+        }
+
+        remaining.all(|node| {
+            let known = node.core.configuration();
+            self.lacks_majority(known.voters()) || self.lacks_majority(known.voters_outgoing())
+        })
+    }
+
+    /// Whether a member may know of a committed change that it has not applied.
+    fn may_have_news(&self, id: u64, member: &Member<P>) -> bool {
+        let is_listed =
+            self.witness.configuration().is_some_and(|committed| committed.contains(id));
+        if !is_listed || member.loss.is_some() {
+            return false;
+        }
+        member
+            .node
+            .as_ref()
+            .is_none_or(|node| !node.core.is_driven() || node.core.has_unapplied_change())
+    }
+
+    /// Whether at least half of the `voters` are removed, and have stopped.
+    fn lacks_majority(&self, voters: &BTreeSet<u64>) -> bool {
+        let available = voters.iter().filter(|&&id| {
+            let is_active = self.node(id).is_some_and(|node| node.core.is_driven());
+            is_active || !self.witness.was_removed(id)
+        });
+        !voters.is_empty() && 2 * available.count() <= voters.len()
     }
 }
 

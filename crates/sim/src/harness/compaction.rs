@@ -92,14 +92,15 @@ impl<P: Process> Node<P> {
     ) -> Result<(), Error> {
         // A restore has replaced the state, so its view may fail.
         let is_superseded = self.core.snapshot_index() > head.mark.index;
-        let announcement = match write_snapshot(
+        let written = write_snapshot(
             self.id,
             &*self.snapshots,
             &head,
             view.as_mut(),
             &Arc::default(),
             &false.into(),
-        ) {
+        );
+        let announcement = match written {
             Err(_) if is_superseded || P::excuses_snapshot(cx) => {
                 self.tell_apply(SnapshotNotice::Failed);
                 return Ok(());
@@ -108,10 +109,12 @@ impl<P: Process> Node<P> {
         };
         P::notify(self, cx, Activity::SnapshotWritten(&head));
 
-        let point = match view {
-            _ if self.core.has_mark(head.mark.index) => CrashPoint::AfterReplacement,
-            Some(_) => CrashPoint::AfterContent,
-            None => CrashPoint::AfterHead,
+        let point = if self.core.has_mark(head.mark.index) {
+            CrashPoint::AfterReplacement
+        } else if view.is_some() {
+            CrashPoint::AfterContent
+        } else {
+            CrashPoint::AfterHead
         };
         P::crash_point(cx, point)?;
 
@@ -143,14 +146,17 @@ impl<P: Process> Node<P> {
 
     /// Asks the core for a compaction up to any index, and releases what it allows, files too. Returns that index.
     pub fn compact_to(&mut self, index: u64, cx: &mut Context<'_, P>) -> Result<u64, Error> {
-        let (compacted, applied) = (self.core.handle_compact(index)?, self.core.applied());
+        let compacted = self.core.handle_compact(index)?;
+        let applied = self.core.applied();
         if compacted > applied {
             return Err(Error::Violation(format!(
                 "compacted {compacted}, applied {applied} (O18)"
             )));
         }
+
         self.spawn(Task::Release(compacted + 1), cx)?;
-        self.spawn(Task::Purge(compacted), cx).map(|()| compacted)
+        self.spawn(Task::Purge(compacted), cx)?;
+        Ok(compacted)
     }
 
     /// Calls the compactor, with the oldest snapshot that is being sent. Checks its decisions, and begins its tasks.
@@ -165,13 +171,9 @@ impl<P: Process> Node<P> {
         let before = self.core.log_bounds().0 - 1;
         call(&mut self.compactor, &mut self.core, sent)?;
 
-        // The compactor counts whole writes, so it may count up to one more than the entries after `index`.
-        let fits = |index: u64| {
-            let entries = (index + 1..=self.log.last()).filter_map(|index| self.log.get(index));
-            let bytes = entries.map(|entry| entry.data.len() as u64 + 32).sum::<u64>();
-            bytes + self.largest_write <= self.compactor.settings.restore_log_bytes
-        };
-        let (compacted, superseded) = (self.core.log_bounds().0 - 1, self.core.superseded(None));
+        let compacted = self.core.log_bounds().0 - 1;
+        let superseded = self.core.superseded(None);
+        let fits = |index| self.fits_restore_budget(index);
         self.recipients.check_compaction(&self.core, before..compacted, fits, cx.witness);
         if compacted < superseded
             && self.core.kept_for_restores(fits).is_some_and(|kept| kept < superseded)
@@ -179,6 +181,18 @@ impl<P: Process> Node<P> {
             P::notify(self, cx, Activity::LogKept);
         }
 
+        self.begin_compaction_tasks(cx)
+    }
+
+    /// Whether the log after `index` is small enough to be kept for a member that restores.
+    fn fits_restore_budget(&self, index: u64) -> bool {
+        let entries = (index + 1..=self.log.last()).filter_map(|index| self.log.get(index));
+        let bytes = entries.map(|entry| entry.data.len() as u64 + 32).sum::<u64>();
+        // The compactor counts whole writes, so it may count up to one more than the entries after `index`.
+        bytes + self.largest_write <= self.compactor.settings.restore_log_bytes
+    }
+
+    fn begin_compaction_tasks(&mut self, cx: &mut Context<'_, P>) -> Result<(), Error> {
         while let Some(task) = self.compactor.poll_task() {
             match task {
                 CompactionTask::Mark { mark, announcement } => {

@@ -89,6 +89,9 @@ impl StateMachine for Words {
 
 impl SnapshotView for Words {
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
-        self.words.iter().try_for_each(|word| writeln!(to, "{word}"))
+        for word in &self.words {
+            writeln!(to, "{word}")?;
+        }
+        Ok(())
     }
 }

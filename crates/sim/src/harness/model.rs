@@ -1,7 +1,7 @@
 //! A model of a member's log with only the synced writes. The witness checks promises against the model, and each
 //! start checks the real log against it.
 
-use oarlock_logstore::{LogBatch, LogError, LogReader, LogState, LogStore, MemStore, SnapshotMark};
+use oarlock_logstore::{LogBatch, LogError, LogReader, LogStore, MemStore, SnapshotMark};
 
 use super::{Error, Write};
 use crate::witness::Witness;
@@ -18,7 +18,10 @@ pub struct LogModel {
 impl LogModel {
     /// The model of a log that a boot has just made durable.
     pub(super) fn of(store: &dyn LogStore) -> Result<Self, LogError> {
-        let (state, reader, mut durable) = (store.state()?, store.reader(), MemStore::new());
+        let state = store.state()?;
+        let reader = store.reader();
+        let mut durable = MemStore::new();
+
         let before = state.first_index - 1;
         if before > 0 {
             let term = reader.term(before)?;
@@ -73,16 +76,20 @@ impl LogModel {
 
 /// Whether `store` has the content of `model`. With `more`, further entries may follow.
 fn holds(store: &dyn LogStore, model: &MemStore, more: bool) -> Result<bool, LogError> {
-    let (real, known, reader) = (store.state()?, model.state()?, store.reader());
-    let mark = |state: &LogState| state.snapshot.as_ref().map(SnapshotMark::id);
-    let same = real.hard_state == known.hard_state
+    let real = store.state()?;
+    let known = model.state()?;
+    let real_mark = real.snapshot.as_ref().map(SnapshotMark::id);
+    let known_mark = known.snapshot.as_ref().map(SnapshotMark::id);
+
+    let is_same = real.hard_state == known.hard_state
         && real.last_index == known.last_index
-        && mark(&real) == mark(&known);
-    let later = more && real.last_index >= known.last_index;
-    if !(same || later) || real.first_index > known.first_index {
+        && real_mark == known_mark;
+    let is_ahead = more && real.last_index >= known.last_index;
+    if !(is_same || is_ahead) || real.first_index > known.first_index {
         return Ok(false);
     }
 
+    let reader = store.reader();
     for index in known.first_index..=known.last_index {
         if reader.term(index)? != model.term(index)? {
             return Ok(false);

@@ -115,8 +115,8 @@ impl<P: Process> Node<P> {
         }
 
         *cx.model = LogModel::of(&store)?;
-        let mut core =
-            Core::new(&config, recovered, recovered.view(store.reader(), options.cache_bytes)?)?;
+        let view = recovered.view(store.reader(), options.cache_bytes)?;
+        let mut core = Core::new(&config, recovered, view)?;
         core.compare_logs(recovered);
         if recovered.is_bare() && core.offered_snapshot().is_some() {
             cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
@@ -183,16 +183,7 @@ impl<P: Process> Node<P> {
             Event::Refused { id, error } if error.is_definite() => {
                 cx.witness.refused_for_good(self.id, *id);
             }
-            Event::SnapshotWanted(wish) => {
-                self.recipients.wanted_by(wish.to);
-                let data_index = self.applier.as_ref().map_or(0, Applier::state_applied);
-                self.core.commit_state_applied(data_index);
-                // A run would hardly ever hang, because all members return at its end.
-                if self.leads() && data_index > self.core.vitals().commit {
-                    cx.witness
-                        .violation(format!("a snapshot of {} waits for a commit (O37)", self.id));
-                }
-            }
+            Event::SnapshotWanted(wish) => self.snapshot_wanted(wish.to, cx),
             Event::PromisesKept { longest } => forget_promises(&mut self.store, *longest)?,
             Event::Quarantined(Quarantine { verdict: Some(verdict), .. }) => {
                 record_verdict(&mut self.store, *verdict)?;
@@ -203,44 +194,70 @@ impl<P: Process> Node<P> {
             _ => {}
         }
 
-        let sent = envelope.map(|envelope| Transmission::decode(self.id, envelope)).transpose()?;
-        P::notify(self, cx, sent.map_or(Activity::Event(event), Activity::Sent));
+        let activity = match envelope {
+            Some(envelope) => Activity::Sent(Transmission::decode(self.id, envelope)?),
+            None => Activity::Event(event),
+        };
+        P::notify(self, cx, activity);
         Ok(())
+    }
+
+    fn snapshot_wanted(&mut self, by: u64, cx: &mut Context<'_, P>) {
+        self.recipients.wanted_by(by);
+        let data_index = self.applier.as_ref().map_or(0, Applier::state_applied);
+        self.core.commit_state_applied(data_index);
+
+        // A run would hardly ever hang, because all members return at its end.
+        if self.leads() && data_index > self.core.vitals().commit {
+            cx.witness.violation(format!("a snapshot of {} waits for a commit (O37)", self.id));
+        }
     }
 
     /// Sends messages of the core, except those that their receivers cannot read (L2).
     pub(super) fn send(&mut self, messages: Vec<Message>, is_early: bool, cx: &mut Context<'_, P>) {
         for message in prune_messages(messages, self.core.gone()) {
-            let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-            let encoded = self.gate.may_carry(&message).then(|| {
-                cx.witness.message(self.id, &message, &cx.model.durable);
-                if is_snapshot {
-                    Transmission::of_snapshot(self.id, &message, &*self.snapshots)
-                } else {
-                    Transmission::decode(self.id, wire::encode(&message)?)
-                }
-            });
-            match encoded {
-                Some(Ok(mut sent)) => {
-                    let appended = message
-                        .entries
-                        .last()
-                        .filter(|_| message.get_msg_type() == MessageType::MsgAppend);
-                    if let Some(last) = sent.snapshot_index().or(appended.map(|entry| entry.index))
-                    {
-                        sent.levels = self.gate.rises().up_to(last);
-                    }
-                    if let Some(index) = sent.snapshot_index() {
-                        self.recipients.sending_began(sent.to, index);
-                    }
-                    P::notify(self, cx, Activity::Sent(Transmission { is_early, ..sent }));
-                }
+            match self.encode_message(&message, cx) {
+                Ok(Some(sent)) => self.transmit(&message, Transmission { is_early, ..sent }, cx),
                 // The file may have been purged since it was offered. The follower gets the next one.
-                _ if is_snapshot => self.core.handle_snapshot_sent(message.to, false),
-                Some(Err(error)) => cx.witness.violation(format!("{}: {error}", self.id)),
-                None => {}
+                _ if message.get_msg_type() == MessageType::MsgSnapshot => {
+                    self.core.handle_snapshot_sent(message.to, false);
+                }
+                Err(error) => cx.witness.violation(format!("{}: {error}", self.id)),
+                Ok(None) => {}
             }
         }
+    }
+
+    /// Shows a message to the witness, and encodes it. `None` if its receiver cannot read it.
+    fn encode_message(
+        &self,
+        message: &Message,
+        cx: &mut Context<'_, P>,
+    ) -> Result<Option<Transmission>, Error> {
+        if !self.gate.may_carry(message) {
+            return Ok(None);
+        }
+        cx.witness.message(self.id, message, &cx.model.durable);
+
+        let sent = if message.get_msg_type() == MessageType::MsgSnapshot {
+            Transmission::of_snapshot(self.id, message, &*self.snapshots)?
+        } else {
+            Transmission::decode(self.id, wire::encode(message)?)?
+        };
+        Ok(Some(sent))
+    }
+
+    /// Notes the levels that `message` needs in its packet, and gives the packet to the front end.
+    fn transmit(&mut self, message: &Message, mut sent: Transmission, cx: &mut Context<'_, P>) {
+        if let Some(index) = sent.snapshot_index() {
+            sent.levels = self.gate.rises().up_to(index);
+            self.recipients.sending_began(sent.to, index);
+        } else if message.get_msg_type() == MessageType::MsgAppend
+            && let Some(last) = message.entries.last()
+        {
+            sent.levels = self.gate.rises().up_to(last.index);
+        }
+        P::notify(self, cx, Activity::Sent(sent));
     }
 
     /// A removed leader repeats its commit index with each tick.
@@ -301,13 +318,16 @@ impl<P: Process> Node<P> {
 
     /// Lets a first leader raise the levels ahead of its proposals, as the node thread does before each poll.
     pub fn begin_history(&mut self, is_connected: impl Fn(u64) -> bool) -> Option<Levels> {
-        self.core.could_begin_history().then(|| self.raise_levels(is_connected))?
+        if !self.core.could_begin_history() {
+            return None;
+        }
+        self.raise_levels(is_connected)
     }
 
     /// The node's answer to the query for the members.
     pub fn reported_members(&self) -> Cluster {
-        let cluster = Cluster::clone(self.core.cluster()).with_births(self.core.known_births());
-        cluster
+        Cluster::clone(self.core.cluster())
+            .with_births(self.core.known_births())
             .with_history(self.core.history().settled())
             .with_rescue_proof(self.rescue_proof.clone())
     }

@@ -59,19 +59,19 @@ impl Transmission {
         message: &Message,
         snapshots: &dyn SnapshotStore,
     ) -> Result<Self, Error> {
-        let (mut source, mut content) = (snapshots.open(snapshot_id(message))?, Vec::new());
+        let mut source = snapshots.open(snapshot_id(message))?;
+        let mut content = Vec::new();
         source.content.read_to_end(&mut content)?;
 
         let message = wire::decode_snapshot(wire::encode_snapshot(message, source.len)?.head)?;
-        let (to, packet) = (message.to, Packet::Snapshot(Box::new(message), content.into()));
         Ok(Self {
             from,
-            to,
+            to: message.to,
             lane: Lane::Append,
             label: "snapshot",
             levels: Levels::ZERO,
             is_early: false,
-            packet,
+            packet: Packet::Snapshot(Box::new(message), content.into()),
         })
     }
 

@@ -33,9 +33,12 @@ impl<P: Process> Node<P> {
             io.node.recipients.follow(&io.node.core);
             let mut has_worked = ready_loop::drain(io)?;
             io.handle_events()?;
-            while !P::defers_fetches(io.cx.env)
-                && io.node.make_fetch(0) | io.node.report_fetch(0)?
-            {
+            while !P::defers_fetches(io.cx.env) {
+                let has_fetched = io.node.make_fetch(0);
+                let has_reported = io.node.report_fetch(0)?;
+                if !has_fetched && !has_reported {
+                    break;
+                }
                 has_worked = true;
             }
             if !has_worked {
@@ -73,7 +76,9 @@ impl<P: Process> Driver for Io<'_, '_, P> {
 
     fn reads_confirmed(&mut self, reads: ReadsConfirmed) {
         for token in reads.tokens {
-            self.node.reads.entry(token).and_modify(|read| read.confirmed = Some(reads.index));
+            if let Some(read) = self.node.reads.get_mut(&token) {
+                read.confirmed = Some(reads.index);
+            }
         }
     }
 

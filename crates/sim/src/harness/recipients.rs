@@ -63,9 +63,14 @@ impl Recipients {
         fits: impl Fn(u64) -> bool,
         witness: &mut Witness,
     ) {
-        for (id, accepted) in self.accepted.iter().filter(|_| !released.is_empty()) {
-            let reached = core.matched_peers().get(id).map(|matched| *matched.max(accepted));
-            if let Some(at) = reached.filter(|at| released.contains(at) && fits(*at)) {
+        if released.is_empty() {
+            return;
+        }
+
+        for (id, &accepted) in &self.accepted {
+            let Some(&matched) = core.matched_peers().get(id) else { continue };
+            let at = matched.max(accepted);
+            if released.contains(&at) && fits(at) {
                 let index = released.end;
                 witness.violation(format!(
                     "the log is compacted to {index}, and {id} continues after {at} (O39)"

@@ -39,7 +39,9 @@ impl<P: Process> Node<P> {
         let Self { id: origin, incarnation, sequence, .. } = *self;
         let needed =
             self.applier().needed_incarnation(ProposalId { origin, incarnation, sequence });
-        if let Some(needed) = needed.filter(|_| self.core.is_driven()) {
+        if let Some(needed) = needed
+            && self.core.is_driven()
+        {
             raise_incarnation(&mut self.store, needed)?;
             self.incarnation = needed;
         }
@@ -48,7 +50,8 @@ impl<P: Process> Node<P> {
 
     /// Proposes a batch, and returns its ids.
     pub fn propose(&mut self, proposals: impl IntoIterator<Item = Proposal>) -> Vec<ProposalId> {
-        let batch: Vec<Forward> = proposals.into_iter().map(|one| self.encode(one, 0)).collect();
+        let batch: Vec<Forward> =
+            proposals.into_iter().map(|proposal| self.encode(proposal, 0)).collect();
         let ids = batch.iter().map(|forward| forward.id).collect();
         self.core.handle_propose(batch);
         ids
@@ -110,21 +113,29 @@ impl<P: Process> Node<P> {
     }
 
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_, P>) {
-        let (applied, leads_in) = (self.core.applied(), self.core.leads_in());
+        let applied = self.core.applied();
+        let leads_in = self.core.leads_in();
         for (token, read) in std::mem::take(&mut self.reads) {
-            if let Some((term, _)) = read.terms.filter(|(term, _)| leads_in != Some(*term)) {
+            if let Some((term, _)) = read.terms
+                && leads_in != Some(term)
+            {
                 P::notify(self, cx, Activity::LeadershipChecked { token, term, index: None });
-            } else if let Some(index) = read.confirmed.filter(|index| *index <= applied) {
-                cx.witness.read(self.id, read.known, index, self.applied().index);
-                let answer =
-                    read.terms.map_or(Activity::ReadServed { token, index }, |(term, led)| {
-                        cx.witness.leadership(self.id, term, led);
-                        Activity::LeadershipChecked { token, term, index: Some(index) }
-                    });
-                P::notify(self, cx, answer);
-            } else {
-                self.reads.insert(token, read);
+                continue;
             }
+            let Some(index) = read.confirmed.filter(|index| *index <= applied) else {
+                self.reads.insert(token, read);
+                continue;
+            };
+
+            cx.witness.read(self.id, read.known, index, self.applied().index);
+            let answer = match read.terms {
+                Some((term, led)) => {
+                    cx.witness.leadership(self.id, term, led);
+                    Activity::LeadershipChecked { token, term, index: Some(index) }
+                }
+                None => Activity::ReadServed { token, index },
+            };
+            P::notify(self, cx, answer);
         }
     }
 }

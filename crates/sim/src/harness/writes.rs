@@ -32,7 +32,10 @@ impl Write {
     }
 
     pub(super) fn append_to(&self, store: &mut dyn LogStore) -> Result<(), LogError> {
-        self.batch().parts(store.max_batch()).try_for_each(|part| store.append(&part))
+        for part in self.batch().parts(store.max_batch()) {
+            store.append(&part)?;
+        }
+        Ok(())
     }
 
     /// Whether the write replaces the log by a leader's snapshot.

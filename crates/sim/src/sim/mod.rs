@@ -279,7 +279,8 @@ impl<M: StateMachine> Simulation<M> {
             Ok(_) => smallest.repeats = false,
             Err(again) => {
                 let repeats = again.states == smallest.states && again.events == smallest.events;
-                *smallest = Failure { trace, repeats, ..*again }; // the reason is in full, now that somebody reads it
+                // Only this run has kept its text, so its reason is more detailed.
+                *smallest = Failure { trace, repeats, ..*again };
             }
         }
         smallest

@@ -40,7 +40,11 @@ impl<'a, M: StateMachine> Shrinker<'a, M> {
             return false;
         }
         let result = world::run(&self.simulation.setup, &case, 0).1;
-        self.events += result.as_ref().map_or_else(|failure| failure.events, |run| run.events);
+        self.events += match &result {
+            Ok(outcome) => outcome.events,
+            Err(failure) => failure.events,
+        };
+
         match result {
             Err(failure) if failure.kind() == self.smallest.kind() => {
                 self.smallest = failure;
@@ -109,8 +113,9 @@ impl<'a, M: StateMachine> Shrinker<'a, M> {
     fn leave_out_idle_turns(&mut self) {
         let left: BTreeSet<u64> =
             self.smallest.disturbances.iter().map(|(number, _)| *number).collect();
-        let last = left.last().copied().unwrap_or_default();
-        let last = self.smallest.case.without.last().copied().unwrap_or_default().max(last);
+        let last_left = left.last().copied().unwrap_or_default();
+        let last_omitted = self.smallest.case.without.last().copied().unwrap_or_default();
+        let last = last_left.max(last_omitted);
         let without = (0..=last).filter(|number| !left.contains(number)).collect();
         self.accepts(Case { without, ..self.smallest.case.clone() });
     }

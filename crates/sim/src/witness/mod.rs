@@ -87,14 +87,18 @@ enum End {
 
 /// A hash of an entry's kind and data. Each step is reversible, so entries that differ in one word never collide.
 fn hash_of(entry: &Entry) -> u64 {
-    const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
-    let step = |hash: u64, word: u64| (hash ^ word).wrapping_mul(PRIME).rotate_left(29);
     let (words, rest) = entry.data.as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
+
     let kind = convert::entry_kind_to_number(entry.get_entry_type());
-    let begun = step(entry.data.len() as u64, kind.into());
-    words.iter().chain([&last]).fold(begun, |hash, word| step(hash, u64::from_le_bytes(*word)))
+    let begun = mix(entry.data.len() as u64, kind.into());
+    words.iter().chain([&last]).fold(begun, |hash, word| mix(hash, u64::from_le_bytes(*word)))
+}
+
+const fn mix(hash: u64, word: u64) -> u64 {
+    const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
+    (hash ^ word).wrapping_mul(PRIME).rotate_left(29)
 }
 
 /// Members and configuration after an entry, if it changes them.
@@ -104,34 +108,39 @@ fn after(
     configuration: &Configuration,
 ) -> Option<(Cluster, Configuration)> {
     if entry.get_entry_type() == EntryType::EntryNormal {
-        let mut cluster = cluster.clone();
-        let update = match Payload::of(entry) {
-            Ok(Payload::Attributes { update, .. }) => update,
-            Ok(Payload::Levels(to)) => {
-                cluster.raise_levels(to);
-                let history = history::begun_by(entry).or(cluster.history());
-                return Some((cluster.with_history(history), configuration.clone()));
-            }
-            _ => return None,
-        };
-        let updated = match update {
-            AttributeUpdate::Publish { member, name, client_urls, .. } => {
-                cluster.update_attributes(member, &name, &client_urls)
-            }
-            AttributeUpdate::Profile { member, profile } => {
-                cluster.update_profile(member, &profile)
-            }
-            AttributeUpdate::PeerUrls { member, peer_urls } => {
-                cluster.update_peer_urls(member, &peer_urls)
-            }
-            other => panic!("the witness does not know {other:?}"),
-        };
-        return updated.is_ok().then(|| (cluster, configuration.clone()));
+        return Some((after_normal(entry, cluster)?, configuration.clone()));
     }
+
     let request = ChangeRequest::read(&convert::entry_view(entry)).ok().flatten()?;
     let mut cluster = cluster.clone();
     let configuration = cluster.apply_request(configuration, &request).ok()?;
     Some((cluster, configuration))
+}
+
+/// The members after an entry that is no conf change, if it changes their levels or attributes.
+fn after_normal(entry: &Entry, cluster: &Cluster) -> Option<Cluster> {
+    let mut cluster = cluster.clone();
+    let update = match Payload::of(entry) {
+        Ok(Payload::Attributes { update, .. }) => update,
+        Ok(Payload::Levels(to)) => {
+            cluster.raise_levels(to);
+            let history = history::begun_by(entry).or(cluster.history());
+            return Some(cluster.with_history(history));
+        }
+        _ => return None,
+    };
+
+    let updated = match update {
+        AttributeUpdate::Publish { member, name, client_urls, .. } => {
+            cluster.update_attributes(member, &name, &client_urls)
+        }
+        AttributeUpdate::Profile { member, profile } => cluster.update_profile(member, &profile),
+        AttributeUpdate::PeerUrls { member, peer_urls } => {
+            cluster.update_peer_urls(member, &peer_urls)
+        }
+        other => panic!("the witness does not know {other:?}"),
+    };
+    updated.is_ok().then_some(cluster)
 }
 
 impl Witness {
@@ -202,31 +211,25 @@ impl Witness {
     pub fn rescued(&mut self, id: u64, cluster_id: u64, log: &[Entry], kept: Option<u64>) -> u64 {
         let first = log.first().map_or(1, |entry| entry.index);
         let old = std::mem::take(&mut self.ledger);
-        self.committed_in.clear();
-        let common = old
-            .iter()
-            .skip(first as usize - 1)
-            .zip(log)
-            // Members that are lost may have led the term that the rescue takes.
-            .take_while(|(old, new)| {
-                (old.index, old.term, hash_of(old)) == (new.index, new.term, hash_of(new))
-            })
-            .count() as u64
-            + first
-            - 1;
+        // Members that are lost may have led the term that the rescue takes, so the contents are compared too.
+        let same = old.iter().skip(first as usize - 1).zip(log).take_while(|(old, new)| {
+            (old.index, old.term, hash_of(old)) == (new.index, new.term, hash_of(new))
+        });
+        let common = first - 1 + same.count() as u64;
 
         if let Some(last) = kept {
             let held = last.min(old.len() as u64);
             self.expect(common >= held, || format!("the rescue of {id} lost entry {}", common + 1));
         }
 
-        let mut beginning = self
+        let (index, mut cluster, configuration) = self
             .fold
             .first()
             .cloned()
             .unwrap_or_else(|| (0, Cluster::new(cluster_id), Configuration::default()));
-        beginning.1.set_id(cluster_id);
-        self.fold = vec![beginning];
+        cluster.set_id(cluster_id);
+        self.fold = vec![(index, cluster, configuration)];
+        self.committed_in.clear();
         self.agreed.clear();
         self.window = Window::default();
         // The entries and votes of lost members no longer matter.
@@ -265,12 +268,11 @@ impl Witness {
     /// Checks a node's members after it has applied `index`.
     pub fn members(&mut self, id: u64, index: u64, members: &MembersApplied) {
         let Some(place) = self.fold.iter().rposition(|(at, _, _)| *at <= index) else { return };
-        let same = |(agreed, cluster, conf_state): &(usize, Arc<Cluster>, ConfState)| {
-            *agreed == place
-                && Arc::ptr_eq(cluster, &members.cluster)
-                && *conf_state == members.conf_state
-        };
-        if self.agreed.get(&id).is_some_and(same) {
+        if let Some((agreed, cluster, conf_state)) = self.agreed.get(&id)
+            && *agreed == place
+            && Arc::ptr_eq(cluster, &members.cluster)
+            && *conf_state == members.conf_state
+        {
             return;
         }
 
@@ -301,14 +303,14 @@ impl Witness {
     }
 
     /// Checks log matching (Raft paper, 5.3) for entries that have left a node, or are on a disk.
-    pub fn entries(&mut self, id: u64, before: Option<u64>, entries: &[Entry]) {
-        let mut before = before;
+    pub fn entries(&mut self, id: u64, mut before: Option<u64>, entries: &[Entry]) {
         for entry in entries {
-            let what = (before, hash_of(entry));
-            let known = *self.seen.entry((entry.index, entry.term)).or_insert(what);
-            let same =
-                known.1 == what.1 && (known.0.is_none() || before.is_none() || known.0 == before);
-            let (term, index) = (entry.term, entry.index);
+            let Entry { term, index, .. } = *entry;
+            let hash = hash_of(entry);
+            let (known_before, known_hash) =
+                *self.seen.entry((index, term)).or_insert((before, hash));
+            let follows_same = known_before.is_none() || before.is_none() || known_before == before;
+            let same = known_hash == hash && follows_same;
             self.expect(same, || format!("{id}: there are two different entries {term}/{index}"));
             before = Some(entry.term);
         }
@@ -316,8 +318,8 @@ impl Witness {
 
     /// Checks that term, vote and commit index never go back.
     pub fn hard_state(&mut self, id: u64, old: &HardState, new: &HardState) {
-        let vote = old.term < new.term || old.vote == 0 || old.vote == new.vote;
-        self.expect(old.term <= new.term && old.commit <= new.commit && vote, || {
+        let keeps_vote = old.term < new.term || old.vote == 0 || old.vote == new.vote;
+        self.expect(old.term <= new.term && old.commit <= new.commit && keeps_vote, || {
             format!("{id}: the hard state goes back from {old:?} to {new:?} (O27)")
         });
     }
@@ -347,11 +349,8 @@ impl Witness {
 
         match kind {
             MessageType::MsgAppend => {
-                self.entries(
-                    id,
-                    Some(message.log_term).filter(|term| *term != 0),
-                    message.get_entries(),
-                );
+                let before = Some(message.log_term).filter(|term| *term != 0);
+                self.entries(id, before, message.get_entries());
             }
             // What was accepted in an earlier term may have been overwritten before it was written. That answer can do
             // no harm: this node took the entries for its own when it voted in the later term, and has not crashed
@@ -392,14 +391,17 @@ impl Witness {
 
     /// The entries that a leader counts as matched are on the follower's disk, unless a later leader overwrote them.
     fn matched(&mut self, seen: &Seen<'_>) {
-        let (id, term) = (seen.id, seen.core.vitals().term);
+        let id = seen.id;
+        let term = seen.core.vitals().term;
         for (peer, matched) in seen.core.matched_peers() {
             let Some(disk) = (seen.disk)(peer) else { continue };
             let state = disk.extent();
             if (seen.wiped)(peer) || state.hard_state.term > term || matched < state.first_index {
                 continue;
             }
-            let (held, known) = (disk.term(matched).ok(), seen.log.term(matched));
+
+            let held = disk.term(matched).ok();
+            let known = seen.log.term(matched);
             self.expect(known.is_none() || held == known, || {
                 format!("{id} takes {peer} to hold {known:?}/{matched}, its disk has {held:?} (O7)")
             });
@@ -414,7 +416,7 @@ impl Witness {
 
     /// As [`applied_entry`](Self::applied_entry), without a comparison of states.
     pub(super) fn may_apply(&mut self, id: u64, entry: &Entry, store: &MemStore) {
-        let (term, index) = (entry.term, entry.index);
+        let Entry { term, index, .. } = *entry;
         let committed = self.ledger.get(index as usize - 1).is_some_and(|committed| {
             committed.term == term
                 && committed.get_entry_type() == entry.get_entry_type()
@@ -523,7 +525,7 @@ impl Witness {
     /// Checks a member after each of its steps. Returns the index up to which its committed entries were compared: the
     /// next [`Seen::commit`].
     pub fn observe(&mut self, seen: &Seen<'_>) -> u64 {
-        let (id, core, log, commit_before) = (seen.id, seen.core, seen.log, seen.commit);
+        let Seen { id, core, log, commit: commit_before, .. } = *seen;
         let vitals = core.vitals();
         let durable = core.durable_index();
         self.expect(vitals.commit >= commit_before, || {
@@ -551,48 +553,62 @@ impl Witness {
             self.matched(seen);
         }
 
-        let known = self.committed();
+        let compared = self.compare_committed(seen, vitals.commit);
+        if vitals.commit > self.committed() {
+            self.record_commit(seen);
+        }
+        compared
+    }
+
+    /// Compares the entries that a member has newly committed with the ledger. Returns the index up to which it did.
+    fn compare_committed(&mut self, seen: &Seen<'_>, commit: u64) -> u64 {
+        let Seen { id, core, log, commit: commit_before, .. } = *seen;
         // While a snapshot waits to be installed, its entries count as committed, but the log is still the old one. So
         // that log says nothing about entries up to the snapshot or after it. They are checked after the installation.
         let first = core.log_bounds().0;
         let held = log.term(first - 1);
         let waits = held.is_some() && held != self.committed_term(first - 1);
-        let looked_at = if waits { first - 1 } else { vitals.commit };
-        for index in first.max(commit_before + 1)..=looked_at.min(known) {
-            let (committed, held) = (self.ledger[index as usize - 1].term, log.term(index));
+        let last = if waits { first - 1 } else { commit };
+
+        for index in first.max(commit_before + 1)..=last.min(self.committed()) {
+            let committed = self.ledger[index as usize - 1].term;
+            let held = log.term(index);
             self.expect(held.is_none_or(|held| held == committed), || {
                 format!("{id} has {held:?}/{index} committed, others {committed}/{index}")
             });
         }
-        if vitals.commit > known {
-            self.expect(vitals.role == Role::Leader, || {
-                format!("{id} knows {} committed before any leader does", vitals.commit)
-            });
-            self.has_majority(seen, vitals.commit);
-            for index in known + 1..=vitals.commit {
-                match log.get(index).cloned() {
-                    Some(entry) => self.commit(entry, vitals.term),
-                    None => {
-                        self.violation(format!("{id} commits {index}, which it lacks"));
-                        return looked_at;
-                    }
-                }
-            }
+        last
+    }
+
+    /// Adds the entries that a member is the first to commit to the ledger.
+    fn record_commit(&mut self, seen: &Seen<'_>) {
+        let id = seen.id;
+        let vitals = seen.core.vitals();
+        self.expect(vitals.role == Role::Leader, || {
+            format!("{id} knows {} committed before any leader does", vitals.commit)
+        });
+        self.has_majority(seen, vitals.commit);
+
+        for index in self.committed() + 1..=vitals.commit {
+            let Some(entry) = seen.log.get(index) else {
+                return self.violation(format!("{id} commits {index}, which it lacks"));
+            };
+            self.commit(entry.clone(), vitals.term);
         }
-        looked_at
     }
 
     /// A newly committed entry is on the disks of a majority, in each half of the configuration.
     fn has_majority(&mut self, seen: &Seen<'_>, commit: u64) {
-        let (configuration, term) = (seen.core.configuration(), seen.log.term(commit));
+        let configuration = seen.core.configuration();
+        let term = seen.log.term(commit);
         for half in [configuration.voters(), configuration.voters_outgoing()] {
             // A member that has lost its disk may have acknowledged the entry before. As it never votes again, each
             // leader is elected by somebody who holds the entry.
-            let holds = |voter: &&u64| {
-                let disk = (seen.disk)(**voter);
-                (seen.wiped)(**voter) || disk.is_some_and(|d| d.term(commit).ok() == term)
-            };
-            let holders = half.iter().filter(holds).count();
+            let holding = half.iter().filter(|&&voter| {
+                let holds = (seen.disk)(voter).is_some_and(|disk| disk.term(commit).ok() == term);
+                holds || (seen.wiped)(voter)
+            });
+            let holders = holding.count();
             self.expect(half.is_empty() || 2 * holders > half.len(), || {
                 let id = seen.id;
                 format!("{id} commits {term:?}/{commit}, which is on {holders} disks of {half:?}")

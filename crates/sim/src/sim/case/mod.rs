@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -87,7 +88,8 @@ impl FromStr for Case {
                 "--time" => Self::set_time,
                 _ => return Err(CaseError::Option(option.into())),
             };
-            set(&mut case, words.next().ok_or_else(|| CaseError::NoValue(option.into()))?)?;
+            let value = words.next().ok_or_else(|| CaseError::NoValue(option.into()))?;
+            set(&mut case, value)?;
         }
         Ok(case)
     }
@@ -100,9 +102,11 @@ fn refused(option: &'static str, value: &str, allowed: impl Into<String>) -> Cas
 impl Case {
     /// The same run, with nothing left for the seed to decide.
     pub(crate) fn resolved(&self) -> Self {
-        let founders = || Random::new(self.seed).named("members").choice(&[1, 3, 3, 5, 5, 7, 2, 4]);
+        let members = self
+            .members
+            .or_else(|| Random::new(self.seed).named("members").choice(&[1, 3, 3, 5, 5, 7, 2, 4]));
         Self {
-            members: self.members.or_else(founders).map(|members| members.clamp(1, MAX_FOUNDERS)),
+            members: members.map(|members| members.clamp(1, MAX_FOUNDERS)),
             faults: Some(self.faults.clone().unwrap_or_else(|| Fault::draw(self.seed))),
             time: Some(self.time.unwrap_or(TIME)),
             ..self.clone()
@@ -116,8 +120,10 @@ impl Case {
 
     fn set_members(&mut self, value: &str) -> Result<(), CaseError> {
         let members = value.parse().ok().filter(|members| (1..=MAX_FOUNDERS).contains(members));
-        let refused = || refused("--members", value, format!("a number from 1 to {MAX_FOUNDERS}"));
-        self.members = Some(members.ok_or_else(refused)?);
+        let Some(members) = members else {
+            return Err(refused("--members", value, format!("a number from 1 to {MAX_FOUNDERS}")));
+        };
+        self.members = Some(members);
         Ok(())
     }
 
@@ -133,13 +139,7 @@ impl Case {
     }
 
     fn set_without(&mut self, value: &str) -> Result<(), CaseError> {
-        let range = |part: &str| {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
-            // Disturbances come 50 ms or more apart, so that no run has more.
-            (first <= last && last < 100_000).then_some(first..=last)
-        };
-        let ranges: Option<Vec<_>> = value.split(',').map(range).collect();
+        let ranges: Option<Vec<_>> = value.split(',').map(parse_range).collect();
         let allowed = "numbers of disturbances, as 4,7-9";
         let ranges = ranges.ok_or_else(|| refused("--without", value, allowed))?;
         self.without = ranges.into_iter().flatten().collect();
@@ -176,6 +176,15 @@ impl fmt::Display for Case {
     }
 }
 
+/// Reads `4` or `7-9`.
+fn parse_range(text: &str) -> Option<RangeInclusive<u64>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first: u64 = first.parse().ok()?;
+    let last: u64 = last.parse().ok()?;
+    // Disturbances come 50 ms or more apart, so that no run has more.
+    (first <= last && last < 100_000).then_some(first..=last)
+}
+
 /// Numbers as `0-3,7`.
 fn ranges(numbers: &BTreeSet<u64>) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
@@ -185,9 +194,8 @@ fn ranges(numbers: &BTreeSet<u64>) -> String {
             _ => ranges.push((number, number)),
         }
     }
-    let texts = ranges.into_iter().map(|(first, last)| match last - first {
-        0 => first.to_string(),
-        _ => format!("{first}-{last}"),
+    let texts = ranges.into_iter().map(|(first, last)| {
+        if first == last { first.to_string() } else { format!("{first}-{last}") }
     });
     texts.collect::<Vec<_>>().join(",")
 }

@@ -46,10 +46,12 @@ impl Events {
         env: &mut Env,
         witness: &mut Witness,
     ) {
-        let leadership @ (leads_in, leader) = (core.established_in(), core.vitals().leader);
-        if std::mem::replace(&mut self.published, leadership) == leadership {
+        let leads_in = core.established_in();
+        let leader = core.vitals().leader;
+        if self.published == (leads_in, leader) {
             return;
         }
+        self.published = (leads_in, leader);
 
         if leads_in.is_some_and(|term| term != applied_term) {
             witness.violation(format!(
@@ -58,10 +60,15 @@ impl Events {
         }
         env.features.coverage.count_if(Situation::Leadership, leads_in.is_some());
 
-        self.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
+        self.subscribers.update(|now| {
+            now.leads_in = leads_in;
+            now.leader = leader;
+        });
         self.readers.push(Reader { subscription: self.subscribers.subscribe(), leads_in: None });
-        for reader in self.readers.iter_mut().filter(|_| env.features.random.coin()) {
-            reader.catch_up(leads_in);
+        for reader in &mut self.readers {
+            if env.features.random.coin() {
+                reader.catch_up(leads_in);
+            }
         }
     }
 

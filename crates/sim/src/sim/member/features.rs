@@ -31,10 +31,11 @@ pub(crate) struct Features {
 
 impl Features {
     pub(crate) fn new(mut random: Random, are_on: bool, has_crashes: bool) -> Self {
+        let points_per_cut = if are_on { random.choice(&POINTS_PER_CUT) } else { None };
         Self {
             are_on,
             cuts_power: are_on && has_crashes,
-            points_per_cut: are_on.then(|| random.choice(&POINTS_PER_CUT)).flatten().unwrap_or(1),
+            points_per_cut: points_per_cut.unwrap_or(1),
             random,
             coverage: Coverage::default(),
             requests: Requests::default(),

@@ -86,6 +86,11 @@ impl Host {
 }
 
 impl<M: StateMachine> Member<M> {
+    /// Whether the member is in service, and its disk has lost nothing.
+    pub(crate) fn is_sound(&self) -> bool {
+        !self.host.is_retired && self.loss.is_none()
+    }
+
     /// Ends the process. Its unsynced writes may or may not be on the disk.
     pub(crate) fn kill(&mut self) -> Option<Node<M>> {
         let mut node = self.node.take()?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::snapshot::{SnapshotNotice, Written};
 use oarlock_core::{Busy, Event, Role, StateMachine, Vitals};
 use oarlock_logstore::WalStore;
@@ -96,7 +97,9 @@ impl<M: StateMachine> SimProcess<M> {
     }
 
     fn answer(&mut self, proposal: ProposalId, reply: Reply<M::Output>) {
-        self.answers.extend(self.waiting.remove(&proposal).map(|caller| (caller, reply)));
+        if let Some(caller) = self.waiting.remove(&proposal) {
+            self.answers.push((caller, reply));
+        }
     }
 }
 
@@ -109,15 +112,16 @@ impl<M: StateMachine> Process for SimProcess<M> {
     const MAX_JOBS: usize = MOST_UNAPPLIED;
 
     fn notify(node: &mut Node<M>, cx: &mut Context<'_, M>, activity: Activity<'_, Self>) {
-        let (id, process) = (node.id, &mut node.process);
+        let id = node.id;
+        let process = &mut node.process;
         let Env { trace, features, sent } = &mut *cx.env;
 
         match activity {
             Activity::Started(recovered) => {
-                let (first, last) = (recovered.first_index, recovered.last_index);
-                let state = text::hard_state(&recovered.hard_state);
                 trace.log(id, || {
-                    format!("starts life {}: {state}, log {first}..{last}", recovered.incarnation)
+                    let Recovered { incarnation, first_index, last_index, .. } = recovered;
+                    let state = text::hard_state(&recovered.hard_state);
+                    format!("starts life {incarnation}: {state}, log {first_index}..{last_index}")
                 });
                 process.profile = features.are_on.then(|| draw_profile(&mut features.random));
             }
@@ -128,9 +132,8 @@ impl<M: StateMachine> Process for SimProcess<M> {
             }
             Activity::Ready(effects) => {
                 process.write_times.push((effects.persist.number, trace.now));
-                if let Some(Vitals { role, term, leader, .. }) =
-                    effects.now.role.map(|change| change.vitals)
-                {
+                if let Some(change) = effects.now.role {
+                    let Vitals { role, term, leader, .. } = change.vitals;
                     trace.log(id, || {
                         format!("{} of term {term}, leader {leader}", text::role(role))
                     });
@@ -213,11 +216,12 @@ impl<M: StateMachine> Node<M> {
     fn on_core_event(&mut self, event: Event, trace: &mut Trace) {
         match event {
             Event::Refused { id, error } => {
-                self.process
-                    .answer(id, if error.is_definite() { Reply::Refused } else { Reply::Unknown });
+                let reply = if error.is_definite() { Reply::Refused } else { Reply::Unknown };
+                self.process.answer(id, reply);
             }
             Event::Members { id, result } => {
-                self.process.answer(id, result.map_or(Reply::Unknown, |_| Reply::Changed));
+                let reply = if result.is_ok() { Reply::Changed } else { Reply::Unknown };
+                self.process.answer(id, reply);
             }
             Event::SnapshotWanted(wish) => {
                 trace.log(self.id, || format!("needs a snapshot for {}", wish.to));
@@ -236,8 +240,10 @@ impl<M: StateMachine> Node<M> {
         let is_full = self.jobs.len() > MOST_UNAPPLIED;
         let pressure = if is_full && self.core.vitals().role == Role::Leader {
             Some(Busy::ApplyLag)
+        } else if self.unreported().count() > MOST_UNSYNCED {
+            Some(Busy::Unsynced)
         } else {
-            (self.unreported().count() > MOST_UNSYNCED).then_some(Busy::Unsynced)
+            None
         };
         self.core.set_pressure(pressure);
     }

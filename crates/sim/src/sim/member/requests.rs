@@ -34,6 +34,7 @@ pub(crate) fn draw_profile(random: &mut Random) -> Profile {
     profile.with_label("zone", random.below(3).to_string()).expect("the label is short")
 }
 
+/// Whether each member is a voter, by id.
 fn roles(cluster: &Cluster) -> BTreeMap<u64, bool> {
     cluster.members().map(|member| (member.id, member.is_voter())).collect()
 }
@@ -45,7 +46,8 @@ impl<M: StateMachine> Node<M> {
 
     /// The member's profile, if the cluster has another one and its level allows profiles.
     pub(crate) fn unpublished_profile(&self) -> Option<AttributeUpdate> {
-        let (member, profile) = (self.id, self.process.profile.as_ref()?);
+        let member = self.id;
+        let profile = self.process.profile.as_ref()?;
         let is_due = self.has_request_level() && self.core.cluster().profile(member) != profile;
         is_due.then(|| AttributeUpdate::Profile { member, profile: profile.clone() })
     }
@@ -55,15 +57,16 @@ impl<M: StateMachine> Node<M> {
         let Ok(Some(request)) = ChangeRequest::read(&convert::entry_view(entry)) else { return };
         let Some(proposal) = request.entry().proposal else { return };
 
-        let (requests, index) = (&mut cx.env.features.requests, entry.index);
-        let (old, new) = (roles(before), roles(self.core.cluster()));
-        let is_voter = |id: &u64| new.get(id) == Some(&true);
+        let index = entry.index;
+        let requests = &mut cx.env.features.requests;
+        let old = roles(before);
+        let new = roles(self.core.cluster());
         let expects_others =
             requests.expected.get(&proposal).is_some_and(|seen| roles(seen) != old);
         let demoted = request.demoted().filter(|_| old != new);
 
         let witness = &mut *cx.witness;
-        if let Some(absent) = requests.absent.iter().find(|id| is_voter(id)) {
+        if let Some(absent) = requests.absent.iter().find(|id| new.get(id) == Some(&true)) {
             witness.violation(format!("{absent} has never started, and is a voter (M4)"));
         }
         if expects_others && old != new {
@@ -77,19 +80,21 @@ impl<M: StateMachine> Node<M> {
             witness.violation(format!("a leader has appended its own demotion at {index} (M6)"));
         }
 
-        if index > requests.counted {
-            requests.counted = index;
-            let (coverage, origin) = (&mut cx.env.features.coverage, proposal.origin);
-            let is_added = |id: &u64| new.contains_key(id) && !old.contains_key(id);
-            let was_leader = requests.leader_demotions.contains(&proposal);
-            coverage.count_if(
-                Situation::Promotion,
-                before.awaits_promotion(origin) && is_voter(&origin),
-            );
-            coverage.count_if(Situation::AbsentVoter, requests.absent.iter().any(is_added));
-            coverage.count_if(Situation::OtherMembers, expects_others);
-            coverage.count_if(Situation::Demotion, demoted.is_some());
-            coverage.count_if(Situation::LeaderDemotion, demoted.is_some() && was_leader);
+        if index <= requests.counted {
+            return;
         }
+        requests.counted = index;
+        let origin = proposal.origin;
+        let promotes = before.awaits_promotion(origin) && new.get(&origin) == Some(&true);
+        let adds_absent =
+            requests.absent.iter().any(|id| new.contains_key(id) && !old.contains_key(id));
+        let was_leader = requests.leader_demotions.contains(&proposal);
+
+        let coverage = &mut cx.env.features.coverage;
+        coverage.count_if(Situation::Promotion, promotes);
+        coverage.count_if(Situation::AbsentVoter, adds_absent);
+        coverage.count_if(Situation::OtherMembers, expects_others);
+        coverage.count_if(Situation::Demotion, demoted.is_some());
+        coverage.count_if(Situation::LeaderDemotion, demoted.is_some() && was_leader);
     }
 }

@@ -93,7 +93,8 @@ impl<M: StateMachine> Node<M> {
 
     /// Changes settings of the running member (O42). `start` is the configuration of its start.
     fn change_settings(&mut self, start: &Config, features: &mut Features) -> Result<(), Error> {
-        let (random, count) = (&mut features.random, start.snapshot_count);
+        let random = &mut features.random;
+        let count = start.snapshot_count;
         let next = start
             .clone()
             .snapshot_count(random.within(count / 2..count * 2))

@@ -34,18 +34,21 @@ impl Failure {
     /// The reason without the numbers of this run: failures that agree here have most likely the same cause.
     #[must_use]
     pub fn kind(&self) -> String {
-        let mut kind = String::new();
-        let (mut before, mut is_name) = (' ', false);
         // Of several invariants that broke at once, the first; without the lines that explain it.
-        for letter in self.reason.split(['\n', ';']).next().unwrap_or_default().chars() {
+        let first = self.reason.split(['\n', ';']).next().unwrap_or_default();
+
+        let mut kind = String::new();
+        let mut before = ' ';
+        let mut is_name = false;
+        for letter in first.chars() {
             if letter.is_ascii_digit() && !before.is_ascii_digit() {
                 // "O22" and "W1" name a contract, and "ready.rs:12" the place of a panic.
                 is_name = before.is_ascii_uppercase() || before == ':';
             }
-            match letter {
-                '0'..='9' if !is_name && kind.ends_with('#') => {}
-                '0'..='9' if !is_name => kind.push('#'),
-                _ => kind.push(letter),
+            if !letter.is_ascii_digit() || is_name {
+                kind.push(letter);
+            } else if !kind.ends_with('#') {
+                kind.push('#');
             }
             before = letter;
         }

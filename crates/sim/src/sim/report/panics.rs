@@ -1,7 +1,7 @@
 //! Turns a panic of the simulated code into a failure. The panic is reported with its place, and not printed.
 
 use std::cell::RefCell;
-use std::panic::{self, AssertUnwindSafe};
+use std::panic::{self, AssertUnwindSafe, PanicHookInfo};
 use std::sync::Once;
 
 thread_local! {
@@ -15,31 +15,37 @@ thread_local! {
 /// the hook that was there before.
 pub(crate) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let before = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            let is_caught = CAUGHT.with_borrow_mut(|caught| {
-                let text = caught.as_mut()?;
-                let payload = info.payload();
-                let message = payload.downcast_ref::<String>().map(String::as_str);
-                let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
-                let message = message.unwrap_or("without a text");
-                let place = info.location().map_or_else(String::new, |place| {
-                    format!(" at {}:{}", place.file(), place.line())
-                });
-                *text = format!("panic{place}: {message}");
-                Some(())
-            });
-            if is_caught.is_none() {
-                before(info);
-            }
-        }));
-    });
+    HOOK.call_once(install_hook);
 
     let outer = CAUGHT.replace(Some(String::new()));
     let done = panic::catch_unwind(AssertUnwindSafe(work));
     let text = CAUGHT.replace(outer).unwrap_or_default();
     done.unwrap_or(Err(text))
+}
+
+fn install_hook() {
+    let before = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if CAUGHT.with_borrow(Option::is_some) {
+            CAUGHT.set(Some(describe(info)));
+        } else {
+            before(info);
+        }
+    }));
+}
+
+fn describe(info: &PanicHookInfo<'_>) -> String {
+    let payload = info.payload();
+    let message = payload
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or_else(|| payload.downcast_ref::<&str>().copied())
+        .unwrap_or("without a text");
+
+    match info.location() {
+        Some(place) => format!("panic at {}:{}: {message}", place.file(), place.line()),
+        None => format!("panic: {message}"),
+    }
 }
 
 #[cfg(test)]

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// How many bytes of each state a report shows, and how many of them come before the difference.
-const SHOWN: (usize, usize) = (64, 24);
+/// How many bytes of each state a report shows.
+const SHOWN: usize = 64;
+/// How many of them come before the difference.
+const SHOWN_BEFORE: usize = 24;
 
 /// What the members' snapshots held.
 #[derive(Default)]
@@ -61,14 +63,20 @@ impl States {
 /// Where two snapshots differ first, with what is there.
 fn difference(one: (u64, &[u8]), other: (u64, &[u8])) -> String {
     let place = one.1.iter().zip(other.1).take_while(|(a, b)| a == b).count();
-    let shown = |(id, content): (u64, &[u8])| {
-        let begin = place.saturating_sub(SHOWN.1);
-        let end = content.len().min(begin + SHOWN.0);
-        let (before, after) =
-            (if begin > 0 { "..." } else { "" }, if end < content.len() { "..." } else { "" });
-        format!("\n  {id}: {before}\"{}\"{after}", content[begin..end].escape_ascii())
-    };
-    format!("their snapshots differ from byte {place} on:{}{}", shown(one), shown(other))
+    format!(
+        "their snapshots differ from byte {place} on:{}{}",
+        excerpt(one, place),
+        excerpt(other, place)
+    )
+}
+
+/// A line with a member's id, and its snapshot around the byte at `place`.
+fn excerpt((id, content): (u64, &[u8]), place: usize) -> String {
+    let begin = place.saturating_sub(SHOWN_BEFORE);
+    let end = content.len().min(begin + SHOWN);
+    let before = if begin > 0 { "..." } else { "" };
+    let after = if end < content.len() { "..." } else { "" };
+    format!("\n  {id}: {before}\"{}\"{after}", content[begin..end].escape_ascii())
 }
 
 #[cfg(test)]

@@ -21,19 +21,28 @@ pub(crate) struct Trace {
 
 impl Trace {
     pub(crate) fn new(kept: usize) -> Self {
-        let (lines, hash, states) = (VecDeque::new(), Fnv::new(), States::new(kept > 0));
-        Self { kept, now: 0, disturbance: None, lines, hash, states, applying: None }
+        Self {
+            kept,
+            now: 0,
+            disturbance: None,
+            lines: VecDeque::new(),
+            hash: Fnv::new(),
+            states: States::new(kept > 0),
+            applying: None,
+        }
     }
 
     pub(crate) fn log(&mut self, id: u64, what: impl FnOnce() -> String) {
-        if self.kept > 0 {
-            if self.lines.len() == self.kept {
-                self.lines.pop_front();
-            }
-            let cause = self.disturbance.map(|number| format!(" (disturbance {number})"));
-            let cause = cause.unwrap_or_default();
-            self.lines.push_back(format!("{:>7} ms  {id}: {}{cause}", self.now, what()));
+        if self.kept == 0 {
+            return;
         }
+        if self.lines.len() == self.kept {
+            self.lines.pop_front();
+        }
+
+        let cause = self.disturbance.map(|number| format!(" (disturbance {number})"));
+        let cause = cause.unwrap_or_default();
+        self.lines.push_back(format!("{:>7} ms  {id}: {}{cause}", self.now, what()));
     }
 
     /// Whether the trace is kept as text.

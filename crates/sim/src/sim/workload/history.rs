@@ -133,8 +133,7 @@ pub(crate) struct CheckedHistory<M: StateMachine, C: Clients<M>> {
 
 impl<M: StateMachine, C: Clients<M>> CheckedHistory<M, C> {
     pub(crate) fn new(clients: Rc<C>) -> Self {
-        let (refused, last) = (BTreeSet::new(), BTreeMap::new());
-        Self { clients, calls: Vec::new(), refused, last }
+        Self { clients, calls: Vec::new(), refused: BTreeSet::new(), last: BTreeMap::new() }
     }
 
     fn turn<'a>(&'a self, client: u64, random: &'a mut Random) -> Turn<'a, C::Model> {
@@ -189,12 +188,14 @@ impl<M: StateMachine, C: Clients<M>> CallRecorder<M> for CheckedHistory<M, C> {
         let calls = std::mem::take(&mut self.calls).into_iter().zip(0..);
         let calls = calls.filter(|(_, number)| !self.refused.contains(number));
         let (history, numbers): (Vec<_>, Vec<u64>) = calls.unzip();
-        let order = order.iter().filter_map(|number| numbers.binary_search(number).ok());
+        let order: Vec<_> =
+            order.iter().filter_map(|number| numbers.binary_search(number).ok()).collect();
 
         let model = self.clients.model();
-        follow(&model, &history, &order.collect::<Vec<_>>()).map_err(|misfit| {
-            let found = if in_full { around(&model, &history, &misfit, &LIMITS) } else { None };
-            found.map_or_else(|| misfit.in_words(&history), |found| found.to_string())
-        })
+        let Err(misfit) = follow(&model, &history, &order) else { return Ok(()) };
+        if in_full && let Some(found) = around(&model, &history, &misfit, &LIMITS) {
+            return Err(found.to_string());
+        }
+        Err(misfit.in_words(&history))
     }
 }

@@ -36,7 +36,6 @@ pub struct Map {
 impl Map {
     /// Does what `operation` asks for.
     pub fn apply(&mut self, operation: &Operation) -> Answer {
-        let holds = |(key, value): &(u8, Option<u64>)| self.values.get(key) == value.as_ref();
         let (write, answer) = match operation {
             MapOperation::Read(keys) => {
                 return MapAnswer::Read(
@@ -44,7 +43,7 @@ impl Map {
                 );
             }
             MapOperation::Write(write) => (write, MapAnswer::Written),
-            MapOperation::Swap { expect, .. } if !expect.iter().all(holds) => {
+            MapOperation::Swap { expect, .. } if !self.holds(expect) => {
                 return MapAnswer::Swapped(false);
             }
             MapOperation::Swap { write, .. } => (write, MapAnswer::Swapped(true)),
@@ -57,6 +56,10 @@ impl Map {
             };
         }
         answer
+    }
+
+    fn holds(&self, expected: &[(u8, Option<u64>)]) -> bool {
+        expected.iter().all(|(key, value)| self.values.get(key) == value.as_ref())
     }
 }
 
@@ -110,7 +113,8 @@ impl MapClients {
     /// One key, or several that belong together.
     fn keys(turn: &mut Turn<'_, MapModel<u8, u64>>) -> Vec<u8> {
         let group = turn.below(GROUPS) * JOINED;
-        let (first, count) = (turn.below(JOINED), [1, 1, 2, 3][turn.below(4) as usize]);
+        let first = turn.below(JOINED);
+        let count = [1, 1, 2, 3][turn.below(4) as usize];
         (first..first + count).map(|key| (group + key % JOINED) as u8).collect()
     }
 }
@@ -139,7 +143,7 @@ impl<M: StateMachine<Output = Answer> + AsRef<Map>> Clients<M> for MapClients {
             Some(seen) => seen.iter().map(|(key, _)| *key).collect(),
             None => Self::keys(turn),
         };
-        let value = Some(turn.number).filter(|_| turn.below(8) > 0);
+        let value = (turn.below(8) > 0).then_some(turn.number);
         let write = keys.into_iter().map(|key| (key, value)).collect();
         let operation = match swapped {
             Some(expect) => MapOperation::Swap { expect, write },

@@ -37,13 +37,12 @@ impl<M> Setup<M> {
         machine: impl Fn() -> M + 'static,
         clients: impl Fn() -> Box<dyn history::CallRecorder<M>> + 'static,
     ) -> Self {
-        let (machine, clients) = (Box::new(machine), Box::new(clients));
         Self {
             sync: true,
             has_all_features: false,
             open_data: None,
-            machine,
-            clients,
+            machine: Box::new(machine),
+            clients: Box::new(clients),
             subscribers: None,
             services: None,
         }

@@ -64,13 +64,7 @@ impl<M: StateMachine> World<'_, M> {
         let change = if configuration.is_joint() && !configuration.auto_leave() {
             ChangeEntry::leave_joint()
         } else {
-            let mut changes: Vec<Change> = Vec::new();
-            for _ in 0..random.within(1..3) {
-                let change = self.one_change(&configuration, random);
-                let is_new =
-                    |change: &Change| changes.iter().all(|other| other.id() != change.id());
-                changes.extend(change.filter(is_new));
-            }
+            let mut changes = self.draw_changes(&configuration, random);
             match (changes.len(), random.below(3)) {
                 (0, _) => return,
                 (1, 1..) => ChangeEntry::new(changes.remove(0)),
@@ -98,6 +92,18 @@ impl<M: StateMachine> World<'_, M> {
     /// Whether a member may be added to so many.
     pub(super) const fn has_room_beside(&self, members: usize) -> bool {
         members < MAX_MEMBERS && self.highest_id < MAX_ID
+    }
+
+    /// Up to two changes, of different members.
+    fn draw_changes(&mut self, configuration: &Configuration, random: &mut Random) -> Vec<Change> {
+        let mut changes: Vec<Change> = Vec::new();
+        for _ in 0..random.within(1..3) {
+            let Some(change) = self.one_change(configuration, random) else { continue };
+            if changes.iter().all(|other| other.id() != change.id()) {
+                changes.push(change);
+            }
+        }
+        changes
     }
 
     fn one_change(&mut self, configuration: &Configuration, random: &mut Random) -> Option<Change> {

@@ -67,8 +67,24 @@ impl<M: StateMachine> ClientPool<M> {
         self.clock
     }
 
-    fn client(&mut self) -> u64 {
-        self.choices.below(CLIENTS)
+    /// Lets a random client call for a read. Returns the number of the call.
+    fn call_read(&mut self, now: u64) -> u64 {
+        let client = self.choices.below(CLIENTS);
+        let at = self.time(now);
+        self.recorder.read(client, at, &mut self.choices)
+    }
+
+    /// Lets a random client call for a write. Returns the number of the call, and its command.
+    fn call_write(&mut self, now: u64) -> (u64, Bytes) {
+        let client = self.choices.below(CLIENTS);
+        let at = self.time(now);
+        self.recorder.write(client, at, &mut self.choices)
+    }
+
+    /// The calls that `entries` hold.
+    fn calls_in(&self, entries: &[Entry]) -> BTreeSet<u64> {
+        let ids = entries.iter().filter_map(|entry| Payload::of(entry).ok()?.id());
+        ids.filter_map(|id| self.proposals.get(&id).copied()).collect()
     }
 }
 
@@ -96,8 +112,7 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A client reads at one member, so many times. If the member stands still, the questions wait.
     pub(super) fn read(&mut self, pid: ProcessId, times: u64) {
-        let (client, at) = (self.clients.client(), self.clients.time(self.env.trace.now));
-        let call = self.clients.recorder.read(client, at, &mut self.clients.choices);
+        let call = self.clients.call_read(self.env.trace.now);
         self.set_timeout(call);
         self.after(0, SimEvent::ReadArrives(pid, self.cluster.witness.applied(), call));
 
@@ -124,14 +139,14 @@ impl<M: StateMachine> World<'_, M> {
 
     /// As `write`. With a term, the command counts in that term alone.
     pub(super) fn write_in(&mut self, pid: ProcessId, term: Option<u64>) -> u64 {
-        let (client, at) = (self.clients.client(), self.clients.time(self.env.trace.now));
-        let (call, command) = self.clients.recorder.write(client, at, &mut self.clients.choices);
+        let (call, command) = self.clients.call_write(self.env.trace.now);
         self.set_timeout(call);
 
         let proposal = self.propose(pid, Caller::Command(call), command, term);
         // A member with an older copy of its disk reuses proposal ids. It is in quarantine, so these have no effect.
-        if self.cluster.members.get(&pid.0).is_some_and(|member| member.is_intact) {
-            self.clients.proposals.extend(proposal.map(|proposal| (proposal, call)));
+        let is_intact = self.cluster.members.get(&pid.0).is_some_and(|member| member.is_intact);
+        if is_intact && let Some(proposal) = proposal {
+            self.clients.proposals.insert(proposal, call);
         }
         call
     }
@@ -211,21 +226,18 @@ impl<M: StateMachine> World<'_, M> {
     /// A rescue has undone the committed entries after `common`, which only the lost majority held. Excludes the
     /// answers that depend on them from the history.
     pub(super) fn exclude_undone_calls(&mut self, common: u64, lost: &[Entry]) {
-        let ClientPool { proposals, reads, recorder, .. } = &mut self.clients;
-        let calls = |entries: &[Entry]| -> BTreeSet<u64> {
-            let ids = entries.iter().filter_map(|entry| Payload::of(entry).ok()?.id());
-            ids.filter_map(|id| proposals.get(&id).copied()).collect()
-        };
-
         let ledger = self.cluster.witness.ledger();
         let (before, after) = ledger.split_at(common.min(ledger.len() as u64) as usize);
-        let kept = calls(before);
+        let kept = self.clients.calls_in(before);
+        let forced = self.clients.calls_in(after);
+        let undone = self.clients.calls_in(lost);
+
+        let ClientPool { reads, recorder, .. } = &mut self.clients;
         // A call that the rescue commits may have had another answer, or a refusal.
-        let forced = calls(after);
         for call in forced.difference(&kept) {
             recorder.is_unknown(*call);
         }
-        for call in calls(lost).difference(&kept) {
+        for call in undone.difference(&kept) {
             if !forced.contains(call) {
                 recorder.is_refused(*call);
             }
@@ -246,10 +258,11 @@ impl<M: StateMachine> World<'_, M> {
         let same = self.expected();
         let leader = self.leader().filter(|leader| same.contains(leader));
         let asked = leader.or_else(|| same.first().copied());
-        if let Some(asked) = asked.filter(|_| self.outcome.stranded == 0) {
+        if let Some(asked) = asked
+            && self.outcome.stranded == 0
+        {
             for _ in 0..LAST_READS {
-                let (client, at) = (self.clients.client(), self.clients.time(self.env.trace.now));
-                let call = self.clients.recorder.read(client, at, &mut self.clients.choices);
+                let call = self.clients.call_read(self.env.trace.now);
                 self.answer_read(asked, call);
             }
         }

@@ -57,7 +57,8 @@ impl Clock {
     }
 
     const fn set(&mut self, shown: Duration, now: u64) {
-        (self.shown, self.at) = (shown, now);
+        self.shown = shown;
+        self.at = now;
     }
 }
 
@@ -83,19 +84,22 @@ impl Clocks {
 
     /// Keeps an event for a paused member until the pause ends. Returns any other event.
     pub(super) fn hold(&mut self, pid: Option<ProcessId>, what: SimEvent) -> Option<SimEvent> {
-        let paused = pid.filter(|pid| self.is_paused(*pid));
-        match paused.and_then(|(id, _)| self.pauses.get_mut(&id)) {
-            Some(pause) => pause.waits.push(what),
-            None => return Some(what),
+        if let Some(pid) = pid
+            && self.is_paused(pid)
+            && let Some(pause) = self.pauses.get_mut(&pid.0)
+        {
+            pause.waits.push(what);
+            return None;
         }
-        None
+        Some(what)
     }
 }
 
 impl<M: StateMachine> World<'_, M> {
     /// The clock of a member that starts.
     pub(super) fn start_clock(&mut self, pid: ProcessId) {
-        let (now, id) = (self.env.trace.now, pid.0);
+        let id = pid.0;
+        let now = self.env.trace.now;
         let mut random = Random::new(self.case.seed).named("clock").branch(id);
         let drifts = self.faults.contains(&Fault::Drift);
         let tick = if drifts { random.within(TICK - MAX_SKEW..TICK + MAX_SKEW + 1) } else { TICK };
@@ -173,14 +177,18 @@ impl<M: StateMachine> World<'_, M> {
         // If it lost power meanwhile, its next process has a clock that runs, and does not answer handshakes with the
         // last one.
         let has_ended = self.pid_of(id) != Some((id, pause.start));
-        let still = pause.clock.filter(|_| !has_ended);
-        if let (Some(shown), Some(clock)) = (still, self.clocks.clocks.get_mut(&id)) {
+        if !has_ended
+            && let Some(shown) = pause.clock
+            && let Some(clock) = self.clocks.clocks.get_mut(&id)
+        {
             clock.set(shown, self.env.trace.now);
         }
 
         let delays = self.clocks.random.branch(self.env.trace.now);
-        let is_lost = |what: &SimEvent| has_ended && matches!(what, SimEvent::HandshakeArrives(_));
-        for what in pause.waits.into_iter().filter(|what| !is_lost(what)) {
+        for what in pause.waits {
+            if has_ended && matches!(what, SimEvent::HandshakeArrives(_)) {
+                continue;
+            }
             let delay = delays.branch(what.sender()).below(RESUME_WINDOW);
             self.after(delay, what);
         }
@@ -207,9 +215,9 @@ impl<M: StateMachine> World<'_, M> {
     /// A member's clock jumps forwards, by up to a day: as when its virtual machine is restored. With lease reads that
     /// would be more than clocks may differ.
     pub(super) fn jump(&mut self, id: u64, random: &mut Random) {
-        let by = Duration::from_millis(
-            random.next() % [500, 10_000, 86_400_000][random.below(3) as usize],
-        );
+        let drawn = random.next();
+        let longest = [500, 10_000, 86_400_000][random.below(3) as usize];
+        let by = Duration::from_millis(drawn % longest);
         if self.has_leases() {
             return;
         }

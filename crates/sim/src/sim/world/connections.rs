@@ -128,13 +128,13 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = self.cluster.node(pid.0) else {
             return;
         };
-        let (now, connections) = (self.env.trace.now, &self.connections);
+        let now = self.env.trace.now;
         let members = node.core.cluster().members().map(|member| member.id);
-        let apart = members
+        let unconnected: Vec<_> = members
             .chain(node.process.admission.discovered.iter().copied())
-            .filter(|peer| *peer != pid.0 && !connections.is_known(pid, *peer, now))
-            .collect::<Vec<_>>();
-        for peer in apart {
+            .filter(|peer| *peer != pid.0 && !self.connections.is_known(pid, *peer, now))
+            .collect();
+        for peer in unconnected {
             self.dial(pid, peer, None);
         }
     }
@@ -161,8 +161,8 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A member that knows no leader asks the others for peers, as the node thread does.
     pub(super) fn search_leader(&mut self, (id, _): ProcessId) {
-        let (time, timeout) =
-            (self.clocks.time(id, self.env.trace.now), self.config.election_timeout());
+        let time = self.clocks.time(id, self.env.trace.now);
+        let timeout = self.config.election_timeout();
         let Some(node) = self.cluster.node_mut(id) else {
             return;
         };
@@ -172,13 +172,13 @@ impl<M: StateMachine> World<'_, M> {
         }
 
         let own = Arc::clone(node.core.cluster());
-        let answers = own.members().filter_map(|other| {
-            let cut = self.network.is_cut((id, other.id)) || self.network.is_cut((other.id, id));
-            let is_there = !cut && self.connections.hidden != Some(other.id);
-            let node = self.responsive(other.id).filter(|_| is_there)?;
-            Some(Cluster::clone(node.core.cluster()))
-        });
-        let answers: Vec<Cluster> = answers.collect();
+        let answers: Vec<Cluster> = own
+            .members()
+            .filter(|other| self.network.is_open_both_ways(id, other.id))
+            .filter(|other| self.connections.hidden != Some(other.id))
+            .filter_map(|other| self.responsive(other.id))
+            .map(|node| Cluster::clone(node.core.cluster()))
+            .collect();
         let found = unknown_members(own.id(), &answers, |other| own.member(other).is_some());
         if let Some(node) = self.cluster.node_mut(id) {
             node.process.admission.discovered.extend(found.iter().map(|member| member.id));
@@ -187,18 +187,19 @@ impl<M: StateMachine> World<'_, M> {
 
     fn dial(&mut self, sender: ProcessId, to: u64, packet: Option<Transmission>) {
         self.connections.dialled += 1;
-        let (number, link) = (self.connections.dialled, (sender.0, to));
+        let number = self.connections.dialled;
+        let link = (sender.0, to);
         let state = State::Dials(number, packet.into_iter().collect());
         self.connections.links.insert(link, Connection { sender: sender.1, state });
         self.after(HANDSHAKE_TIMEOUT, SimEvent::HandshakeTimesOut(link, number));
         if self.connections.hidden != Some(to) {
-            let dialler = sender;
-            return self.say_hello(Handshake { link, number, dialler, step: Step::Ask });
+            return self.say_hello(Handshake { link, number, dialler: sender, step: Step::Ask });
         }
 
         // The hidden member opens the connection itself, when it is asked to on a connection of its own.
-        let is_asked = |pid: &ProcessId| self.connections.is_open(*pid, link.0);
-        if let Some(dialler) = self.pid_of(to).filter(is_asked) {
+        if let Some(dialler) = self.pid_of(to)
+            && self.connections.is_open(dialler, sender.0)
+        {
             let delay = self.connections.random.within(1..REVERSE_DIAL_DELAY);
             let ask = Handshake { link, number, dialler, step: Step::Ask };
             self.after(delay, SimEvent::HandshakeArrives(Box::new(ask)));
@@ -206,8 +207,7 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     fn say_hello(&mut self, handshake: Handshake) {
-        let (id, peer) = (handshake.dialler.0, handshake.acceptor());
-        if let Some(hello) = self.introduce(id, peer) {
+        if let Some(hello) = self.introduce(handshake.dialler.0, handshake.acceptor()) {
             self.send_handshake(Handshake { step: Step::Hello(hello), ..handshake });
         }
     }
@@ -227,7 +227,7 @@ impl<M: StateMachine> World<'_, M> {
     /// A step of a handshake leaves. It needs both directions, as TCP does.
     fn send_handshake(&mut self, handshake: Handshake) {
         let (from, to) = handshake.link;
-        if !self.network.is_cut((from, to)) && !self.network.is_cut((to, from)) {
+        if self.network.is_open_both_ways(from, to) {
             let delay = self.connections.random.within(1..5);
             self.after(delay, SimEvent::HandshakeArrives(Box::new(handshake)));
         }
@@ -235,29 +235,27 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A step of a handshake arrives.
     pub(super) fn receive_handshake(&mut self, handshake: Handshake) {
+        let acceptor = handshake.acceptor();
+        let is_reverse = handshake.is_reverse();
         let Handshake { link, number, dialler, step } = handshake;
-        let next = |step| Handshake { link, number, dialler, step };
-        let acceptor = next(Step::Ask).acceptor();
-        let is_reverse = next(Step::Ask).is_reverse();
         if !matches!(step, Step::Hello(_)) && self.pid_of(dialler.0) != Some(dialler) {
             return;
         }
 
         match step {
-            Step::Ask => self.say_hello(next(Step::Ask)),
+            Step::Ask => self.say_hello(Handshake { link, number, dialler, step }),
             Step::Hello(peer) => {
                 let Some((_, start)) = self.pid_of(acceptor) else {
                     return self.end_handshake(link, number, None); // nobody listens there
                 };
                 let step = match self.admit(acceptor, &peer, true) {
-                    Ok(()) => self
-                        .introduce(acceptor, dialler.0)
-                        .map(|welcome| Step::Welcome(welcome, start)),
-                    Err(refusal) => Some(Step::Refusal(refusal)),
+                    Ok(()) => {
+                        let Some(welcome) = self.introduce(acceptor, dialler.0) else { return };
+                        Step::Welcome(welcome, start)
+                    }
+                    Err(refusal) => Step::Refusal(refusal),
                 };
-                if let Some(step) = step {
-                    self.send_handshake(next(step));
-                }
+                self.send_handshake(Handshake { link, number, dialler, step });
             }
             Step::Welcome(peer, start) => {
                 let admitted = self.admit(dialler.0, &peer, false).is_ok();
@@ -314,10 +312,8 @@ impl<M: StateMachine> World<'_, M> {
             _ => false,
         };
         if !holds {
-            let peer = peer.id;
-            self.cluster
-                .witness
-                .violation(format!("{id} refuses {peer} for no reason: {refusal} (M1)"));
+            let what = format!("{id} refuses {} for no reason: {refusal} (M1)", peer.id);
+            self.cluster.witness.violation(what);
         }
     }
 

@@ -32,17 +32,22 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     pub(super) fn write_disk(&mut self, pid: ProcessId) {
-        if self.act(pid, |node, cx| node.append(usize::MAX, cx)).is_some() {
-            let random = &mut self.disks.random;
-            let is_slow = self.faults.contains(&Fault::SlowDisk) && random.one_in(8);
-            let hangs = self.faults.contains(&Fault::StuckDisk) && random.one_in(200);
-            let delay = random.within(match (hangs, is_slow) {
-                (true, _) => 1_000..10_000,
-                (false, true) => 50..1_000,
-                (false, false) => 1..8,
-            });
-            self.after(delay, SimEvent::Sync(pid));
+        if self.act(pid, |node, cx| node.append(usize::MAX, cx)).is_none() {
+            return;
         }
+
+        let random = &mut self.disks.random;
+        let is_slow = self.faults.contains(&Fault::SlowDisk) && random.one_in(8);
+        let hangs = self.faults.contains(&Fault::StuckDisk) && random.one_in(200);
+        let time = if hangs {
+            1_000..10_000
+        } else if is_slow {
+            50..1_000
+        } else {
+            1..8
+        };
+        let delay = random.within(time);
+        self.after(delay, SimEvent::Sync(pid));
     }
 
     /// Syncs the log and reports the writes. Sometimes the log does its background work afterwards.
@@ -78,11 +83,10 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A member's disk has next to no room for a while.
     pub(super) fn fill_disk(&mut self, id: u64, random: &mut Random) {
-        let Some(member) =
-            self.cluster.members.get_mut(&id).filter(|member| !member.host.disk_is_full)
-        else {
+        let Some(member) = self.cluster.members.get_mut(&id) else { return };
+        if member.host.disk_is_full {
             return;
-        };
+        }
 
         let room = random.below(MOST_ROOM) as usize;
         member.host.disk_is_full = true;
@@ -118,10 +122,10 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A running member loses power after some more `changes` of its disk, or else now, for `delay` milliseconds.
     fn lose_power(&mut self, id: u64, left: Unsynced, changes: Option<u64>, delay: u64) {
-        let Some(member) = self.cluster.members.get_mut(&id).filter(|member| member.node.is_some())
-        else {
+        let Some(member) = self.cluster.members.get_mut(&id) else { return };
+        if member.node.is_none() {
             return;
-        };
+        }
 
         self.outcome.crashes += 1;
         if let Some(changes) = changes {
@@ -151,19 +155,21 @@ impl<M: StateMachine> World<'_, M> {
         let Some(blackouts) = &mut self.blackouts else { return };
         let mut random = Random::new(blackouts.next());
         let Some(leader) = self.cluster.node(id).filter(|node| node.leads()) else { return };
-        let (status, durable) = (leader.core.status(), &self.cluster.members[&id].model.durable);
-        let behind = status.peers.iter().find(|peer| peer.next < status.first_index);
-        if let Some(behind) = behind
-            && status.applied > durable.extent().hard_state.commit
-            && self.faults.contains(&Fault::Crash)
-        {
-            self.env.features.coverage.count(Situation::Blackout);
-            self.cluster.members[&id].host.data.sync(); // a database may sync at any time
-            for member in self.cluster.ids() {
-                let delays = if [id, behind.id].contains(&member) { 10..500 } else { 2_000..6_000 };
-                let left = self.surviving_bytes(&mut random);
-                self.lose_power(member, left, None, random.within(delays));
-            }
+        let status = leader.core.status();
+        let Some(behind) = status.peers.iter().find(|peer| peer.next < status.first_index) else {
+            return;
+        };
+        let durable_commit = self.cluster.members[&id].model.durable.extent().hard_state.commit;
+        if status.applied <= durable_commit || !self.faults.contains(&Fault::Crash) {
+            return;
+        }
+
+        self.env.features.coverage.count(Situation::Blackout);
+        self.cluster.members[&id].host.data.sync(); // a database may sync at any time
+        for member in self.cluster.ids() {
+            let delays = if [id, behind.id].contains(&member) { 10..500 } else { 2_000..6_000 };
+            let left = self.surviving_bytes(&mut random);
+            self.lose_power(member, left, None, random.within(delays));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oarlock_core::StateMachine;
+use oarlock_core::{StateMachine, Vitals};
 use oarlock_wire::levels;
 
 use super::World;
@@ -39,7 +39,9 @@ impl<M: StateMachine> World<'_, M> {
         self.after(RETRY_INTERVAL, SimEvent::RetryWrites);
         self.leave_joint();
         for id in self.expected() {
-            if let Some(pid) = self.pid_of(id).filter(|_| !self.wrote.contains(&id)) {
+            if !self.wrote.contains(&id)
+                && let Some(pid) = self.pid_of(id)
+            {
                 let number = self.write(pid);
                 self.clients.tries.insert(number, id);
             }
@@ -49,9 +51,9 @@ impl<M: StateMachine> World<'_, M> {
 
     /// The members that the leader knows. At the end they have to write, and to reach the same state.
     pub(super) fn expected(&self) -> BTreeSet<u64> {
-        let leader = self.leader_node();
+        let Some(leader) = self.leader_node() else { return BTreeSet::new() };
         // A removed member may still vote, until a joint configuration is left.
-        leader.map(|node| node.core.cluster().members().map(|m| m.id).collect()).unwrap_or_default()
+        leader.core.cluster().members().map(|member| member.id).collect()
     }
 
     /// Whether all expected members have written, and have the same state.
@@ -88,43 +90,29 @@ impl<M: StateMachine> World<'_, M> {
 
     /// How far each member is, a line each.
     pub(super) fn progress_report(&self) -> String {
-        let line = |node: &Node<M>| {
-            let (id, seen) = (node.id, node.core.vitals());
-            let (jobs, held) = (node.jobs.len(), node.core.configuration());
-            format!(
-                "\n{id}: {:?} of term {}, commit {}, applied {}, durable {}, {jobs} jobs, {held:?}",
-                seen.role,
-                seen.term,
-                seen.commit,
-                node.core.applied(),
-                node.core.durable_index()
-            )
-        };
-        self.cluster
-            .nodes()
-            .map(line)
-            .chain(self.unfinished_work().map(|work| format!("\n{work}")))
-            .collect()
+        let mut report: String = self.cluster.nodes().map(progress_line).collect();
+        if let Some(work) = self.unfinished_work() {
+            report += &format!("\n{work}");
+        }
+        report
     }
 
     /// The first thing that the healed cluster still has to do, if any.
     fn unfinished_work(&self) -> Option<String> {
         let leader = self.leader().filter(|_| self.env.features.are_on)?;
         let cluster = self.cluster.node(leader)?.core.cluster();
+        let leader_priority = cluster.profile(leader).priority();
+
         cluster.members().find_map(|member| {
-            let (id, priority) = (member.id, |id| cluster.profile(id).priority());
+            let id = member.id;
             let node = self.cluster.node(id)?;
             let work = if cluster.awaits_promotion(id) {
                 "awaits its promotion (M4)"
             } else if node.unpublished_profile().is_some() {
                 "has not published its profile (M7)"
-            } else if member.is_voter() && priority(id) > priority(leader) {
+            } else if member.is_voter() && cluster.profile(id).priority() > leader_priority {
                 "has a higher priority than the leader (M7)"
-            } else if self.setup.open_data.is_some()
-                && node.machine.state.keeps_own_data()
-                && node.core.cluster().levels().library >= levels::BARE_HEADS
-                && node.core.offered_snapshot().is_some()
-            {
+            } else if self.keeps_unneeded_content(node) {
                 "keeps content that no member needs (O37)"
             } else {
                 return None;
@@ -132,4 +120,24 @@ impl<M: StateMachine> World<'_, M> {
             Some(format!("{id} {work}"))
         })
     }
+
+    /// Whether a member with its own data still offers a snapshot with content.
+    fn keeps_unneeded_content(&self, node: &Node<M>) -> bool {
+        self.setup.open_data.is_some()
+            && node.machine.state.keeps_own_data()
+            && node.core.cluster().levels().library >= levels::BARE_HEADS
+            && node.core.offered_snapshot().is_some()
+    }
+}
+
+fn progress_line<M: StateMachine>(node: &Node<M>) -> String {
+    let Vitals { role, term, commit, .. } = node.core.vitals();
+    format!(
+        "\n{}: {role:?} of term {term}, commit {commit}, applied {}, durable {}, {} jobs, {:?}",
+        node.id,
+        node.core.applied(),
+        node.core.durable_index(),
+        node.jobs.len(),
+        node.core.configuration()
+    )
 }

@@ -21,9 +21,12 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn confirm_leadership(&mut self, pid: ProcessId, service: Option<u64>) {
         self.act(pid, |node, cx| {
             let token = node.core.leads_in().map(|_| node.next_id().sequence);
-            match token.filter(|token| node.confirm_leadership(*token, cx.witness)) {
-                Some(token) => node.process.readers.extend(service.map(|number| (token, number))),
-                None => node.process.confirmed.push((service, None)),
+            if let Some(token) = token
+                && node.confirm_leadership(token, cx.witness)
+            {
+                node.process.readers.extend(service.map(|number| (token, number)));
+            } else {
+                node.process.confirmed.push((service, None));
             }
             Ok(())
         });

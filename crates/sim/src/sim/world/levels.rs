@@ -28,12 +28,13 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = self.cluster.node(pid.0).filter(|node| may_raise(&node.core)) else {
             return;
         };
-        let (id, mut connected) = (pid.0, node.core.configuration().ids());
+        let mut connected = node.core.configuration().ids();
         connected.retain(|peer| self.connections.is_open(pid, *peer));
-        if let Some(Some(to)) =
-            self.act(pid, |node, _| Ok(node.raise_levels(|peer| connected.contains(&peer))))
-        {
-            self.count_rise(id, to);
+
+        let raised =
+            self.act(pid, |node, _| Ok(node.raise_levels(|peer| connected.contains(&peer))));
+        if let Some(to) = raised.flatten() {
+            self.count_rise(pid.0, to);
         }
     }
 
@@ -57,7 +58,8 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn check_log(&mut self, id: u64) {
         let Some(member) = self.cluster.members.get(&id) else { return };
         let Some(node) = &member.node else { return };
-        let (reads, holds) = (member.host.reads, node.core.rises().in_log());
+        let reads = member.host.reads;
+        let holds = node.core.rises().in_log();
         if !reads.covers(holds) {
             let what = format!("{id} reads level {reads}, and its log is at level {holds} (L2)");
             self.cluster.witness.violation(what);

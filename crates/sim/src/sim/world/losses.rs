@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use oarlock_core::StateMachine;
 use oarlock_core::util::random::Random;
 use oarlock_logstore::{LogReader, LogStore};
-use oarlock_membership::{Cluster, Configuration};
+use oarlock_membership::Cluster;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use raft::eraftpb::{Entry, EntryType};
 
@@ -37,53 +37,49 @@ impl<M: StateMachine> World<'_, M> {
 
     /// Whether a majority holds all that is committed, on disks that have lost nothing, if this member loses its own.
     fn can_spare(&self, id: u64) -> bool {
+        let is_sound = self.cluster.members.get(&id).is_some_and(Member::is_sound);
+        if !is_sound || self.leader().is_none() || self.is_changing_members() {
+            return false;
+        }
+
+        let known = self.cluster.nodes().map(|node| node.core.configuration());
+        known.chain(self.cluster.witness.configuration()).all(|configuration| {
+            self.is_held_without(id, configuration.voters())
+                && self.is_held_without(id, configuration.voters_outgoing())
+        })
+    }
+
+    /// Whether a majority of `voters` has the last committed entry on sound disks, without that of member `id`.
+    fn is_held_without(&self, id: u64, voters: &BTreeSet<u64>) -> bool {
         let committed = self.cluster.witness.committed();
         let term = self.cluster.witness.committed_term(committed);
-        let holds = |voter: &&u64| {
-            let member = self
-                .cluster
-                .members
-                .get(voter)
-                .filter(|member| **voter != id && !member.host.is_retired);
-            let whole = member.filter(|member| member.loss.is_none());
-            whole.is_some_and(|member| member.model.durable.term(committed).ok() == term)
-        };
-        let is_held = |half: &BTreeSet<u64>| {
-            half.is_empty() || 2 * half.iter().filter(holds).count() > half.len()
-        };
-        let survives = |configuration: &Configuration| {
-            is_held(configuration.voters()) && is_held(configuration.voters_outgoing())
-        };
-        self.leader().is_some()
-            && self
-                .cluster
-                .members
-                .get(&id)
-                .is_some_and(|member| !member.host.is_retired && member.loss.is_none())
-            && !self.is_changing_members()
-            && self.cluster.nodes().all(|node| survives(node.core.configuration()))
-            && self.cluster.witness.configuration().is_none_or(survives)
+        let holders = voters
+            .iter()
+            .filter(|voter| **voter != id)
+            .filter_map(|voter| self.cluster.members.get(voter))
+            .filter(|member| {
+                member.is_sound() && member.model.durable.term(committed).ok() == term
+            });
+        voters.is_empty() || 2 * holders.count() > voters.len()
     }
 
     /// Whether a change of the members may still come into force.
     fn is_changing_members(&self) -> bool {
         let committed = self.cluster.witness.committed();
-        self.cluster.members.values().filter(|member| !member.host.is_retired).any(|member| {
-            let asked = member.node.as_ref().is_some_and(|node| {
-                node.process.waiting.values().any(|asked| *asked == Caller::Change)
-                    || node.core.configuration().is_joint()
-                    || self
-                        .cluster
-                        .members
-                        .keys()
-                        .any(|id| node.core.cluster().awaits_promotion(*id))
-                    || node.log.from(committed + 1).iter().any(is_change)
-            });
-            let first = member.model.durable.first_index().max(committed + 1);
-            let next = member.model.durable.last_index() + 1;
-            let held = || member.model.durable.entries(first, next, u64::MAX);
-            asked || first < next && held().is_ok_and(|entries| entries.iter().any(is_change))
+        let mut members = self.cluster.members.values().filter(|member| !member.host.is_retired);
+        members.any(|member| {
+            let is_in_memory =
+                member.node.as_ref().is_some_and(|node| self.has_open_change(node, committed));
+            is_in_memory || has_durable_change(member, committed)
         })
+    }
+
+    /// Whether a running member knows of a change that is not complete at the index `committed`.
+    fn has_open_change(&self, node: &Node<M>, committed: u64) -> bool {
+        node.process.waiting.values().any(|caller| *caller == Caller::Change)
+            || node.core.configuration().is_joint()
+            || self.cluster.members.keys().any(|id| node.core.cluster().awaits_promotion(*id))
+            || node.log.from(committed + 1).iter().any(is_change)
     }
 
     /// A few synced sectors of a member change, while it runs or is down.
@@ -92,11 +88,12 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
 
+        let Some(member) = self.cluster.members.get_mut(&id) else { return };
         // If rot takes all that was written since the last mark, the log looks torn (W3); if that is all, it looks new.
-        let has_mark = |member: &&mut Member<M>| {
-            member.model.durable.state().is_ok_and(|state| state.hard_state.term > 1)
-        };
-        let Some(member) = self.cluster.members.get_mut(&id).filter(has_mark) else { return };
+        if !member.model.durable.state().is_ok_and(|state| state.hard_state.term > 1) {
+            return;
+        }
+
         for _ in 0..random.within(1..5) {
             let Some(rot) = member.host.disk.rot(random.next(), |_| true) else { break };
             member.loss = Some(Loss::Rot);
@@ -151,7 +148,8 @@ impl<M: StateMachine> World<'_, M> {
         self.env.trace.log(id, || format!("has another disk: {loss:?}"));
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         member.kill();
-        (member.host.disk, member.loss) = (disk, Some(loss));
+        member.host.disk = disk;
+        member.loss = Some(loss);
         self.after(100, SimEvent::Start(id));
         self.operate();
     }
@@ -164,15 +162,19 @@ impl<M: StateMachine> World<'_, M> {
         let Some(node) = damaged.and_then(|member| member.node.as_ref()) else { return };
         let last = node.core.durable_index();
 
-        let is_cut =
-            |leader: &u64| self.network.is_cut((id, *leader)) || self.network.is_cut((*leader, id));
-        let leader = self.leader().filter(|leader| *leader != id && !is_cut(leader));
-        let hello = leader.and_then(|leader| self.introduce(leader, id));
-        let remembers = hello.is_some_and(|peer| {
-            let _ = self.admit(id, &peer, true); // quarantined, a member still lets others in
-            let leader = self.cluster.node(peer.id);
-            leader.is_some_and(|node| node.process.admission.remembered(&node.core, id) > last)
-        });
+        let leader = self
+            .leader()
+            .filter(|&leader| leader != id && self.network.is_open_both_ways(id, leader));
+        let mut remembers = false;
+        if let Some(leader) = leader
+            && let Some(hello) = self.introduce(leader, id)
+        {
+            let _ = self.admit(id, &hello, true); // quarantined, a member still lets others in
+            remembers = self
+                .cluster
+                .node(hello.id)
+                .is_some_and(|node| node.process.admission.remembered(&node.core, id) > last);
+        }
 
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         if member.node.as_ref().is_none_or(|node| !node.core.is_driven()) {
@@ -186,6 +188,15 @@ impl<M: StateMachine> World<'_, M> {
         member.host.is_refused = true;
         self.env.trace.log(id, || StartRefusal::Forgotten.to_string());
     }
+}
+
+/// Whether a member's disk holds a change of the members after the index `committed`.
+fn has_durable_change<M: StateMachine>(member: &Member<M>, committed: u64) -> bool {
+    let log = &member.model.durable;
+    let first = log.first_index().max(committed + 1);
+    let next = log.last_index() + 1;
+    first < next
+        && log.entries(first, next, u64::MAX).is_ok_and(|entries| entries.iter().any(is_change))
 }
 
 fn is_change(entry: &Entry) -> bool {

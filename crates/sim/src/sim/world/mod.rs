@@ -98,24 +98,30 @@ struct World<'a, M: StateMachine> {
     wrote: BTreeSet<u64>,
 }
 
+fn draw_config(seed: u64, faults: &BTreeSet<Fault>) -> Config {
+    let mut random = Random::new(seed).named("config");
+    let mut config = Config::new()
+        .seed(seed)
+        .pre_vote(!random.one_in(4))
+        .check_quorum(!random.one_in(4))
+        .max_inflight_msgs(random.within(1..17) as usize)
+        .max_size_per_msg(1 << random.within(7..14))
+        .max_apply_bytes(1 << random.within(7..14))
+        .snapshot_catchup_entries(random.below(8));
+    if config.check_quorum && random.coin() {
+        config = config.lease_reads(clocks::DRIFT);
+    }
+
+    let often = random.within(10..60);
+    config.snapshot_count(if faults.contains(&Fault::Snapshots) { often } else { 2_000 })
+}
+
 impl<'a, M: StateMachine> World<'a, M> {
     /// The beginning of a run. The trace keeps its last `lines` lines.
     fn new(setup: &'a Setup<M>, case: Case, lines: usize) -> Self {
         let seed = Random::new(case.seed);
-        let mut random = seed.named("config");
-        let config = Config::new()
-            .seed(case.seed)
-            .pre_vote(!random.one_in(4))
-            .check_quorum(!random.one_in(4))
-            .max_inflight_msgs(random.within(1..17) as usize)
-            .max_size_per_msg(1 << random.within(7..14))
-            .max_apply_bytes(1 << random.within(7..14))
-            .snapshot_catchup_entries(random.below(8));
-        let has_leases = config.check_quorum && random.coin();
-        let config = if has_leases { config.lease_reads(clocks::DRIFT) } else { config };
         let faults = case.faults.clone().unwrap_or_default();
-        let often = random.within(10..60);
-        let snapshot_every = if faults.contains(&Fault::Snapshots) { often } else { 2_000 };
+        let config = draw_config(case.seed, &faults);
 
         let machine_level = (setup.machine)().max_level();
         let are_mixed = faults.contains(&Fault::Levels);
@@ -133,7 +139,7 @@ impl<'a, M: StateMachine> World<'a, M> {
 
         Self {
             setup,
-            config: config.snapshot_count(snapshot_every),
+            config,
             cluster: harness::Cluster::default(),
             env: Env { trace: Trace::new(lines), features, sent: Vec::new() },
             ended: None,

@@ -19,13 +19,18 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
 
-        let rank = |fault: &Fault| random.named(fault.name()).next();
-        let Some(fault) = self.faults.iter().copied().max_by_key(rank) else { return };
+        let fault = self.faults.iter().max_by_key(|fault| random.named(fault.name()).next());
+        let Some(&fault) = fault else { return };
         let Some(id) = random.choice(&self.cluster.ids()) else { return };
-        let random = &mut random;
 
         self.disturbances.push((number, fault));
         self.env.trace.disturbance = Some(number);
+        self.disturb(fault, id, &mut random);
+        self.env.trace.disturbance = None;
+    }
+
+    /// Lets one `fault` strike. `id` is the victim, if this kind has a single one.
+    fn disturb(&mut self, fault: Fault, id: u64, random: &mut Random) {
         match fault {
             Fault::Crash if random.one_in(4) => self.cut_power_of_some(random),
             Fault::Crash => self.cut_power(id, random),
@@ -63,6 +68,5 @@ impl<M: StateMachine> World<'_, M> {
             | Fault::Snapshots
             | Fault::LeaderWork => self.idle.extend(self.disturbances.pop()),
         }
-        self.env.trace.disturbance = None;
     }
 }

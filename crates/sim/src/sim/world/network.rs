@@ -44,6 +44,48 @@ impl Network {
     pub(super) fn is_cut(&self, link: Link) -> bool {
         self.cut.contains(&link)
     }
+
+    pub(super) fn is_open_both_ways(&self, one: u64, other: u64) -> bool {
+        !self.is_cut((one, other)) && !self.is_cut((other, one))
+    }
+}
+
+/// A shape in which a network fails.
+enum Partition {
+    /// Each member hears only its two neighbours.
+    Ring,
+    /// Two halves have one member in common.
+    Bridge,
+    /// These members are cut off from the others: random ones, or the leader with at most one other.
+    Split(BTreeSet<u64>),
+}
+
+impl Partition {
+    fn draw(ids: &[u64], leader: u64, random: &mut Random) -> Self {
+        let one_side = ids.iter().copied().filter(|_| random.coin()).collect();
+        let with_leader = random.choice(ids).unwrap_or(0);
+        match random.below(6) {
+            0 => Self::Ring,
+            1 => Self::Bridge,
+            2 => Self::Split([leader, with_leader].into()),
+            _ => Self::Split(one_side),
+        }
+    }
+
+    /// Whether the members at the positions `a` and `b` of `ids` cannot reach each other.
+    fn separates(&self, ids: &[u64], a: usize, b: usize) -> bool {
+        match self {
+            Self::Ring => {
+                let distance = a.abs_diff(b);
+                distance != 1 && distance != ids.len() - 1
+            }
+            Self::Bridge => {
+                let middle = ids.len() / 2;
+                a.min(b) < middle && a.max(b) > middle
+            }
+            Self::Split(side) => side.contains(&ids[a]) != side.contains(&ids[b]),
+        }
+    }
 }
 
 impl<M: StateMachine> World<'_, M> {
@@ -127,32 +169,17 @@ impl<M: StateMachine> World<'_, M> {
     /// Cuts links in one of the shapes in which networks fail, both ways.
     pub(super) fn partition(&mut self, random: &mut Random) {
         let ids = self.cluster.ids();
-        let place = |id: u64| ids.iter().position(|other| *other == id).unwrap_or(0);
-        let (count, half) = (ids.len(), ids.len() / 2);
-        let one_side: BTreeSet<u64> = ids.iter().copied().filter(|_| random.coin()).collect();
-        let apart = |a: u64, b: u64| one_side.contains(&a) != one_side.contains(&b);
-        let leader = self.leader().unwrap_or(0);
-        let with_leader = random.choice(&ids).unwrap_or(0);
-        let is_cut: Box<dyn Fn(u64, u64) -> bool> = match random.below(6) {
-            // Each hears its two neighbours only.
-            0 => Box::new(|a, b| {
-                !matches!(place(a).abs_diff(place(b)), 1) && {
-                    place(a).abs_diff(place(b)) != count - 1
+        let partition = Partition::draw(&ids, self.leader().unwrap_or(0), random);
+
+        let mut links = Vec::new();
+        for (a, &from) in ids.iter().enumerate() {
+            for (b, &to) in ids.iter().enumerate() {
+                if from != to && partition.separates(&ids, a, b) {
+                    links.push((from, to));
                 }
-            }),
-            // Two halves that have one member in common.
-            1 => Box::new(|a, b| {
-                (place(a) < half && place(b) > half) || (place(b) < half && place(a) > half)
-            }),
-            // The leader, with one other at most, is cut off from the majority.
-            2 => Box::new(|a, b| {
-                let few = |id| id == leader || id == with_leader;
-                few(a) != few(b)
-            }),
-            _ => Box::new(apart),
-        };
-        let pairs = ids.iter().flat_map(|a| ids.iter().map(|b| (*a, *b)));
-        let links: Vec<Link> = pairs.filter(|(a, b)| a != b && is_cut(*a, *b)).collect();
+            }
+        }
+
         if random.one_in(4) {
             return self.flap(links, random.within(2..20));
         }

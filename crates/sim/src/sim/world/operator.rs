@@ -42,7 +42,8 @@ impl Operator {
 impl<M: StateMachine> World<'_, M> {
     /// Schedules the operator's checks, until no member has to be replaced or added.
     pub(super) fn operate(&mut self) {
-        if !std::mem::replace(&mut self.operator.is_busy, true) {
+        if !self.operator.is_busy {
+            self.operator.is_busy = true;
             self.after(CHECK_INTERVAL, SimEvent::OperatorCheck);
         }
     }
@@ -70,29 +71,32 @@ impl<M: StateMachine> World<'_, M> {
         self.operate();
 
         let Some(leader) = self.leader() else { return };
-        let Some(node) = self.cluster.node(leader) else { return };
-        let (cluster, configuration) = (node.core.cluster(), node.core.configuration());
-        self.operator.to_add.retain(|id| cluster.member(*id).is_none());
-        // Rot that nothing has read yet is noticed late.
-        let random = &mut self.operator.random;
-        let mut is_noticed = |id: &u64| {
-            let member = &self.cluster.members[id];
-            configuration.contains(*id)
-                && (member.host.is_refused
-                    || member.node.as_ref().is_some_and(Node::is_in_quarantine)
-                    || random.one_in(8))
-        };
-        let change = if configuration.is_joint() {
-            (!configuration.auto_leave()).then(ChangeEntry::leave_joint)
-        } else if let Some(id) = damaged.into_iter().find(|id| is_noticed(id)) {
-            Some(ChangeEntry::new(Change::Remove(id)))
-        } else {
-            let new = self.operator.to_add.first();
-            new.map(|id| ChangeEntry::new(Change::AddVoter(new_member(*id))))
-        };
-        if let Some(change) = change {
+        if let Some(change) = self.next_repair(leader, &damaged) {
             self.propose_change(leader, change);
         }
+    }
+
+    /// The next change towards a cluster in which new members have replaced the `damaged` ones.
+    fn next_repair(&mut self, leader: u64, damaged: &[u64]) -> Option<ChangeEntry> {
+        let node = self.cluster.node(leader)?;
+        let configuration = node.core.configuration();
+        self.operator.to_add.retain(|id| node.core.cluster().member(*id).is_none());
+        if configuration.is_joint() {
+            return (!configuration.auto_leave()).then(ChangeEntry::leave_joint);
+        }
+
+        for &id in damaged.iter().filter(|id| configuration.contains(**id)) {
+            let member = &self.cluster.members[&id];
+            let is_evident =
+                member.host.is_refused || member.node.as_ref().is_some_and(Node::is_in_quarantine);
+            // Rot that nothing has read yet is noticed late.
+            if is_evident || self.operator.random.one_in(8) {
+                return Some(ChangeEntry::new(Change::Remove(id)));
+            }
+        }
+
+        let &new = self.operator.to_add.first()?;
+        Some(ChangeEntry::new(Change::AddVoter(new_member(new))))
     }
 
     /// Has new members added to a cluster that has lost all but one.

@@ -12,7 +12,10 @@ use crate::sim::report::coverage::Situation;
 impl<M: StateMachine> World<'_, M> {
     /// The operator sends a request to any member, which may not know the newest members.
     pub(super) fn request_change(&mut self, via: u64, random: &mut Random) {
-        let Some(pid) = self.pid_of(via).filter(|_| !self.is_operating()) else { return };
+        if self.is_operating() {
+            return;
+        }
+        let Some(pid) = self.pid_of(via) else { return };
         let running = self.cluster.node(via).filter(|node| node.has_request_level());
         let Some(seen) = running.map(|node| Cluster::clone(node.core.cluster())) else { return };
         let Some(mut request) = self.draw_request(&seen, random) else { return };
@@ -32,8 +35,12 @@ impl<M: StateMachine> World<'_, M> {
         self.act(pid, |node, cx| {
             let id = node.propose_change(request);
             let requests = &mut cx.env.features.requests;
-            requests.expected.extend(expected.map(|expected| (id, expected)));
-            requests.leader_demotions.extend(demotes_leader.then_some(id));
+            if let Some(expected) = expected {
+                requests.expected.insert(id, expected);
+            }
+            if demotes_leader {
+                requests.leader_demotions.insert(id);
+            }
             Ok(())
         });
     }
@@ -49,11 +56,9 @@ impl<M: StateMachine> World<'_, M> {
         match random.below(4) {
             0 | 1 if self.has_room_beside(voters.len()) => {
                 self.highest_id += 1;
-                self.env
-                    .features
-                    .requests
-                    .absent
-                    .extend(random.one_in(3).then_some(self.highest_id));
+                if random.one_in(3) {
+                    self.env.features.requests.absent.insert(self.highest_id);
+                }
                 Some(ChangeRequest::add_future_voter(new_member(self.highest_id)))
             }
             2 => self.leader().map(ChangeRequest::demote),

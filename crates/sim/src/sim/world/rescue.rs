@@ -10,7 +10,6 @@ use oarlock_transport::PeerInfo;
 use super::World;
 use super::event::SimEvent;
 use super::start::wal_options;
-use crate::sim::member::Member;
 use crate::sim::member::features::switch_off;
 use crate::sim::member::refusal::StartRefusal;
 use crate::sim::report::coverage::Situation;
@@ -19,29 +18,9 @@ impl<M: StateMachine> World<'_, M> {
     /// Only a minority survives. The survivor with the newest log is rescued, and the others are stopped for good, as
     /// `docs/operate/recover.md` says.
     pub(super) fn lose_majority(&mut self, random: &mut Random) {
-        let is_intact = |member: &Member<M>| {
-            !member.host.is_retired
-                && member.loss.is_none()
-                && member.model.durable.last_index() > 0
-        };
-        let mut left: Vec<u64> = self
-            .cluster
-            .members
-            .iter()
-            .filter(|(_, member)| is_intact(member))
-            .map(|(id, _)| *id)
-            .collect();
         let voters =
             self.cluster.witness.configuration().map_or(1, |known| known.voters().len() as u64);
-        let survivors = random.within(1..(voters / 2).max(1) + 1) as usize;
-        while left.len() > survivors {
-            left.swap_remove(random.below(left.len() as u64) as usize);
-        }
-        let newest = |id: &u64| {
-            let log = &self.cluster.members[id].model.durable;
-            (log.term(log.last_index()).unwrap_or(0), log.last_index())
-        };
-        let Some(id) = left.into_iter().max_by_key(newest) else { return };
+        let Some(id) = self.draw_survivor(voters, random) else { return };
 
         let keep_cluster_id = random.coin();
         // Only a new id promises to keep members of the old cluster out.
@@ -55,7 +34,8 @@ impl<M: StateMachine> World<'_, M> {
                 switch_off(&member.host.disk); // the log loses its newest commit index
             }
             member.kill();
-            (member.host.is_retired, member.host.copy) = (*other != id, None);
+            member.host.is_retired = *other != id;
+            member.host.copy = None;
         }
 
         let tail = if random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
@@ -70,15 +50,33 @@ impl<M: StateMachine> World<'_, M> {
         self.add_new_members(voters - 1);
     }
 
+    /// Draws a minority of survivors for a cluster of so many `voters`, and returns the one with the newest log.
+    fn draw_survivor(&self, voters: u64, random: &mut Random) -> Option<u64> {
+        let mut left: Vec<u64> = self
+            .cluster
+            .members
+            .iter()
+            .filter(|(_, member)| member.is_sound() && member.model.durable.last_index() > 0)
+            .map(|(id, _)| *id)
+            .collect();
+        let survivors = random.within(1..(voters / 2).max(1) + 1) as usize;
+        while left.len() > survivors {
+            left.swap_remove(random.below(left.len() as u64) as usize);
+        }
+
+        left.into_iter().max_by_key(|id| {
+            let log = &self.cluster.members[id].model.durable;
+            (log.term(log.last_index()).unwrap_or(0), log.last_index())
+        })
+    }
+
     /// Members of the old cluster are started again and dial member `id`, which has to refuse them.
     pub(super) fn refuse_left_over(&mut self, id: u64) {
         let hellos: Vec<PeerInfo> = self.operator.left_over.clone();
         for hello in hellos {
             if self.admit(id, &hello, true).is_ok() {
-                let peer = hello.id;
-                self.cluster
-                    .witness
-                    .violation(format!("{id} admits {peer}, which its rescue removed"));
+                let what = format!("{id} admits {}, which its rescue removed", hello.id);
+                self.cluster.witness.violation(what);
             }
         }
     }
@@ -91,22 +89,18 @@ impl<M: StateMachine> World<'_, M> {
         rescue: Standalone,
         applied: Option<u64>,
     ) -> Result<Boot, StartRefusal> {
-        let how = applied.map_or(Boot::Standalone(rescue), |applied| Boot::StandaloneWithData {
-            rescue,
-            applied,
-        });
+        let how = match applied {
+            Some(applied) => Boot::StandaloneWithData { rescue, applied },
+            None => Boot::Standalone(rescue),
+        };
         let mut store = wal_options(id, self.cluster.members[&id].host.disk.fork()).open()?;
         let held = store.state()?;
 
         // Entries that are known to be committed always stay. Later ones may differ from the majority's.
-        let log = store.reader();
-        let is_committed =
-            |index: &u64| log.term(*index).ok() == self.cluster.witness.committed_term(*index);
         let known = held.hard_state.commit.max(applied.unwrap_or(0)); // what was applied is committed (O38)
         let kept = match rescue.tail {
             UncommittedTail::Keep => {
-                let last = held.last_index.min(self.cluster.witness.committed());
-                (known + 1..=last).rev().find(is_committed).unwrap_or(known)
+                self.last_committed_in(&*store.reader(), known, held.last_index)
             }
             UncommittedTail::Discard => known,
         };
@@ -118,9 +112,8 @@ impl<M: StateMachine> World<'_, M> {
             && let Ok(Some(plan)) = plan_standalone(&store, &*snapshots, rescue)
             && plan.discarded.is_some()
         {
-            self.cluster
-                .witness
-                .violation(format!("a rescue of {id} discards without the applied index (O38)"));
+            let what = format!("a rescue of {id} discards without the applied index (O38)");
+            self.cluster.witness.violation(what);
         }
 
         // The real rescue has to draw the same history id.
@@ -140,5 +133,15 @@ impl<M: StateMachine> World<'_, M> {
         let lost = before.get(common as usize..).unwrap_or_default();
         self.exclude_undone_calls(common, lost);
         Ok(how)
+    }
+
+    /// The last entry of `log` up to `last` that the majority has committed, or `known` if there is none after that.
+    fn last_committed_in(&self, log: &dyn LogReader, known: u64, last: u64) -> u64 {
+        let witness = &self.cluster.witness;
+        let candidates = known + 1..=last.min(witness.committed());
+        candidates
+            .rev()
+            .find(|&index| log.term(index).ok() == witness.committed_term(index))
+            .unwrap_or(known)
     }
 }

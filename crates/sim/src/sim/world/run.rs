@@ -61,29 +61,7 @@ pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Resul
     let end = world.env.trace.now;
     world.heal();
 
-    let limit = end + HEALS_WITHIN.as_millis() as u64;
-    let mut looked = world.wrote.len();
-    let mut next = end;
-    loop {
-        let goes_on = world.step(limit)?;
-        if world.env.trace.now >= next || looked != world.wrote.len() {
-            (looked, next) = (world.wrote.len(), world.env.trace.now + 50);
-            if world.is_healed()? {
-                break;
-            }
-        }
-        if !goes_on {
-            if world.cluster.is_stranded() {
-                world.outcome.stranded = 1;
-                break;
-            }
-            return Err(format!(
-                "nothing fails any more for {HEALS_WITHIN:?}, and only {:?} have written{}",
-                world.wrote,
-                world.progress_report()
-            ));
-        }
-    }
+    await_healing(world, end + HEALS_WITHIN.as_millis() as u64)?;
 
     world.check_history()?;
     if world.outcome.stranded == 0 {
@@ -95,5 +73,34 @@ pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Resul
     world.outcome.coverage = world.env.features.are_on.then_some(world.env.features.coverage);
     world.outcome.committed = world.cluster.witness.committed();
     world.outcome.trace = world.env.trace.number();
+    Ok(())
+}
+
+/// Runs until the cluster is healed, or is found to be stranded at the time `limit`.
+fn await_healing<M: StateMachine>(world: &mut World<'_, M>, limit: u64) -> Result<(), String> {
+    let mut writers = world.wrote.len();
+    let mut next_check = world.env.trace.now;
+    loop {
+        let goes_on = world.step(limit)?;
+        if world.env.trace.now >= next_check || writers != world.wrote.len() {
+            writers = world.wrote.len();
+            next_check = world.env.trace.now + 50;
+            if world.is_healed()? {
+                return Ok(());
+            }
+        }
+        if !goes_on {
+            break;
+        }
+    }
+
+    if !world.cluster.is_stranded() {
+        return Err(format!(
+            "nothing fails any more for {HEALS_WITHIN:?}, and only {:?} have written{}",
+            world.wrote,
+            world.progress_report()
+        ));
+    }
+    world.outcome.stranded = 1;
     Ok(())
 }

@@ -70,13 +70,8 @@ impl<M: StateMachine> World<'_, M> {
         let at = Moment { now: Duration::from_millis(now), clock: self.clocks.shows(id, now) };
         clock::show(at.clock);
 
-        let node = self
-            .cluster
-            .members
-            .get(&id)
-            .filter(|member| member.host.starts == start)?
-            .node
-            .as_ref()?;
+        let member = self.cluster.members.get(&id).filter(|member| member.host.starts == start)?;
+        let node = member.node.as_ref()?;
         let on = Running { id, start, machine: &node.machine.state, vitals: node.core.vitals() };
         match turn(&mut **self.services.as_mut()?, &on, at) {
             Ok(done) => Some(done),
@@ -92,8 +87,9 @@ impl<M: StateMachine> World<'_, M> {
         let Some(mut subscribers) = self.subscribers.take() else { return };
         let running = self.running(|_| true);
         let at = running.iter().position(|member| (member.id, member.start) == (id, start));
-        let seen = at.map_or(Ok(()), |at| subscribers.follow(at, &running));
-        if let Err(wrong) = seen {
+        if let Some(at) = at
+            && let Err(wrong) = subscribers.follow(at, &running)
+        {
             self.cluster.witness.violation(wrong);
         }
         self.subscribers = Some(subscribers);
@@ -111,9 +107,10 @@ impl<M: StateMachine> World<'_, M> {
         let running = members.filter_map(|(&id, member)| {
             let node = member.node.as_ref()?;
             let start = member.host.starts;
-            let stands_still = self.clocks.is_paused((id, start));
-            let (machine, vitals) = (&node.machine.state, node.core.vitals());
-            (!stands_still).then_some(Running { id, start, machine, vitals })
+            if self.clocks.is_paused((id, start)) {
+                return None;
+            }
+            Some(Running { id, start, machine: &node.machine.state, vitals: node.core.vitals() })
         });
         running.collect()
     }

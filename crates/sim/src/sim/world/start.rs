@@ -44,8 +44,8 @@ fn first_boot(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boo
             Err(if is_known { StartRefusal::Overlooked } else { StartRefusal::Forgotten })
         }
         (Boot::Join { id, .. }, Some(_)) => {
-            let knows = |cluster: &&Cluster| cluster.birth(*id).is_some();
-            let cluster = answers.iter().find(knows).ok_or(StartRefusal::Forgotten)?.clone();
+            let known = answers.iter().find(|cluster| cluster.birth(*id).is_some());
+            let cluster = known.ok_or(StartRefusal::Forgotten)?.clone();
             Ok(Boot::Join { id: *id, cluster })
         }
         _ => Ok(how.clone()),
@@ -92,10 +92,11 @@ impl<M: StateMachine> World<'_, M> {
             host.disk.cut_power_after(random.below(40));
         }
 
-        (host.starts, host.disk_fails) = (host.starts + 1, false);
+        host.starts += 1;
+        host.disk_fails = false;
         host.reads = self.upgrades.program(id).reads;
-        let (pid, data) =
-            ((id, host.starts), wrong_data.clone().unwrap_or_else(|| host.data.clone()));
+        let pid = (id, host.starts);
+        let data = wrong_data.clone().unwrap_or_else(|| host.data.clone());
         if let Err(refusal) = self.try_start(id, data.clone()) {
             return self.check_start_refusal(id, &refusal, wrong_data.is_some());
         }
@@ -113,35 +114,42 @@ impl<M: StateMachine> World<'_, M> {
 
     fn try_start(&mut self, id: u64, data: DataFile) -> Result<(), StartRefusal> {
         let Setup { open_data, machine, sync, .. } = self.setup;
-        let machine = open_data.as_ref().map_or_else(machine, |open| open(data));
+        let machine = match open_data {
+            Some(open) => open(data),
+            None => machine(),
+        };
         let data_index = open_data.is_some().then(|| machine.applied_index());
 
         let Member { host, loss, .. } = &self.cluster.members[&id];
         let mut store =
             wal_options(id, host.disk.clone()).unsafe_no_fsync(!sync).open_or_create()?;
         let snapshots = store.snapshots();
-        let how = match host.rescue {
-            _ if !is_initialised(&store)? => first_boot(&host.how, *loss, &self.answers_for(id))?,
-            Some(rescue) => self.preview_rescue(id, rescue, data_index)?,
-            None => Boot::Restart,
+        let how = if !is_initialised(&store)? {
+            first_boot(&host.how, *loss, &self.answers_for(id))?
+        } else if let Some(rescue) = host.rescue {
+            self.preview_rescue(id, rescue, data_index)?
+        } else {
+            Boot::Restart
         };
         let mut recovered = self.cluster.boot(id, &mut store, &*snapshots, &how)?;
-        if let Some(rescue) =
-            self.cluster.members.get_mut(&id).and_then(|member| member.host.rescue.as_mut())
+        if let Some(member) = self.cluster.members.get_mut(&id)
+            && let Some(rescue) = &mut member.host.rescue
         {
             rescue.again = false;
         }
 
         recovered.promise(&mut store, &self.config)?;
         let program = self.upgrades.program(id);
+        let config = match program.cap {
+            Some(cap) => self.config.clone().max_levels(cap),
+            None => self.config.clone(),
+        };
         let options = Options {
             store,
             snapshots,
             machine,
             process: SimProcess::new(Admission::new(&recovered, program.is_first_release())),
-            config: program
-                .cap
-                .map_or_else(|| self.config.clone(), |cap| self.config.clone().max_levels(cap)),
+            config,
             reads: program.reads,
             cache_bytes: CACHE_BYTES,
             data_index,
@@ -160,13 +168,15 @@ impl<M: StateMachine> World<'_, M> {
             return;
         };
         let is_too_old = matches!(refusal, StartRefusal::Start(StartError::Level { .. }));
-        if host.disk.is_off() || host.disk_is_full && refusal.is_disk_full() {
+        let is_behind =
+            matches!(refusal, StartRefusal::Start(StartError::StateMachineBehind { .. }));
+        let lacks_room = host.disk_is_full && refusal.is_disk_full();
+
+        if host.disk.is_off() || lacks_room {
             model.is_half_booted = true;
         } else if loss.is_some_and(|loss| refusal.is_right_after(loss)) {
             host.is_refused = true;
-        } else if has_wrong_data
-            && matches!(refusal, StartRefusal::Start(StartError::StateMachineBehind { .. }))
-        {
+        } else if has_wrong_data && is_behind {
             self.env.features.coverage.count(Situation::DataRefused);
         } else if !is_too_old {
             if !(refusal.is_removal() && self.cluster.witness.was_removed(id)) {
@@ -189,14 +199,14 @@ impl<M: StateMachine> World<'_, M> {
     /// Sometimes an empty file or an older copy, which a starting member finds instead of its own data (O38).
     fn wrong_data(&mut self, id: u64) -> Option<DataFile> {
         self.setup.open_data.as_ref()?;
-        let member = self
-            .cluster
-            .members
-            .get(&id)
-            .filter(|member| member.host.starts > 0 && member.host.rescue.is_none())?;
+        let host = &self.cluster.members.get(&id)?.host;
+        if host.starts == 0 || host.rescue.is_some() {
+            return None;
+        }
+
         match self.env.features.random.below(6) {
             0 if self.faults.contains(&Fault::LostDisk) => Some(DataFile::new()),
-            1 if self.faults.contains(&Fault::OlderDisk) => Some(member.host.data.older_copy()),
+            1 if self.faults.contains(&Fault::OlderDisk) => Some(host.data.older_copy()),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! The steps of a member: when its threads run, and what becomes of their outputs.
 
-use std::mem::{replace, take};
+use std::mem::take;
 use std::ops::Range;
 
 use oarlock_core::util::chain::Chain;
@@ -31,9 +31,10 @@ impl<M: StateMachine> World<'_, M> {
         if self.pid_of(id) != Some(pid) || self.clocks.is_paused(pid) {
             return None;
         }
-        let (shown, mut done) = (self.clocks.shows(id, self.env.trace.now), None);
+        let shown = self.clocks.shows(id, self.env.trace.now);
         clock::show(shown);
 
+        let mut done = None;
         let mut raised = None;
         let polled = self.cluster.step(id, &mut self.env, |node, cx| {
             node.core.set_time(shown);
@@ -76,7 +77,8 @@ impl<M: StateMachine> World<'_, M> {
     /// Sends the packets of a step, schedules the member's next steps, and gives its answers to the callers. If the
     /// process has ended in this step, its answers from before the end still count.
     fn handle_outputs(&mut self, pid: ProcessId) {
-        let (id, mut sent) = (pid.0, take(&mut self.env.sent));
+        let id = pid.0;
+        let mut sent = take(&mut self.env.sent);
         // raft-rs sends to its peers in the order of a hash map, which a new compiler may change.
         sent.sort_by_key(|packet| packet.to);
         for packet in sent {
@@ -85,9 +87,11 @@ impl<M: StateMachine> World<'_, M> {
         self.schedule_threads(pid);
 
         let Some(node) = self.cluster.node_mut(id).or(self.ended.as_mut()) else { return };
-        let (vitals, process) = (node.core.vitals(), &mut node.process);
+        let vitals = node.core.vitals();
+        let process = &mut node.process;
         let leads = vitals.role == Role::Leader;
-        self.outcome.elections += u64::from(!replace(&mut process.was_leading, leads) && leads);
+        self.outcome.elections += u64::from(leads && !process.was_leading);
+        process.was_leading = leads;
         self.env.trace.mix([
             self.env.trace.now,
             id,
@@ -97,7 +101,8 @@ impl<M: StateMachine> World<'_, M> {
             leads.into(),
         ]);
 
-        let (reads, answers) = (take(&mut process.reads_served), take(&mut process.answers));
+        let reads = take(&mut process.reads_served);
+        let answers = take(&mut process.answers);
         let confirmed = take(&mut process.confirmed);
         for call in reads {
             self.answer_read(id, call);
@@ -123,10 +128,13 @@ impl<M: StateMachine> World<'_, M> {
     /// Schedules the work that waits for the writer, the apply loop, the reader and the threads of a compaction.
     fn schedule_threads(&mut self, pid: ProcessId) {
         let Some(node) = self.cluster.node_mut(pid.0) else { return };
-        let writes = !node.writes.is_empty() && !replace(&mut node.process.is_writing, true);
-        let applies = !node.jobs.is_empty() && !replace(&mut node.process.is_applying, true);
+        let writes = !node.writes.is_empty() && !node.process.is_writing;
+        let applies = !node.jobs.is_empty() && !node.process.is_applying;
+        node.process.is_writing |= writes;
+        node.process.is_applying |= applies;
         let extra_time = self.env.features.extra_time(node.jobs.front().filter(|_| applies));
-        let (tasks, fetches) = (take(&mut node.tasks), take(&mut node.fetches));
+        let tasks = take(&mut node.tasks);
+        let fetches = take(&mut node.fetches);
 
         for task in tasks {
             let random = &mut self.env.features.random;
@@ -166,11 +174,12 @@ impl<M: StateMachine> World<'_, M> {
 
     /// The log is read. The core hears of it later, and the log may change meanwhile.
     pub(super) fn fetch(&mut self, pid: ProcessId, fetch: Fetch) {
-        let Some(node) = self.cluster.node(pid.0).filter(|_| self.pid_of(pid.0) == Some(pid))
-        else {
+        if self.pid_of(pid.0) != Some(pid) {
             return;
-        };
+        }
+        let Some(node) = self.cluster.node(pid.0) else { return };
         let found = node.read_log(&fetch);
+
         let is_slow = self.faults.contains(&Fault::SlowDisk) && self.readers.one_in(8);
         let delay = self.readers.within(if is_slow { 50..1_000 } else { 0..5 });
         self.after(delay, SimEvent::Fetched(pid, fetch, found));
