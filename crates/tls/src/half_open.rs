@@ -37,12 +37,14 @@ impl Limits {
         for (_, owner, _) in open.clone() {
             *counts.entry(owner).or_insert(0) += 1;
         }
+
         let own = counts.get(&from).copied().unwrap_or(0);
         let most = counts.values().max().copied().unwrap_or(0);
         let has_share = own >= self.per_address;
         if !has_share && open.len() < self.total {
             return Ok(None);
         }
+
         let is_candidate = |owner| if has_share { owner == from } else { counts[&owner] == most };
         let (oldest, _, since) = open.find(|(_, owner, _)| is_candidate(*owner)).ok_or(Full)?;
         // An address loses a handshake at once if it has more of them than the new connection's address will have.

@@ -27,6 +27,7 @@ pub fn anonymous_dialler(trusted_ca: Option<&Path>) -> Result<Arc<ClientConfig>,
             Arc::new(Verifier::new(trusted, AllowList::default(), algorithms))
         }
     };
+
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::options(error.to_string()))?

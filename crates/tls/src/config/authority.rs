@@ -91,10 +91,12 @@ impl Request {
         if let Some(name) = &self.name {
             params.distinguished_name.push(DnType::CommonName, name.clone());
         }
+
         (params.not_before, params.not_after) = (self.valid.0.into(), self.valid.1.into());
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages.clone_from(&self.purposes);
+
         let serial = (RandomState::new().hash_one(()) >> 1).max(1);
         params.serial_number = Some(SerialNumber::from(serial));
         Ok((params, serial))
@@ -149,6 +151,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let key = KeyPair::generate()?;
         let pem = params.self_signed(&key)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
@@ -214,10 +217,12 @@ impl std::fmt::Debug for Authority {
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
+
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
     let mut file = options.open(&name)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;

@@ -37,6 +37,7 @@ pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
     if !options.allowed_hosts.is_empty() && !options.allowed_names.is_empty() {
         return Err(TlsError::options("allowed hosts and allowed common names exclude each other"));
     }
+
     let restricts = !options.allowed_hosts.is_empty()
         || !options.allowed_names.is_empty()
         || options.revoked.is_some();
@@ -45,6 +46,7 @@ pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
             "a revocation list, allowed hosts and allowed common names need a file with trusted CAs",
         ));
     }
+
     suites::provider(options).map(drop)
 }
 
@@ -52,6 +54,7 @@ pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<TlsConfi
     let provider = Arc::new(suites::provider(options)?);
     let own = chain(&provider, &options.cert, &contents.cert, &options.key, &contents.key)?;
     let verifier = verifier(options, contents, &provider)?;
+
     let dialler = match (&options.dialler, &contents.dialler) {
         (Some(paths), Some((cert, key))) => {
             (chain(&provider, &paths.0, cert, &paths.1, key)?, (&*paths.0, &*paths.1))
@@ -126,6 +129,7 @@ fn acceptor(
     };
     let failed = |error| unusable(&options.cert, &options.key, &error);
     let mut config = builder.with_single_cert(certs, key).map_err(failed)?;
+
     config.alpn_protocols.clone_from(&options.protocols);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -82,6 +82,7 @@ impl CaConstraints {
         let fields = certificate.tbs_certificate();
         let constraints =
             fields.get_extension::<BasicConstraints>()?.map(|(_, constraints)| constraints);
+
         // Version 1 has no extensions, so such a root cannot say that it is a CA.
         let is_old_root = fields.version() == Version::V1 && fields.subject() == fields.issuer();
         let validity = fields.validity();
@@ -109,6 +110,7 @@ impl CaConstraints {
         if now.as_secs() > until.unix_duration().as_secs() {
             return Err(ConstraintViolation::Expired(until));
         }
+
         match &self.usages {
             Some(usages) if !purpose.usages().iter().any(|usage| usages.contains(usage)) => {
                 Err(ConstraintViolation::Purpose(purpose))

@@ -49,10 +49,12 @@ impl Contents {
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let unusable = |reason: &str| TlsError::Unusable { path: path.into(), reason: reason.into() };
     let failed = |source| TlsError::Read { path: path.into(), source };
+
     // A pipe could block for ever, and could not be read again.
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
         return Err(unusable("this is not a regular file"));
     }
+
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes))
@@ -60,6 +62,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     if bytes.len() as u64 > MAX_FILE {
         return Err(unusable("this file is larger than 32 MiB"));
     }
+
     // Some editors begin a file with a UTF-8 byte order mark.
     Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes))
 }
@@ -133,6 +136,7 @@ fn content(bytes: &[u8]) -> &'static str {
         (b"-----BEGIN PUBLIC KEY", "a public key"),
         (b"-----BEGIN OPENSSH", "a key for SSH"),
     ];
+
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return "nothing";
     }
@@ -142,6 +146,7 @@ fn content(bytes: &[u8]) -> &'static str {
     if is_der(bytes) {
         return "binary data (DER or PKCS #12): convert it to PEM with openssl";
     }
+
     let found = SECTIONS.iter().find(|(mark, _)| contains(bytes, mark));
     found.map_or(
         "other text: PEM is expected, with a line that begins with -----BEGIN",

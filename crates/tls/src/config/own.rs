@@ -64,6 +64,7 @@ impl OwnCertificates {
                 )
             }
         };
+
         let both = [(&*self.accepting.0, accepting), (&*self.dialling.0, dialling)];
         let mut faults: Vec<_> =
             both.into_iter().filter_map(|(path, fault)| Some((path, fault?))).collect();

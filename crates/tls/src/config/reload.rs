@@ -58,6 +58,7 @@ impl Tls {
         build::check(&options)?;
         let contents = Contents::read(&options)?;
         let loaded = RwLock::new(build::load(&options, &contents)?);
+
         let last_read =
             LastRead { at: Instant::now(), fingerprint: contents.fingerprint(), warned_at: None };
         let (last_read, role) = (Mutex::new(last_read), OnceLock::new());
@@ -80,6 +81,7 @@ impl Tls {
         {
             return Err(error);
         }
+
         if self.0.role.set(role).is_ok() {
             own::warn(&faults);
         }
@@ -96,6 +98,7 @@ impl Tls {
             return;
         }
         last_read.at = Instant::now();
+
         let read = Contents::read(options).and_then(|contents| {
             let fingerprint = contents.fingerprint();
             if fingerprint == last_read.fingerprint {

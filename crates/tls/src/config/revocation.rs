@@ -94,6 +94,7 @@ impl Revocations {
         let Ok((serial, issuer)) = Signed::parse(der).and_then(|it| it.serial_and_issuer()) else {
             return true; // it cannot be looked up
         };
+
         let mut naming = self.0.iter().filter(|list| list.serials.contains(magnitude(serial)));
         naming.any(|list| list.is_of(&CanonicalName::new(issuer), key))
     }
@@ -103,6 +104,7 @@ impl List {
     fn parse(der: &[u8], trusted: &[SubjectPublicKeyInfoDer<'_>]) -> Result<Self, ListError> {
         let signed = Signed::parse(der)?;
         let fields = signed.fields()?;
+
         // Version 1 has no field for the version.
         let has_version = fields.first().is_some_and(|field| field.tag() == Tag::Integer);
         let [_algorithm, issuer, this_update, rest @ ..] = &fields[usize::from(has_version)..]
@@ -113,6 +115,7 @@ impl List {
             .tag()
             .assert_eq(Tag::GeneralizedTime)
             .or(this_update.tag().assert_eq(Tag::UtcTime))?;
+
         let mut serials = BTreeSet::new();
         for field in rest {
             match field.tag() {
@@ -125,6 +128,7 @@ impl List {
                 }
             }
         }
+
         Ok(Self {
             der: der.to_vec(),
             issuer: CanonicalName::new(*issuer),

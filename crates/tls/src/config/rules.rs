@@ -54,6 +54,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.trusted.verify(der, intermediates, purpose, now)?;
+
         let certificate = Certificate::new(der);
         let fault = if !certificate.has_supported_key() {
             let reason = format!("has a key of another kind: issue one with {KEYS}");
@@ -115,6 +116,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify(end_entity, intermediates, Purpose::Server, now)?;
+
         let (certificate, host) = (Certificate::new(end_entity), server_name.to_str());
         if !certificate.is_for_host(&host) {
             let hosts = certificate.hosts_in_words();

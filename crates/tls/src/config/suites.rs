@@ -44,6 +44,7 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
     if oldest == TlsVersion::Tls13 {
         return Err(TlsError::options("the cipher suites of TLS 1.3 cannot be chosen"));
     }
+
     let is_wanted = |suite: &SupportedCipherSuite| {
         options.suites.iter().any(|name| go_name(suite) == full_name(name))
     };
@@ -59,6 +60,7 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
             "the cipher suite {name} is left out, because it is outdated and not supported"
         );
     }
+
     let is_old = |suite: &SupportedCipherSuite| suite.tls13().is_none();
     provider.cipher_suites.retain(|suite| !is_old(suite) || is_wanted(suite));
     if newest == TlsVersion::Tls12 && !provider.cipher_suites.iter().any(is_old) {

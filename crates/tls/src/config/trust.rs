@@ -75,6 +75,7 @@ impl TrustStore {
             let reason = "no CA's certificate can be read".to_owned();
             return Err(TlsError::Unusable { path: path.into(), reason });
         }
+
         let mut store =
             Self { anchors, entries, revocations: Revocations::default(), ignores_limits };
         if let Some((path, bytes)) = revoked {
@@ -82,6 +83,7 @@ impl TrustStore {
             store.revocations = Revocations::load(path, bytes, &keys)?;
             store.mark_revoked();
         }
+
         for entry in &store.entries {
             entry.warn_if_unfit(path, ignores_limits);
         }
@@ -100,6 +102,7 @@ impl TrustStore {
             let is_root = issuers.contains(&at) && !self.entries[at].is_pin();
             self.entries[at].is_revoked = is_listed && !is_root;
         }
+
         while let Some(at) = (0..issuers.len()).find(|at| {
             let is_revoked = |at: &usize| self.entries[*at].is_revoked;
             !is_revoked(at) && !issuers[*at].is_empty() && issuers[*at].iter().all(is_revoked)
@@ -117,6 +120,7 @@ impl TrustStore {
         if signed.is_signed_by(&entry.key) {
             return vec![at]; // many pinned certificates may have one name
         }
+
         let named =
             (0..self.anchors.len()).filter(|at| *self.anchors[*at].subject == *issuer.value());
         named
@@ -148,6 +152,7 @@ impl TrustStore {
             let signed = Signed::parse(entry.certificate.as_der()).ok()?;
             Some(signed.serial_and_issuer().ok()?.1.value())
         });
+
         let mut names: Vec<&[u8]> =
             self.anchors.iter().map(|it| &*it.subject).chain(issuers).collect();
         names.sort_unstable();
@@ -164,6 +169,7 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<(), Error> {
         let leaf = EndEntityCert::try_from(der).map_err(fault::of_path)?;
+
         if let Some(pinned) = self.entries.iter().find(|it| it.certificate.as_der() == &**der)
             && let Some(limits) = &pinned.limits
         {
@@ -173,6 +179,7 @@ impl TrustStore {
             }
             return limits.check_use(purpose, now).map_err(|unfit| fault::of_pinned(unfit, now));
         }
+
         // webpki goes on to other paths after a refusal, and then reports the error that it ranks highest.
         let refusal = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
@@ -210,6 +217,7 @@ impl TrustStore {
         if self.is_below_revoked(trusted, sent) {
             return Err(HandshakeFault::Revoked);
         }
+
         let mut key = trusted.key.clone();
         for certificate in path.intermediate_certificates().rev().chain([&**path.end_entity()]) {
             if trusted.is_revoked || self.revocations.names(&certificate.der(), Some(&key)) {
@@ -217,12 +225,14 @@ impl TrustStore {
             }
             key = certificate.subject_public_key_info();
         }
+
         // A pinned certificate comes here only if `CaConstraints` cannot read it. webpki has checked its dates and
         // usage.
         let is_itself = trusted.certificate.as_der() == &*path.end_entity().der();
         if self.ignores_limits || is_itself {
             return Ok(());
         }
+
         let unfit = |issuer: &Certificate, reason: ConstraintViolation| {
             HandshakeFault::UnfitIssuer { issuer: issuer.subject(), reason: reason.to_string() }
         };
@@ -232,6 +242,7 @@ impl TrustStore {
                 return Err(unfit(&Certificate::new(&der), ConstraintViolation::KeyUsage));
             }
         }
+
         let below = path.intermediate_certificates().count();
         trusted.may_issue(below, purpose, now).map_err(|reason| unfit(&trusted.certificate, reason))
     }
