@@ -45,8 +45,10 @@ impl Limits {
             return Ok(None);
         }
 
+        // An address that has its share replaces one of its own. Any other takes from the address that has the most.
         let is_candidate = |owner| if has_share { owner == from } else { counts[&owner] == most };
         let (oldest, _, since) = open.find(|(_, owner, _)| is_candidate(*owner)).ok_or(Full)?;
+
         // An address loses a handshake at once if it has more of them than the new connection's address will have.
         let at_once = !has_share && most > own + 1;
         let may_evict = at_once || since.elapsed() >= self.protected_for;

@@ -92,7 +92,8 @@ impl Request {
             params.distinguished_name.push(DnType::CommonName, name.clone());
         }
 
-        (params.not_before, params.not_after) = (self.valid.0.into(), self.valid.1.into());
+        params.not_before = self.valid.0.into();
+        params.not_after = self.valid.1.into();
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages.clone_from(&self.purposes);
@@ -189,18 +190,18 @@ impl Authority {
     /// See [`IssueError`].
     pub fn revoke(&self, certificates: &[&Issued]) -> Result<String, IssueError> {
         let now = SystemTime::now();
-        let revoked = |certificate: &&Issued| RevokedCertParams {
+        let revoked = certificates.iter().map(|certificate| RevokedCertParams {
             serial_number: SerialNumber::from(certificate.serial),
             revocation_time: (now - DAY).into(),
             reason_code: None,
             invalidity_date: None,
-        };
+        });
         let list = CertificateRevocationListParams {
             this_update: (now - DAY).into(),
             next_update: (now + 30 * DAY).into(),
             crl_number: SerialNumber::from(1_u64),
             issuing_distribution_point: None,
-            revoked_certs: certificates.iter().map(revoked).collect(),
+            revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
         Ok(list.signed_by(&self.issuer)?.pem()?)

@@ -26,7 +26,19 @@ pub(super) struct TlsConfigs {
     pub(super) own: OwnCertificates,
 }
 
-type Chain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+/// A certificate with its intermediate ones, its key, and the files that they come from.
+struct Identity<'a> {
+    certs: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    cert_path: &'a Path,
+    key_path: &'a Path,
+}
+
+impl Clone for Identity<'_> {
+    fn clone(&self) -> Self {
+        Self { certs: self.certs.clone(), key: self.key.clone_key(), ..*self }
+    }
+}
 
 /// Checks the options that do not depend on any file.
 pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
@@ -52,48 +64,51 @@ pub(super) fn check(options: &TlsOptions) -> Result<(), TlsError> {
 
 pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<TlsConfigs, TlsError> {
     let provider = Arc::new(suites::provider(options)?);
-    let own = chain(&provider, &options.cert, &contents.cert, &options.key, &contents.key)?;
+    let accepting =
+        identity(&provider, &options.cert, &contents.cert, &options.key, &contents.key)?;
     let verifier = verifier(options, contents, &provider)?;
 
-    let dialler = match (&options.dialler, &contents.dialler) {
-        (Some(paths), Some((cert, key))) => {
-            (chain(&provider, &paths.0, cert, &paths.1, key)?, (&*paths.0, &*paths.1))
+    let dialling = match (&options.dialler, &contents.dialler) {
+        (Some((cert_path, key_path)), Some((cert, key))) => {
+            identity(&provider, cert_path, cert, key_path, key)?
         }
-        _ => ((own.0.clone(), own.1.clone_key()), (&*options.cert, &*options.key)),
+        _ => accepting.clone(),
     };
-    let dialling: Option<Arc<dyn ServerCertVerifier>> = match (&verifier, &options.trust) {
+    let server_verifier: Option<Arc<dyn ServerCertVerifier>> = match (&verifier, &options.trust) {
         (Some(verifier), _) => Some(Arc::clone(verifier) as _),
         (None, Trust::Anybody) => {
             Some(Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)))
         }
         (None, _) => None,
     };
-    let ((dialler_chain, _), (dialler_path, _)) = &dialler;
-    let shown = OwnCertificates {
-        accepting: (options.cert.clone(), own.0.clone()),
-        dialling: (dialler_path.into(), dialler_chain.clone()),
+
+    let own = OwnCertificates {
+        accepting: (accepting.cert_path.into(), accepting.certs.clone()),
+        dialling: (dialling.cert_path.into(), dialling.certs.clone()),
         verifier: verifier.clone(),
     };
-    Ok(TlsConfigs {
-        acceptor: acceptor(options, &provider, own, verifier)?,
-        dialler: match dialling {
-            Some(verifier) => Some(self::dialler(options, &provider, dialler, verifier)?),
-            None => None,
-        },
-        own: shown,
-    })
+    let acceptor = acceptor(options, &provider, accepting, verifier)?;
+    let dialler = match server_verifier {
+        Some(verifier) => Some(dialler(options, &provider, dialling, verifier)?),
+        None => None,
+    };
+    Ok(TlsConfigs { acceptor, dialler, own })
 }
 
-fn chain(
+fn identity<'a>(
     provider: &CryptoProvider,
-    cert: &Path,
-    certs: &[u8],
-    key: &Path,
-    secret: &[u8],
-) -> Result<Chain, TlsError> {
-    let (certs, key) = (certificates(cert, certs)?, private_key(key, secret)?);
-    let is_usable = provider.key_provider.load_private_key(key.clone_key()).is_ok();
-    Ok((certs, if is_usable { key } else { with_public_half(key) }))
+    cert_path: &'a Path,
+    cert_pem: &[u8],
+    key_path: &'a Path,
+    key_pem: &[u8],
+) -> Result<Identity<'a>, TlsError> {
+    let certs = certificates(cert_path, cert_pem)?;
+
+    let mut key = private_key(key_path, key_pem)?;
+    if provider.key_provider.load_private_key(key.clone_key()).is_err() {
+        key = with_public_half(key);
+    }
+    Ok(Identity { certs, key, cert_path, key_path })
 }
 
 /// How the other side is checked; `None` for not at all.
@@ -117,7 +132,7 @@ fn verifier(
 fn acceptor(
     options: &TlsOptions,
     provider: &Arc<CryptoProvider>,
-    (certs, key): Chain,
+    identity: Identity<'_>,
     verifier: Option<Arc<Verifier>>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -127,8 +142,9 @@ fn acceptor(
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
-    let failed = |error| unusable(&options.cert, &options.key, &error);
-    let mut config = builder.with_single_cert(certs, key).map_err(failed)?;
+    let mut config = builder
+        .with_single_cert(identity.certs, identity.key)
+        .map_err(|error| unusable(identity.cert_path, identity.key_path, &error))?;
 
     config.alpn_protocols.clone_from(&options.protocols);
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -139,7 +155,7 @@ fn acceptor(
 fn dialler(
     options: &TlsOptions,
     provider: &Arc<CryptoProvider>,
-    ((certs, key), (cert_path, key_path)): (Chain, (&Path, &Path)),
+    identity: Identity<'_>,
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
@@ -147,8 +163,8 @@ fn dialler(
         .map_err(|error| TlsError::options(error.to_string()))?
         .dangerous() // rustls's name for any verifier but its own
         .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(certs, key)
-        .map_err(|error| unusable(cert_path, key_path, &error))?;
+        .with_client_auth_cert(identity.certs, identity.key)
+        .map_err(|error| unusable(identity.cert_path, identity.key_path, &error))?;
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }

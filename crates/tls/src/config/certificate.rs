@@ -76,34 +76,29 @@ impl Certificate {
 
     /// Its hosts, for messages.
     pub(super) fn hosts_in_words(&self) -> String {
-        let explain = |host: String| match host.strip_prefix("*.") {
-            Some(rest) if !rest.contains('.') => {
-                format!(
-                    "{host} (which fits no host: a wildcard needs two labels after it, as in *.{rest}.local)"
-                )
-            }
-            _ => host,
-        };
-        let hosts: Vec<_> = self.hosts().into_iter().map(explain).collect();
+        let hosts: Vec<_> = self.hosts().into_iter().map(host_in_words).collect();
         if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
     }
 
     /// False if its key is known to verify no signature here. Only explains a failure: ring reports a short RSA key as
     /// a wrong signature.
     pub(super) fn has_supported_key(&self) -> bool {
-        let check = || {
-            let certificate = self.parse()?;
-            let key = certificate.tbs_certificate().subject_public_key_info();
-            if key.algorithm.oid == RSA_ENCRYPTION {
-                let numbers = AnyRef::from_der(key.subject_public_key.raw_bytes()).ok()?;
-                let modulus: UintRef<'_> = elements(numbers).ok()?.first()?.decode_as().ok()?;
-                return Some(modulus.as_bytes().len() >= 2048 / 8);
-            }
-            let algorithm = key.algorithm.to_der().ok()?;
-            let algorithm = AnyRef::from_der(&algorithm).ok()?.value();
-            Some(SIGNATURES.iter().any(|known| *known.public_key_alg_id() == *algorithm))
-        };
-        check().unwrap_or(true)
+        self.inspect_key().unwrap_or(true)
+    }
+
+    /// Whether its key is supported; `None` if the key cannot be read.
+    fn inspect_key(&self) -> Option<bool> {
+        let certificate = self.parse()?;
+        let key = certificate.tbs_certificate().subject_public_key_info();
+        if key.algorithm.oid == RSA_ENCRYPTION {
+            let numbers = AnyRef::from_der(key.subject_public_key.raw_bytes()).ok()?;
+            let modulus: UintRef<'_> = elements(numbers).ok()?.first()?.decode_as().ok()?;
+            return Some(modulus.as_bytes().len() >= 2048 / 8);
+        }
+
+        let algorithm = key.algorithm.to_der().ok()?;
+        let algorithm = AnyRef::from_der(&algorithm).ok()?.value();
+        Some(SIGNATURES.iter().any(|known| *known.public_key_alg_id() == *algorithm))
     }
 
     /// The end of its validity.
@@ -133,23 +128,38 @@ fn host(name: &GeneralName) -> Option<String> {
         GeneralName::IpAddress(address) => {
             let bytes = address.as_bytes();
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                .ok()
-                .map(|ip| ip.to_string())
+            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or(v6).ok()?.to_string())
         }
         _ => None,
     }
 }
 
+/// A host for messages, with an explanation if it is a wildcard that matches nothing.
+fn host_in_words(host: String) -> String {
+    match host.strip_prefix("*.") {
+        Some(rest) if !rest.contains('.') => {
+            format!(
+                "{host} (which fits no host: a wildcard needs two labels after it, as in *.{rest}.local)"
+            )
+        }
+        _ => host,
+    }
+}
+
 /// The text of an attribute, whose encoding its issuer has chosen.
 pub(super) fn text(value: &Any) -> Option<String> {
-    let utf8 = value.decode_as::<Utf8StringRef<'_>>().map(|text| text.as_str().to_owned());
-    let text = utf8
-        .or_else(|_| {
-            value.decode_as::<PrintableStringRef<'_>>().map(|text| text.as_str().to_owned())
-        })
-        .or_else(|_| value.decode_as::<Ia5StringRef<'_>>().map(|text| text.as_str().to_owned()))
-        .or_else(|_| value.decode_as::<TeletexStringRef<'_>>().map(|text| text.as_str().to_owned()))
-        .or_else(|_| value.decode_as::<BmpString>().map(|text| text.to_string()));
-    text.ok()
+    if let Ok(text) = value.decode_as::<Utf8StringRef<'_>>() {
+        return Some(text.as_str().to_owned());
+    }
+    if let Ok(text) = value.decode_as::<PrintableStringRef<'_>>() {
+        return Some(text.as_str().to_owned());
+    }
+    if let Ok(text) = value.decode_as::<Ia5StringRef<'_>>() {
+        return Some(text.as_str().to_owned());
+    }
+    if let Ok(text) = value.decode_as::<TeletexStringRef<'_>>() {
+        return Some(text.as_str().to_owned());
+    }
+    value.decode_as::<BmpString>().ok().map(|text| text.to_string())
 }

@@ -39,8 +39,8 @@ impl ExtendedKeyUsageValidator for Purpose {
     fn validate(&self, named: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
         let named = named.collect::<Result<Vec<_>, _>>()?;
         let is_named =
-            |usage: &ObjectIdentifier| named.contains(&KeyPurposeId::new(usage.as_bytes()));
-        if named.is_empty() || self.usages().iter().any(is_named) {
+            self.usages().iter().any(|usage| named.contains(&KeyPurposeId::new(usage.as_bytes())));
+        if named.is_empty() || is_named {
             return Ok(());
         }
         #[allow(deprecated)] // its successor only adds details that no message shows
@@ -82,17 +82,17 @@ impl CaConstraints {
         let fields = certificate.tbs_certificate();
         let constraints =
             fields.get_extension::<BasicConstraints>()?.map(|(_, constraints)| constraints);
+        let usages = fields.get_extension::<ExtendedKeyUsage>()?.map(|(_, usages)| usages.0);
+        let key_usage = fields.get_extension::<KeyUsage>()?.map(|(_, usage)| usage);
 
         // Version 1 has no extensions, so such a root cannot say that it is a CA.
         let is_old_root = fields.version() == Version::V1 && fields.subject() == fields.issuer();
         let validity = fields.validity();
         Ok(Self {
             valid: (validity.not_before.to_date_time(), validity.not_after.to_date_time()),
-            usages: fields.get_extension::<ExtendedKeyUsage>()?.map(|(_, usages)| usages.0),
+            usages,
             is_authority: constraints.as_ref().map_or(is_old_root, |constraints| constraints.ca),
-            signs_certificates: fields
-                .get_extension::<KeyUsage>()?
-                .is_none_or(|(_, it)| it.key_cert_sign()),
+            signs_certificates: key_usage.is_none_or(|usage| usage.key_cert_sign()),
             path_length: constraints.and_then(|constraints| constraints.path_len_constraint),
         })
     }
@@ -111,23 +111,27 @@ impl CaConstraints {
             return Err(ConstraintViolation::Expired(until));
         }
 
-        match &self.usages {
-            Some(usages) if !purpose.usages().iter().any(|usage| usages.contains(usage)) => {
-                Err(ConstraintViolation::Purpose(purpose))
-            }
-            _ => Ok(()),
+        if let Some(usages) = &self.usages
+            && !purpose.usages().iter().any(|usage| usages.contains(usage))
+        {
+            return Err(ConstraintViolation::Purpose(purpose));
         }
+        Ok(())
     }
 
     /// Checks the further limits of an issuer with this number of intermediate CAs below it.
     pub(super) fn check_issuer(&self, intermediates: usize) -> Result<(), ConstraintViolation> {
-        match self.path_length {
-            _ if !self.is_authority => Err(ConstraintViolation::NoAuthority),
-            _ if !self.signs_certificates => Err(ConstraintViolation::KeyUsage),
-            Some(most) if intermediates > usize::from(most) => {
-                Err(ConstraintViolation::PathLength(most))
-            }
-            _ => Ok(()),
+        if !self.is_authority {
+            return Err(ConstraintViolation::NoAuthority);
         }
+        if !self.signs_certificates {
+            return Err(ConstraintViolation::KeyUsage);
+        }
+        if let Some(most) = self.path_length
+            && intermediates > usize::from(most)
+        {
+            return Err(ConstraintViolation::PathLength(most));
+        }
+        Ok(())
     }
 }

@@ -174,13 +174,16 @@ impl From<&Error> for HandshakeFault {
 }
 
 fn of_certificate(error: &CertificateError) -> HandshakeFault {
-    let unknown = || "an unknown date".to_owned();
+    const UNKNOWN_DATE: &str = "an unknown date";
+
     match error {
-        CertificateError::Expired => HandshakeFault::Expired { at: unknown() },
+        CertificateError::Expired => HandshakeFault::Expired { at: UNKNOWN_DATE.to_owned() },
         CertificateError::ExpiredContext { not_after, .. } => {
             HandshakeFault::Expired { at: date(not_after.as_secs()) }
         }
-        CertificateError::NotValidYet => HandshakeFault::NotYetValid { at: unknown() },
+        CertificateError::NotValidYet => {
+            HandshakeFault::NotYetValid { at: UNKNOWN_DATE.to_owned() }
+        }
         CertificateError::NotValidYetContext { not_before, .. } => {
             HandshakeFault::NotYetValid { at: date(not_before.as_secs()) }
         }
@@ -189,14 +192,9 @@ fn of_certificate(error: &CertificateError) -> HandshakeFault {
         }
         CertificateError::Revoked => HandshakeFault::Revoked,
         CertificateError::NotValidForNameContext { expected, presented } => {
-            HandshakeFault::WrongHost {
-                expected: expected.to_str().into_owned(),
-                hosts: if presented.is_empty() {
-                    "no host".to_owned()
-                } else {
-                    presented.join(", ")
-                },
-            }
+            let hosts =
+                if presented.is_empty() { "no host".to_owned() } else { presented.join(", ") };
+            HandshakeFault::WrongHost { expected: expected.to_str().into_owned(), hosts }
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             HandshakeFault::WrongPurpose
@@ -231,17 +229,20 @@ pub(super) fn of_path(error: webpki::Error) -> Error {
 
 /// The error that a verifier returns if a pinned certificate is used beyond its own limits.
 pub(super) fn of_pinned(unfit: ConstraintViolation, time: UnixTime) -> Error {
-    let unix = |date: DateTime| UnixTime::since_unix_epoch(date.unix_duration());
     match unfit {
         ConstraintViolation::Expired(at) => {
-            CertificateError::ExpiredContext { time, not_after: unix(at) }
+            CertificateError::ExpiredContext { time, not_after: unix_time(at) }
         }
         ConstraintViolation::NotYetValid(at) => {
-            CertificateError::NotValidYetContext { time, not_before: unix(at) }
+            CertificateError::NotValidYetContext { time, not_before: unix_time(at) }
         }
         _ => CertificateError::InvalidPurpose,
     }
     .into()
+}
+
+fn unix_time(date: DateTime) -> UnixTime {
+    UnixTime::since_unix_epoch(date.unix_duration())
 }
 
 /// Cause and remedy for the errors of webpki that rustls has no variant for, or shows as bytes.

@@ -47,12 +47,11 @@ impl Contents {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unusable = |reason: &str| TlsError::Unusable { path: path.into(), reason: reason.into() };
     let failed = |source| TlsError::Read { path: path.into(), source };
 
     // A pipe could block for ever, and could not be read again.
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(unusable("this is not a regular file"));
+        return Err(unusable(path, "this is not a regular file"));
     }
 
     let mut bytes = Vec::new();
@@ -60,7 +59,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         .and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes))
         .map_err(failed)?;
     if bytes.len() as u64 > MAX_FILE {
-        return Err(unusable("this file is larger than 32 MiB"));
+        return Err(unusable(path, "this file is larger than 32 MiB"));
     }
 
     // Some editors begin a file with a UTF-8 byte order mark.
@@ -84,7 +83,7 @@ pub(super) fn private_key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'st
     if contains(bytes, b"ENCRYPTED") {
         let reason = "the key is protected by a password, which nobody can enter here: remove it (openssl pkey \
                       -in FILE -out NEW), and let only this user read the new file";
-        return Err(TlsError::Unusable { path: path.into(), reason: reason.into() });
+        return Err(unusable(path, reason));
     }
     PrivateKeyDer::from_pem_slice(bytes).map_err(|error| match error {
         pem::Error::NoItemsFound => lacks(path, "private key", bytes),
@@ -108,6 +107,10 @@ pub(super) fn revocation_lists(
     }
 }
 
+fn unusable(path: &Path, reason: impl Into<String>) -> TlsError {
+    TlsError::Unusable { path: path.into(), reason: reason.into() }
+}
+
 fn lacks(path: &Path, wanted: &'static str, bytes: &[u8]) -> TlsError {
     TlsError::Lacks { path: path.into(), wanted, found: content(bytes) }
 }
@@ -119,7 +122,7 @@ fn damaged(path: &Path, what: &str, error: &pem::Error) -> TlsError {
         pem::Error::Base64Decode(_) => "has characters that are not base64",
         _ => "is damaged",
     };
-    TlsError::Unusable { path: path.into(), reason: format!("the {what} {reason}") }
+    unusable(path, format!("the {what} {reason}"))
 }
 
 /// Describes the content of a file for an error message.
@@ -147,11 +150,10 @@ fn content(bytes: &[u8]) -> &'static str {
         return "binary data (DER or PKCS #12): convert it to PEM with openssl";
     }
 
-    let found = SECTIONS.iter().find(|(mark, _)| contains(bytes, mark));
-    found.map_or(
-        "other text: PEM is expected, with a line that begins with -----BEGIN",
-        |(_, name)| name,
-    )
+    match SECTIONS.iter().find(|(mark, _)| contains(bytes, mark)) {
+        Some((_, name)) => name,
+        None => "other text: PEM is expected, with a line that begins with -----BEGIN",
+    }
 }
 
 /// DER begins with a sequence that has a length of several bytes.

@@ -43,27 +43,19 @@ impl OwnCertificates {
     /// The reasons for which this side would refuse its own certificates, each with the file.
     pub(super) fn faults(&self, role: &Role) -> Vec<(&Path, HandshakeFault)> {
         let Some(verifier) = &self.verifier else { return Vec::new() };
-        let verify = |(_, chain): &OwnChain, purpose| {
-            let verified = verifier.verify(&chain[0], &chain[1..], purpose, UnixTime::now());
-            verified.err().map(|error| HandshakeFault::from(&error))
-        };
-        let accepting = verify(&self.accepting, Purpose::Server);
-        let (accepting, dialling) = match role {
-            Role::Server => (
-                accepting.filter(|fault| matches!(fault, HandshakeFault::UnfitIssuer { .. })),
-                None,
-            ),
-            Role::Member { hosts } => {
-                let dialler = Certificate::new(&self.dialling.1[0]);
-                // A dialler needs to name only one of its hosts (C1).
-                let is_named = hosts.iter().any(|host| dialler.is_for_host(host));
-                (
-                    accepting.or_else(|| wrong_host(&self.certificate(), hosts)),
-                    verify(&self.dialling, Purpose::Client)
-                        .or_else(|| wrong_host(&dialler, hosts).filter(|_| !is_named)),
-                )
+
+        let mut accepting = fault_of(verifier, &self.accepting, Purpose::Server);
+        let mut dialling = None;
+        match role {
+            Role::Server => {
+                accepting =
+                    accepting.filter(|fault| matches!(fault, HandshakeFault::UnfitIssuer { .. }));
             }
-        };
+            Role::Member { hosts } => {
+                accepting = accepting.or_else(|| wrong_host(&self.certificate(), hosts));
+                dialling = self.dialling_fault(verifier, hosts);
+            }
+        }
 
         let both = [(&*self.accepting.0, accepting), (&*self.dialling.0, dialling)];
         let mut faults: Vec<_> =
@@ -71,6 +63,26 @@ impl OwnCertificates {
         faults.dedup();
         faults
     }
+
+    fn dialling_fault(&self, verifier: &Verifier, hosts: &[String]) -> Option<HandshakeFault> {
+        if let Some(fault) = fault_of(verifier, &self.dialling, Purpose::Client) {
+            return Some(fault);
+        }
+
+        // A dialler needs to name only one of its hosts (C1).
+        let dialler = Certificate::new(&self.dialling.1[0]);
+        let is_named = hosts.iter().any(|host| dialler.is_for_host(host));
+        if is_named { None } else { wrong_host(&dialler, hosts) }
+    }
+}
+
+fn fault_of(
+    verifier: &Verifier,
+    (_, chain): &OwnChain,
+    purpose: Purpose,
+) -> Option<HandshakeFault> {
+    let verified = verifier.verify(&chain[0], &chain[1..], purpose, UnixTime::now());
+    verified.err().map(|error| HandshakeFault::from(&error))
 }
 
 fn wrong_host(certificate: &Certificate, hosts: &[String]) -> Option<HandshakeFault> {
@@ -81,8 +93,9 @@ fn wrong_host(certificate: &Certificate, hosts: &[String]) -> Option<HandshakeFa
 /// The error for a fault that prevents a start: one that an earlier release may have overlooked, so that an upgrade
 /// would cut a working member off. With any other fault it starts as before, since its peers may trust other CAs.
 pub(super) fn refusal(path: &Path, fault: &HandshakeFault, refuses_all: bool) -> Option<TlsError> {
-    (refuses_all || matches!(fault, HandshakeFault::UnfitIssuer { .. } | HandshakeFault::Revoked))
-        .then(|| TlsError::Refused { path: path.into(), fault: fault.clone() })
+    let prevents_start = refuses_all
+        || matches!(fault, HandshakeFault::UnfitIssuer { .. } | HandshakeFault::Revoked);
+    prevents_start.then(|| TlsError::Refused { path: path.into(), fault: fault.clone() })
 }
 
 pub(super) fn warn(faults: &[(&Path, HandshakeFault)]) {

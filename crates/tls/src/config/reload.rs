@@ -59,10 +59,12 @@ impl Tls {
         let contents = Contents::read(&options)?;
         let loaded = RwLock::new(build::load(&options, &contents)?);
 
-        let last_read =
-            LastRead { at: Instant::now(), fingerprint: contents.fingerprint(), warned_at: None };
-        let (last_read, role) = (Mutex::new(last_read), OnceLock::new());
-        Ok(Self(Arc::new(Inner { options, loaded, last_read, role })))
+        let last_read = Mutex::new(LastRead {
+            at: Instant::now(),
+            fingerprint: contents.fingerprint(),
+            warned_at: None,
+        });
+        Ok(Self(Arc::new(Inner { options, loaded, last_read, role: OnceLock::new() })))
     }
 
     /// Checks this side's certificates as it checks those of others. Call it at a start, before anything is
@@ -77,8 +79,8 @@ impl Tls {
         let loaded = self.0.loaded.read();
         let faults = loaded.own.faults(&role);
         let all = self.0.options.refuses_own_faults;
-        if let Some(error) = faults.iter().find_map(|(path, fault)| own::refusal(path, fault, all))
-        {
+        let refusal = faults.iter().find_map(|(path, fault)| own::refusal(path, fault, all));
+        if let Some(error) = refusal {
             return Err(error);
         }
 
@@ -92,35 +94,16 @@ impl Tls {
     /// that may wait for a disk. Only one caller reads at a time; the others wait for it, but not longer than half a
     /// second.
     pub fn refresh(&self) {
-        let Inner { options, loaded, last_read, role } = &*self.0;
-        let Some(mut last_read) = last_read.try_lock_for(RELOAD_WAIT) else { return };
+        let Some(mut last_read) = self.0.last_read.try_lock_for(RELOAD_WAIT) else { return };
         if last_read.at.elapsed() < RELOAD_INTERVAL {
             return;
         }
         last_read.at = Instant::now();
 
-        let read = Contents::read(options).and_then(|contents| {
-            let fingerprint = contents.fingerprint();
-            if fingerprint == last_read.fingerprint {
-                return Ok(None);
-            }
-            build::load(options, &contents).map(|new| Some((new, fingerprint)))
-        });
-        match read {
-            Ok(None) => last_read.warned_at = None,
-            Ok(Some((new, fingerprint))) => {
-                let certificate = new.own.certificate();
-                let until = certificate.expiry().unwrap_or_else(|| "an unknown time".to_owned());
-                log::info!(
-                    target: LOG_TARGET,
-                    "new connections use the changed certificates; that in {} is for {certificate}, until {until}",
-                    options.cert.display()
-                );
-                if let Some(role) = role.get() {
-                    own::warn(&new.own.faults(role));
-                }
-                *loaded.write() = new;
-                (last_read.fingerprint, last_read.warned_at) = (fingerprint, None);
+        match self.reload_if_changed(last_read.fingerprint) {
+            Ok(fingerprint) => {
+                last_read.fingerprint = fingerprint;
+                last_read.warned_at = None;
             }
             Err(error) if last_read.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                 log::warn!(target: LOG_TARGET, "new connections still use the earlier certificates: {error}");
@@ -128,6 +111,31 @@ impl Tls {
             }
             Err(_) => {}
         }
+    }
+
+    /// Puts the files into use, unless their fingerprint is `in_use`. Returns their fingerprint.
+    fn reload_if_changed(&self, in_use: u64) -> Result<u64, TlsError> {
+        let Inner { options, loaded, role, .. } = &*self.0;
+        let contents = Contents::read(options)?;
+        let fingerprint = contents.fingerprint();
+        if fingerprint == in_use {
+            return Ok(fingerprint);
+        }
+
+        let new = build::load(options, &contents)?;
+        let certificate = new.own.certificate();
+        let until = certificate.expiry().unwrap_or_else(|| "an unknown time".to_owned());
+        log::info!(
+            target: LOG_TARGET,
+            "new connections use the changed certificates; that in {} is for {certificate}, until {until}",
+            options.cert.display()
+        );
+        if let Some(role) = role.get() {
+            own::warn(&new.own.faults(role));
+        }
+
+        *loaded.write() = new;
+        Ok(fingerprint)
     }
 
     /// rustls's configuration for connections that this side accepts.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use rustls::pki_types::SubjectPublicKeyInfoDer;
-use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
+use x509_cert::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use x509_cert::der::oid::db::rfc5280 as oid;
 use x509_cert::der::{self, Decode, Tag, Tagged};
 use x509_cert::ext::Extensions;
@@ -91,7 +91,8 @@ impl Revocations {
         if self.0.is_empty() {
             return false;
         }
-        let Ok((serial, issuer)) = Signed::parse(der).and_then(|it| it.serial_and_issuer()) else {
+        let Ok((serial, issuer)) = Signed::parse(der).and_then(|signed| signed.serial_and_issuer())
+        else {
             return true; // it cannot be looked up
         };
 
@@ -111,10 +112,8 @@ impl List {
         else {
             return Err(ListError::Damaged(Tag::Sequence.length_error().into()));
         };
-        this_update
-            .tag()
-            .assert_eq(Tag::GeneralizedTime)
-            .or(this_update.tag().assert_eq(Tag::UtcTime))?;
+        let time_tag = this_update.tag();
+        time_tag.assert_eq(Tag::GeneralizedTime).or(time_tag.assert_eq(Tag::UtcTime))?;
 
         let mut serials = BTreeSet::new();
         for field in rest {
@@ -139,8 +138,11 @@ impl List {
 
     /// A CA keeps its name when it gets a new key (RFC 5280, 5), and its key when a tool drops a part of its name.
     fn is_of(&self, issuer: &CanonicalName, key: Option<&SubjectPublicKeyInfoDer<'_>>) -> bool {
-        let has_signed = |key| Signed::parse(&self.der).is_ok_and(|list| list.is_signed_by(key));
-        self.issuer.parts == issuer.parts || key.is_some_and(has_signed)
+        self.issuer.parts == issuer.parts || key.is_some_and(|key| self.is_signed_by(key))
+    }
+
+    fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
+        Signed::parse(&self.der).is_ok_and(|list| list.is_signed_by(key))
     }
 }
 
@@ -156,7 +158,8 @@ fn entry_serial(entry: AnyRef<'_>) -> Result<&[u8], ListError> {
 fn check_extensions(extensions: AnyRef<'_>) -> Result<(), ListError> {
     for extension in extensions.decode_as::<Extensions>()? {
         let id = extension.extn_id;
-        if UNSUPPORTED.contains(&id) || extension.critical && !HARMLESS.contains(&id) {
+        let is_unknown_and_critical = extension.critical && !HARMLESS.contains(&id);
+        if UNSUPPORTED.contains(&id) || is_unknown_and_critical {
             return Err(ListError::Extension(id));
         }
     }
@@ -182,11 +185,17 @@ impl CanonicalName {
             let parts = [(None, der.value().to_vec())].into();
             return Self { parts, shown: "an unreadable name".to_owned() };
         };
-        let parts = name.iter().map(|part| {
-            let words = text(&part.value)
-                .map(|text| text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" "));
-            (Some(part.oid), words.map_or_else(|| part.value.value().to_vec(), String::into_bytes))
-        });
+        let parts = name.iter().map(|part| (Some(part.oid), canonical_value(&part.value)));
         Self { parts: parts.collect(), shown: name.to_string() }
+    }
+}
+
+/// Text in lower case and with single spaces, or the bytes of a value that is no text.
+fn canonical_value(value: &Any) -> Vec<u8> {
+    match text(value) {
+        Some(text) => {
+            text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ").into_bytes()
+        }
+        None => value.value().to_vec(),
     }
 }

@@ -20,8 +20,10 @@ pub(super) struct AllowList {
 
 impl AllowList {
     fn allows(&self, certificate: &Certificate) -> bool {
-        self.hosts.is_empty() && self.names.is_empty()
-            || self.hosts.iter().any(|host| certificate.is_for_host(host))
+        if self.hosts.is_empty() && self.names.is_empty() {
+            return true;
+        }
+        self.hosts.iter().any(|host| certificate.is_for_host(host))
             || certificate.common_name().is_some_and(|name| self.names.contains(&name))
     }
 }
@@ -56,15 +58,15 @@ impl Verifier {
         self.trusted.verify(der, intermediates, purpose, now)?;
 
         let certificate = Certificate::new(der);
-        let fault = if !certificate.has_supported_key() {
+        if !certificate.has_supported_key() {
             let reason = format!("has a key of another kind: issue one with {KEYS}");
-            HandshakeFault::Unsupported { reason }
-        } else if !self.allowed.allows(&certificate) {
-            HandshakeFault::NotAllowed { certificate: certificate.to_string() }
-        } else {
-            return Ok(());
-        };
-        Err(fault.into_error())
+            return Err(HandshakeFault::Unsupported { reason }.into_error());
+        }
+        if !self.allowed.allows(&certificate) {
+            let certificate = certificate.to_string();
+            return Err(HandshakeFault::NotAllowed { certificate }.into_error());
+        }
+        Ok(())
     }
 }
 
@@ -117,7 +119,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         self.verify(end_entity, intermediates, Purpose::Server, now)?;
 
-        let (certificate, host) = (Certificate::new(end_entity), server_name.to_str());
+        let certificate = Certificate::new(end_entity);
+        let host = server_name.to_str();
         if !certificate.is_for_host(&host) {
             let hosts = certificate.hosts_in_words();
             return Err(HandshakeFault::WrongHost { expected: host.into(), hosts }.into_error());

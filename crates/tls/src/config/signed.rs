@@ -38,8 +38,9 @@ impl<'a> Signed<'a> {
             if Tag::peek(fields)? != Tag::Integer {
                 fields.tlv_bytes()?; // the version
             }
-            let (serial, _algorithm, issuer) =
-                (fields.decode()?, fields.tlv_bytes()?, fields.decode()?);
+            let serial = fields.decode()?;
+            fields.tlv_bytes()?; // the algorithm
+            let issuer = fields.decode()?;
             fields.read_slice(fields.remaining_len())?;
             Ok((serial, issuer))
         })
@@ -47,15 +48,17 @@ impl<'a> Signed<'a> {
 
     /// Whether webpki knows the algorithm of the signature.
     pub(super) fn is_supported(&self) -> bool {
-        SIGNATURES.iter().any(|one| *one.signature_alg_id() == *self.algorithm.value())
+        SIGNATURES.iter().any(|known| *known.signature_alg_id() == *self.algorithm.value())
     }
 
     /// Whether webpki finds the signature to be one of this key.
     pub(super) fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
         let Ok(key) = RawPublicKeyEntity::try_from(key) else { return false };
-        let (named, signature) = (self.algorithm.value(), self.signature.raw_bytes());
-        let mut algorithms = SIGNATURES.iter().filter(|one| *one.signature_alg_id() == *named);
-        algorithms.any(|one| key.verify_signature(*one, self.content, signature).is_ok())
+        let signature = self.signature.raw_bytes();
+        SIGNATURES
+            .iter()
+            .filter(|known| *known.signature_alg_id() == *self.algorithm.value())
+            .any(|known| key.verify_signature(*known, self.content, signature).is_ok())
     }
 }
 

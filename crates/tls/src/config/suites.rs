@@ -45,11 +45,8 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
         return Err(TlsError::options("the cipher suites of TLS 1.3 cannot be chosen"));
     }
 
-    let is_wanted = |suite: &SupportedCipherSuite| {
-        options.suites.iter().any(|name| go_name(suite) == full_name(name))
-    };
     for name in &options.suites {
-        if provider.cipher_suites.iter().any(|suite| go_name(suite) == full_name(name)) {
+        if provider.cipher_suites.iter().any(|suite| has_name(suite, name)) {
             continue;
         }
         if !UNSUPPORTED_SUITES.contains(&name.as_str()) {
@@ -61,12 +58,21 @@ pub(super) fn provider(options: &TlsOptions) -> Result<CryptoProvider, TlsError>
         );
     }
 
-    let is_old = |suite: &SupportedCipherSuite| suite.tls13().is_none();
-    provider.cipher_suites.retain(|suite| !is_old(suite) || is_wanted(suite));
-    if newest == TlsVersion::Tls12 && !provider.cipher_suites.iter().any(is_old) {
+    provider.cipher_suites.retain(|suite| {
+        !is_tls12(suite) || options.suites.iter().any(|name| has_name(suite, name))
+    });
+    if newest == TlsVersion::Tls12 && !provider.cipher_suites.iter().any(is_tls12) {
         return Err(TlsError::options("none of the cipher suites is supported for TLS 1.2"));
     }
     Ok(provider)
+}
+
+fn is_tls12(suite: &SupportedCipherSuite) -> bool {
+    suite.tls13().is_none()
+}
+
+fn has_name(suite: &SupportedCipherSuite, name: &str) -> bool {
+    go_name(suite) == full_name(name)
 }
 
 /// The name of a suite in Go, which is IANA's.

@@ -52,7 +52,8 @@ impl TrustStore {
         revoked: Option<(&Path, &[u8])>,
         ignores_limits: bool,
     ) -> Result<Self, TlsError> {
-        let (mut anchors, mut entries) = (Vec::new(), Vec::new());
+        let mut anchors = Vec::new();
+        let mut entries = Vec::new();
         for (number, der) in (1..).zip(certificates(path, bytes)?) {
             let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
                 log::warn!(
@@ -103,12 +104,18 @@ impl TrustStore {
             self.entries[at].is_revoked = is_listed && !is_root;
         }
 
-        while let Some(at) = (0..issuers.len()).find(|at| {
-            let is_revoked = |at: &usize| self.entries[*at].is_revoked;
-            !is_revoked(at) && !issuers[*at].is_empty() && issuers[*at].iter().all(is_revoked)
-        }) {
+        while let Some(at) =
+            (0..issuers.len()).find(|&at| self.inherits_revocation(at, &issuers[at]))
+        {
             self.entries[at].is_revoked = true;
         }
+    }
+
+    /// Whether the certificate at `at` is not marked as revoked yet, although all of its `issuers` are.
+    fn inherits_revocation(&self, at: usize, issuers: &[usize]) -> bool {
+        !self.entries[at].is_revoked
+            && !issuers.is_empty()
+            && issuers.iter().all(|&issuer| self.entries[issuer].is_revoked)
     }
 
     /// The positions of the trusted certificates whose key has signed the one at `at`; if that cannot be checked, as
@@ -121,26 +128,17 @@ impl TrustStore {
             return vec![at]; // many pinned certificates may have one name
         }
 
-        let named =
-            (0..self.anchors.len()).filter(|at| *self.anchors[*at].subject == *issuer.value());
-        named
+        (0..self.anchors.len())
+            .filter(|at| *self.anchors[*at].subject == *issuer.value())
             .filter(|at| !signed.is_supported() || signed.is_signed_by(&self.entries[*at].key))
             .collect()
     }
 
     /// Whether a list names one of the CAs above `trusted` that the peer has sent. They are found by their names.
     fn is_below_revoked(&self, trusted: &Entry, sent: &[CertificateDer<'_>]) -> bool {
-        fn issuer(der: &[u8]) -> Option<&[u8]> {
-            Some(Signed::parse(der).ok()?.serial_and_issuer().ok()?.1.value())
-        }
-        let above = |below: &&[u8]| {
-            let name = issuer(below)?;
-            let has_name =
-                |der| webpki::anchor_from_trusted_cert(der).is_ok_and(|it| *it.subject == *name);
-            // A root is left out, as in `mark_revoked`.
-            sent.iter().find(|der| has_name(der) && issuer(der) != Some(name)).map(|der| &der[..])
-        };
-        let chain = std::iter::successors(Some(trusted.certificate.as_der()), above);
+        let chain = std::iter::successors(Some(trusted.certificate.as_der()), |below| {
+            sent_issuer(below, sent)
+        });
         chain.skip(1).take(MAX_CAS_ABOVE).any(|der| self.revocations.names(der, None))
     }
 
@@ -148,13 +146,10 @@ impl TrustStore {
     /// certificate is, too.
     pub(super) fn issuer_hints(&self) -> Vec<DistinguishedName> {
         let pinned = self.entries.iter().filter(|entry| entry.is_pin());
-        let issuers = pinned.filter_map(|entry| {
-            let signed = Signed::parse(entry.certificate.as_der()).ok()?;
-            Some(signed.serial_and_issuer().ok()?.1.value())
-        });
+        let issuers = pinned.filter_map(|entry| issuer_name(entry.certificate.as_der()));
+        let subjects = self.anchors.iter().map(|anchor| &*anchor.subject);
 
-        let mut names: Vec<&[u8]> =
-            self.anchors.iter().map(|it| &*it.subject).chain(issuers).collect();
+        let mut names: Vec<&[u8]> = subjects.chain(issuers).collect();
         names.sort_unstable();
         names.dedup();
         names.into_iter().map(DistinguishedName::in_sequence).collect()
@@ -170,7 +165,7 @@ impl TrustStore {
     ) -> Result<(), Error> {
         let leaf = EndEntityCert::try_from(der).map_err(fault::of_path)?;
 
-        if let Some(pinned) = self.entries.iter().find(|it| it.certificate.as_der() == &**der)
+        if let Some(pinned) = self.entries.iter().find(|entry| entry.certificate.as_der() == &**der)
             && let Some(limits) = &pinned.limits
         {
             if pinned.is_listed || pinned.is_revoked || self.is_below_revoked(pinned, intermediates)
@@ -188,7 +183,7 @@ impl TrustStore {
                 webpki::Error::UnknownIssuer
             })
         };
-        leaf.verify_for_usage(
+        let verified = leaf.verify_for_usage(
             &SIGNATURES,
             &self.anchors,
             intermediates,
@@ -196,11 +191,12 @@ impl TrustStore {
             purpose,
             None,
             Some(&check),
-        )
-        .map(drop)
-        .map_err(|error| {
-            refusal.take().map_or_else(|| fault::of_path(error), HandshakeFault::into_error)
-        })
+        );
+        match (verified, refusal.take()) {
+            (Ok(_), _) => Ok(()),
+            (Err(_), Some(fault)) => Err(fault.into_error()),
+            (Err(error), None) => Err(fault::of_path(error)),
+        }
     }
 
     /// Checks a path that webpki has found valid for revocations and for the limits of its issuers.
@@ -233,18 +229,17 @@ impl TrustStore {
             return Ok(());
         }
 
-        let unfit = |issuer: &Certificate, reason: ConstraintViolation| {
-            HandshakeFault::UnfitIssuer { issuer: issuer.subject(), reason: reason.to_string() }
-        };
         // The only limit of an intermediate certificate that webpki does not check.
         for der in path.intermediate_certificates().map(webpki::Cert::der) {
             if CaConstraints::parse(&der).is_ok_and(|limits| !limits.signs_certificates) {
-                return Err(unfit(&Certificate::new(&der), ConstraintViolation::KeyUsage));
+                return Err(unfit_issuer(&Certificate::new(&der), ConstraintViolation::KeyUsage));
             }
         }
 
         let below = path.intermediate_certificates().count();
-        trusted.may_issue(below, purpose, now).map_err(|reason| unfit(&trusted.certificate, reason))
+        trusted
+            .may_issue(below, purpose, now)
+            .map_err(|reason| unfit_issuer(&trusted.certificate, reason))
     }
 }
 
@@ -263,33 +258,65 @@ impl Entry {
     fn is_pin(&self) -> bool {
         self.limits
             .as_ref()
-            .is_some_and(|it| it.check_issuer(0) == Err(ConstraintViolation::NoAuthority))
+            .is_some_and(|limits| limits.check_issuer(0) == Err(ConstraintViolation::NoAuthority))
     }
 
     fn warn_if_unfit(&self, path: &Path, ignores_limits: bool) {
-        let may_issue = |purpose| self.may_issue(0, purpose, UnixTime::now());
-        let (of_clients, of_servers) = (may_issue(Purpose::Client), may_issue(Purpose::Server));
-        let advice = match of_clients.and(of_servers) {
-            _ if self.is_revoked => "is revoked, and is skipped: remove it".to_owned(),
-            _ if !self.certificate.has_supported_key() => {
-                format!("has a key that is not supported, and is skipped: keys must be {KEYS}")
-            }
-            _ if self.is_listed => {
-                "is in its own revocation list, and still issues others: if it is meant, remove it"
-                    .to_owned()
-            }
-            Ok(()) => return,
-            Err(unfit) if ignores_limits => format!(
-                "{unfit}, and issues others only while the limits of CAs are ignored: renew or replace it"
-            ),
-            Err(unfit) if self.is_pin() => {
-                format!("{unfit}: it is accepted as itself, and skipped as the issuer of others")
-            }
-            Err(unfit) if of_clients.or(of_servers).is_ok() => {
-                format!("{unfit}, and is skipped as an issuer for that side of a connection")
-            }
-            Err(unfit) => format!("{unfit}, and is skipped as an issuer: renew or remove it"),
-        };
-        log::warn!(target: LOG_TARGET, "{}: {:?} {advice}", path.display(), self.certificate.subject());
+        if let Some(advice) = self.advice(ignores_limits) {
+            log::warn!(target: LOG_TARGET, "{}: {:?} {advice}", path.display(), self.certificate.subject());
+        }
     }
+
+    /// Why the certificate is unfit, and what to do about it. `None` if it is fit.
+    fn advice(&self, ignores_limits: bool) -> Option<String> {
+        if self.is_revoked {
+            return Some("is revoked, and is skipped: remove it".to_owned());
+        }
+        if !self.certificate.has_supported_key() {
+            return Some(format!(
+                "has a key that is not supported, and is skipped: keys must be {KEYS}"
+            ));
+        }
+        if self.is_listed {
+            let advice =
+                "is in its own revocation list, and still issues others: if it is meant, remove it";
+            return Some(advice.to_owned());
+        }
+
+        let for_clients = self.may_issue(0, Purpose::Client, UnixTime::now());
+        let for_servers = self.may_issue(0, Purpose::Server, UnixTime::now());
+        let unfit = for_clients.and(for_servers).err()?;
+        let advice = if ignores_limits {
+            format!(
+                "{unfit}, and issues others only while the limits of CAs are ignored: renew or replace it"
+            )
+        } else if self.is_pin() {
+            format!("{unfit}: it is accepted as itself, and skipped as the issuer of others")
+        } else if for_clients.is_ok() || for_servers.is_ok() {
+            format!("{unfit}, and is skipped as an issuer for that side of a connection")
+        } else {
+            format!("{unfit}, and is skipped as an issuer: renew or remove it")
+        };
+        Some(advice)
+    }
+}
+
+fn issuer_name(der: &[u8]) -> Option<&[u8]> {
+    let (_, issuer) = Signed::parse(der).ok()?.serial_and_issuer().ok()?;
+    Some(issuer.value())
+}
+
+/// The certificate in `sent` that has the name of `below`'s issuer. A root is left out, as in `mark_revoked`.
+fn sent_issuer<'a>(below: &[u8], sent: &'a [CertificateDer<'_>]) -> Option<&'a [u8]> {
+    let name = issuer_name(below)?;
+    let issuer = sent.iter().find(|der| {
+        let has_name =
+            webpki::anchor_from_trusted_cert(der).is_ok_and(|anchor| *anchor.subject == *name);
+        has_name && issuer_name(der) != Some(name)
+    })?;
+    Some(issuer)
+}
+
+fn unfit_issuer(issuer: &Certificate, reason: ConstraintViolation) -> HandshakeFault {
+    HandshakeFault::UnfitIssuer { issuer: issuer.subject(), reason: reason.to_string() }
 }
