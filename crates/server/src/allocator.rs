@@ -85,12 +85,14 @@ fn report_at_thread_exit() {
         STEP.set(1); // later destructors may still free memory
         IN_USE.fetch_add(UNREPORTED.take(), Ordering::Relaxed);
     }
+
     static KEY: OnceLock<Option<libc::pthread_key_t>> = OnceLock::new();
     let key = KEY.get_or_init(|| {
         let mut key = 0;
         // SAFETY: `key` is writable, and `report` uses only thread-locals that have no destructor.
         (unsafe { libc::pthread_key_create(&raw mut key, Some(report)) } == 0).then_some(key)
     });
+
     if let Some(key) = *key {
         // SAFETY: the key is never deleted. Its value is never read, but a null would not run the destructor.
         unsafe { libc::pthread_setspecific(key, ptr::dangling()) };
@@ -112,6 +114,7 @@ pub(crate) fn set_thresholds() {
     const MAX_ARENAS: i32 = 16;
     /// The limit of mapped blocks: half of Linux's default `vm.max_map_count`, which the log and threads need too.
     const MAX_MAPS: i32 = 32 << 10;
+
     // SAFETY: `mallopt` takes plain numbers, and no other thread runs yet. Invalid values are ignored.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MAP_FROM);
@@ -158,6 +161,7 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
     const INTERVAL: Duration = Duration::from_secs(1);
     /// An interval with less processor time is idle. Heartbeats take less.
     const IDLE: Duration = Duration::from_millis(30);
+
     let (begun, trimmed) = (Instant::now(), heap_bytes().unwrap_or(was_in_use));
     let (mut heap, mut least_free) = (trimmed, trimmed - was_in_use);
     loop {
@@ -167,12 +171,14 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
         // Without the system's figure, the heap is taken to stay at its peak.
         heap = heap_bytes().unwrap_or(heap.max(in_use));
         log::trace!(target: "oarlock_server::allocator", "of {heap} bytes of heap, in use: {in_use}");
+
         // New values may fill the holes that the trim had to leave.
         least_free = least_free.min((heap - in_use).max(0));
         let freed = heap - in_use - least_free;
         if freed < MIN_FREED.max(heap / 32) {
             continue;
         }
+
         let has_grown = heap > trimmed + trimmed / 16 && heap > expected;
         let has_excess = heap > expected / 2 * 3;
         if has_grown || begun.elapsed() >= pause && (is_idle || has_excess) {

@@ -69,6 +69,7 @@ impl MemberConfig {
         let run = move || serve::run_for(&mut owner, &config);
         let thread = thread::Builder::new().name("oarlock-member".into()).spawn(run);
         let thread = thread.map_err(|error| Error::new(serve::no_threads(error)))?;
+
         let Ok(config) = listens.recv() else {
             let ended = Failure::new(Kind::Internal, "the member ended before it listened");
             return Err(join(thread).err().unwrap_or_else(|| Error::new(ended)));
@@ -87,6 +88,7 @@ impl MemberConfig {
         for warning in &parsed.warnings {
             log::warn!("{warning}");
         }
+
         for (flag, urls) in [
             ("listen-client-urls", &mut flags.listen_client_urls),
             ("advertise-client-urls", &mut flags.advertise_client_urls),
@@ -98,6 +100,7 @@ impl MemberConfig {
             }
         }
         flags.founding_delay.get_or_insert(Duration::ZERO);
+
         flags.data_dir = self.data_dir.clone().or(flags.data_dir.take());
         let create = || tempfile::Builder::new().prefix("oarlock-").tempdir();
         let temporary = flags.data_dir.is_none().then(create).transpose().map_err(|error| {
@@ -106,6 +109,7 @@ impl MemberConfig {
         if let Some(dir) = &temporary {
             flags.data_dir = Some(dir.path().join("data"));
         }
+
         let mut config = parsed.config()?;
         // The program may change its working directory while the member runs.
         let others = config.wal_dir.iter_mut().chain(&mut config.etcd_default_dir);

@@ -168,6 +168,7 @@ impl Failure {
             #[serde(skip_serializing_if = "Option::is_none")]
             help: Option<&'a str>,
         }
+
         let exit = self.kind.code();
         let words = self.words.clone().unwrap_or_else(|| {
             let help = self.help.as_ref().map(|help| format!("  what to do: {help}\n"));
@@ -182,6 +183,7 @@ impl Failure {
             help: self.help.as_deref(),
         };
         let json = serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"exit\":{exit}}}"));
+
         print_stderr(&format!("{words}{json}\n"));
         ExitCode::from(exit)
     }

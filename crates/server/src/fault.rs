@@ -208,6 +208,7 @@ fn io_failure(error: &(dyn std::error::Error + 'static), source: &io::Error) -> 
         Some(path) => failure.at(path, None),
         None => failure,
     };
+
     if let Some(missing) = NoRoom::of(source) {
         return failure.help(format!("{missing}; then start again: nothing acknowledged is lost"));
     }
@@ -237,6 +238,7 @@ fn file_of<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Path>
     if let Some(FileError::Io { path, .. }) = error.downcast_ref() {
         return Some(path);
     }
+
     // `source` of an `io::Error` skips the error that it contains.
     let made_of = error.downcast_ref().and_then(io::Error::get_ref);
     let made_of = made_of.map(|error| error as &(dyn std::error::Error + 'static));
@@ -393,6 +395,7 @@ fn log_error(error: &LogError) -> Failure {
              the service wait for its mounts (RequiresMountsFor= in a systemd unit)",
         );
     }
+
     match error {
         LogError::Corrupt { place, .. } => {
             let failure = damage(error);

@@ -23,6 +23,7 @@ pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
     if !failure.text().contains(&Errno::ACCESS.to_string()) {
         return failure;
     }
+
     let user = geteuid().as_raw();
     for given in [&config.data_dir].into_iter().chain(&config.wal_dir) {
         let Ok(dir) = std::path::absolute(given) else { continue };
@@ -35,6 +36,7 @@ pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
                      start the member as user {owner}"
                 ));
         }
+
         // The parent may be a directory such as `/var/lib`, whose owner must not change.
         if failure.text().contains(given.to_string_lossy().trim_start_matches("./"))
             && let Some(parent) = dir.ancestors().find(|place| place.exists())
@@ -70,6 +72,7 @@ fn foreign_file(path: &Path, depth: usize) -> Option<(PathBuf, u32)> {
     if is_denied && owner != geteuid().as_raw() {
         return Some((path.to_owned(), owner));
     }
+
     let depth = depth.checked_sub(1)?;
     let entries = fs::read_dir(path).ok()?.flatten();
     entries

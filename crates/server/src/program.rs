@@ -23,6 +23,7 @@ pub fn main() -> ExitCode {
     let Ok(args) = args else {
         return Failure::new(Kind::Usage, "an argument is not UTF-8").report();
     };
+
     let name = args.first().and_then(|program| Path::new(program).file_name());
     let is_named_etcd = name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"));
     let parsed = match parse(args, variables()) {
@@ -39,10 +40,12 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return Failure::from(error).report(),
     };
+
     let is_log_plain = match Logger::new(&parsed.cli) {
         Ok(logger) => install(logger),
         Err(error) => return with_sources(error.into(), &parsed).report(),
     };
+
     if let Err(error) = survive_file_size_limit() {
         log::warn!(
             "reaching the limit on the size of files would end this process without a message: {error}"
@@ -53,6 +56,7 @@ pub fn main() -> ExitCode {
     for warning in &parsed.warnings {
         log::log!(level, "{warning}");
     }
+
     let done = |()| ExitCode::SUCCESS;
     let result = match &parsed.cli.tool {
         None => parsed

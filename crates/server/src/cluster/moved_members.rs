@@ -31,6 +31,7 @@ pub(crate) fn warn_of_unknown(
     if moved.is_empty() {
         return;
     }
+
     let (moved, node) = (moved.to_vec(), node.clone());
     let warn = move || {
         let is_applied = node.until_applied(commit, Duration::from_secs(600)).wait().is_ok();

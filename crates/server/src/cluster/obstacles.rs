@@ -24,6 +24,7 @@ pub(crate) fn watch(config: &Config, node: &NodeParts) {
     if !config.self_repair && !has_set_aside {
         return;
     }
+
     let (config, metrics) = (Arc::new(config.clone()), node.metrics.clone());
     let (handle, state) = (node.handle.clone(), node.published.clone());
     let find = move || {
@@ -34,6 +35,7 @@ pub(crate) fn watch(config: &Config, node: &NodeParts) {
         }
         obstacles(&config, &handle.cluster(), state.are_users_enabled(), set_aside.as_deref())
     };
+
     tokio::spawn(async move {
         let mut known = Vec::new();
         loop {
@@ -57,12 +59,14 @@ fn obstacles(
     if has_users && !config.checks_peers() {
         found.push(repair::NEEDS_TLS.to_owned());
     }
+
     let learners = cluster.learners().filter(|learner| !cluster.awaits_promotion(learner.id));
     if learners.count() as u64 >= config.max_learners {
         let reason = "a repaired voter joins as a learner, and the limit of learners is reached: promote or remove a \
                       learner, or raise --max-learners on all members";
         found.push(reason.to_owned());
     }
+
     if let Some(dir) = set_aside.map(Path::display) {
         found.push(format!("{dir} holds the data of an earlier repair: move it elsewhere"));
     } else if let Some((dir, _)) = missing_space(config) {
@@ -97,6 +101,7 @@ fn missing_space(config: &Config) -> Option<(&Path, u64)> {
     };
     let snapshot = sizes("snap").max().unwrap_or(0);
     let log = sizes("wal").sum::<u64>().clamp(MIN_LOG_BYTES, MAX_LOG_BYTES);
+
     let device = |dir: &Path| fs::metadata(dir).map(|found| found.dev()).ok();
     match config.wal_dir.as_deref().filter(|dir| device(dir) != device(&config.data_dir)) {
         Some(wal_dir) => shortfall(&config.data_dir, snapshot).or_else(|| shortfall(wal_dir, log)),

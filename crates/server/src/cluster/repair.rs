@@ -43,10 +43,12 @@ pub(crate) fn rules(config: &Config, state: PublishedState) -> JoinRules {
     if !config.self_repair {
         return JoinRules::default();
     }
+
     let discovered = config.with_discovered_members().inspect_err(|error| {
         let error = &error.message;
         log::warn!(target: "oarlock_server::start", "no other member can repair itself through this one: {error}");
     });
+
     let has_tls = config.checks_peers();
     // Whoever holds a member's address would read everything.
     let veto = move || (!has_tls && state.are_users_enabled()).then(|| NEEDS_TLS.to_owned());

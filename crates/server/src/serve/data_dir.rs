@@ -79,6 +79,7 @@ impl Program for ServerProgram<'_> {
         if self.config.force_new.is_some() {
             return Ok(None); // a survivor needs no list
         }
+
         let config = self.config.with_discovered_members()?;
         config.check_initial()?;
         config.check_can_dial()?;
@@ -95,6 +96,7 @@ impl Program for ServerProgram<'_> {
         if repair::is_wanted(config) {
             check_layout(config)?;
         }
+
         // Either directory may have been moved. If the usual one cannot be listed, opening the log reports that.
         let has_log = match &config.wal_dir {
             Some(given) => wal_dir::has_log(&wal_dir::log_dir(&config.data_dir, given))?,
@@ -200,6 +202,7 @@ fn make_data_dir(dir: &Path) -> Result<(), Failure> {
             ))
     };
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+
     let mode = std::fs::metadata(dir).map_err(failed)?.permissions().mode();
     if mode & 0o077 != 0 {
         let mode = mode & 0o777;

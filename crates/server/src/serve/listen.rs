@@ -42,6 +42,7 @@ pub(crate) fn listen(
                 ports.push((&url.address, Port { listener, accepts }));
             }
         }
+
         bound.push(match &ports[at.unwrap_or(ports.len() - 1)].1.listener {
             ListenSocket::Tcp(listener) => {
                 let address =

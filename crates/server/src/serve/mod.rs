@@ -67,6 +67,7 @@ fn run_with_repairs<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Fail
     if !repair::is_wanted(config) {
         data_dir::check_layout(config)?;
     }
+
     let mut run = Run { config: config.clone(), users, metrics, stop: None, damage: None };
     // A repair that is refused ends the loop, and one that has set data aside refuses the next.
     loop {
@@ -97,9 +98,11 @@ fn run_once<O: Owner>(
         runtime.worker_threads(cores);
     }
     let runtime = runtime.thread_name("oarlock-api").enable_all().build().map_err(no_threads)?;
+
     let slots = owner.slots()?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
     let (peer_ports, client_ports) = ports::open(config, slots)?;
+
     // From here on, so that a stop also works while a long log is being read.
     let mut stop = match stop {
         Some(stop) => stop,
@@ -129,6 +132,7 @@ fn run_once<O: Owner>(
             return Err(Failure::new(Kind::Internal, format_args!("the start failed: {error}")));
         }
     };
+
     let Some(node) = node else { return Ok(()) };
     let handle = node.handle.clone();
     let result = runtime.block_on(serve(owner, config, (node, users.clone()), client_ports, stop));
@@ -176,6 +180,7 @@ async fn serve<O: Owner>(
     let mut tasks = api
         .serve(client_ports, &threads)
         .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for clients"))?;
+
     let mut ended = end_of(handle.clone()).map_err(no_threads)?;
     announce(config);
     owner.listening(config);
@@ -203,6 +208,7 @@ async fn serve<O: Owner>(
             }
         }
     };
+
     // In this order (S3): send clients elsewhere, finish their calls, transfer leadership, stop the node, which answers
     // the calls that are left (O14), and close the connections.
     api.stop();
@@ -213,14 +219,17 @@ async fn serve<O: Owner>(
     if timeout(O::GRACE, finished).await.is_err() {
         log::info!("some calls of clients are still in progress; stopping the node");
     }
+
     let election_timeout = config.election_timeout();
     let end =
         tokio::task::spawn_blocking(move || handle.shutdown_gracefully(election_timeout)).await;
+
     let closed = async { while tasks.ports.join_next().await.is_some() {} };
     if timeout(2 * O::GRACE, closed).await.is_err() {
         log::info!("some clients keep their connections; closing them");
         tasks.ports.abort_all();
     }
+
     verdict?;
     let end = end
         .map_err(|error| Failure::new(Kind::Internal, format_args!("stopping failed: {error}")))?;

@@ -31,6 +31,7 @@ pub(super) fn open(
     let (clients, client_urls) = listen("--listen-client-urls", &config.listen_client, begin)?;
     let (http, http_urls) = listen("--listen-client-http-urls", &config.listen_client_http, begin)?;
     let (monitors, monitor_urls) = listen("--listen-metrics-urls", &config.listen_metrics, begin)?;
+
     config.set_bound_ports(peer_urls, client_urls)?;
     (config.listen_client_http, config.listen_metrics) = (http_urls, monitor_urls);
 

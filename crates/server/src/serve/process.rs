@@ -63,6 +63,7 @@ impl Owner for Process {
         if !io::stderr().is_terminal() {
             return print_stderr("oarlock is ready.\n");
         }
+
         // Without this option, etcdctl uses 127.0.0.1:2379.
         let endpoints = match config.has_default_client_url() {
             true => String::new(),

@@ -47,6 +47,7 @@ pub(crate) fn start(
             "--unsafe-no-fsync: acknowledged writes WILL be lost with the power; never for data that you need"
         );
     }
+
     let intent = intent::of(config);
     let started = {
         let network = TcpNetwork::new(options.clone());
@@ -64,11 +65,13 @@ pub(crate) fn start(
         block_on(start.run()).map_err(|refused| intent::failure(config, intent.goal, refused))?
     };
     program.check_locked()?;
+
     let Started { log: store, recovered, is_replacement, .. } = started;
     if is_replacement {
         log::warn!(target: "oarlock_server::start", "the member is repaired, and joins with the id {:x}", recovered.id);
         metrics.count_repair();
     }
+
     let machine = KvMachine::with_preload(program.preload.filter(|_| recovered.snapshot.is_some()));
     let machine = machine.with_tokens(Tokens::new(tokens, recovered.last_index));
     let rules = repair::rules(config, machine.published());
@@ -92,10 +95,12 @@ fn run(
             recovered.levels()
         );
     }
+
     let mut machine = machine.replaying_through(recovered.hard_state.commit);
     let apply_thread = machine.take_apply_thread();
     let published = machine.published();
     let (wal, snapshots) = (store.wal().clone(), store.snapshots());
+
     let identity = Identity::new(recovered.id, recovered.cluster.id())
         .incarnation(recovered.incarnation)
         .urls(config.advertise_peer.iter().cloned());
@@ -103,12 +108,13 @@ fn run(
         .map_err(|error| Failure::from_error(Kind::Io, &error))?;
     let transport = Arc::new(transport);
 
-    // A cluster at 0.0 may have founders of the first release.
+    // A cluster at 0.0 may have founders of preview 1.
     let node_config = node_config(config).wait_for_founders(recovered.levels() == Levels::ZERO);
     let request_timeout = node_config.effective_request_timeout();
     let commit = recovered.hard_state.commit;
     let is_unexpectedly_alone = recovered.is_sole_founder() && !config.other_peer_urls().is_empty();
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
+
     // The node bounds the questions that wait for an answer.
     let (asked, questions) = unbounded_channel();
     let moved = config.moved_members.clone();
@@ -125,6 +131,7 @@ fn run(
             Ok(Arc::clone(&transport))
         })
         .map_err(|error| fault::start(&error))?;
+
     // A sole member campaigns at its first tick anyway. A short log is applied long before that.
     if config.initial_cluster.len() == 1
         && started.until_applied(commit, config.heartbeat.min(SHORT_REPLAY)).wait().is_ok()
@@ -133,6 +140,7 @@ fn run(
         started.campaign();
     }
     moved_members::warn_of_unknown(&config.moved_members, &started, commit);
+
     Ok(NodeParts {
         handle: started,
         transport,

@@ -27,6 +27,7 @@ pub(super) fn show(step: &'static str, measure: Measure) -> ProgressBar {
     if let Some(earlier) = shown() {
         earlier.finish_and_clear();
     }
+
     let (bar, template) = match measure {
         Measure::Nothing => (ProgressBar::no_length(), ""),
         Measure::Bytes => (ProgressBar::no_length(), ": {decimal_bytes}"),
@@ -35,6 +36,7 @@ pub(super) fn show(step: &'static str, measure: Measure) -> ProgressBar {
     if bar.is_hidden() {
         return bar;
     }
+
     let style = ProgressStyle::with_template(&format!("{{elapsed_precise}} {step}{template}"));
     let style = style.expect("the templates are valid").progress_chars("#.");
     let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);

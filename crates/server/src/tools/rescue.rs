@@ -32,6 +32,7 @@ use crate::{
 pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     unfinished(&flags.data_dir)?;
     wal_dir::check(&flags.data_dir, None)?;
+
     let dir = member_dir(&flags.data_dir);
     let failed = |error: WalStoreError| fault::store(&error, &dir);
     let force = ForceNew {
@@ -43,12 +44,14 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     if force.dry_run {
         return show_plan(&WalView::open(&dir).map_err(failed)?, order);
     }
+
     // With `--wal-dir`, this is a link into that directory.
     let log_dir = dir.join("wal").read_link().unwrap_or_default();
     let is_wal_dir =
         |given: &&Path| given.is_absolute() && wal_dir::log_dir(&flags.data_dir, given) == log_dir;
     let given = log_dir.ancestors().filter(is_wal_dir).last();
     let mut command = Command(repair::disk(&flags.data_dir, given));
+
     let goal = Goal::Rescue(Rescue { options: order, applied: None, asks: false });
     let intent =
         Intent { rescue_guard: RescueGuard::Ignore, ..Intent::new(goal, "", &[], Levels::ALL) };
@@ -57,6 +60,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let port = TcpPort(|_| {
         Err(TcpError::Listen { address: String::new(), source: io::ErrorKind::Unsupported.into() })
     });
+
     let started = block_on(Start::new(intent, &mut command, &network, &port).run());
     let started = started.map_err(|refused| match SetupError::from(refused) {
         error @ SetupError::NothingToRescue { .. } => match WalView::open(&dir) {
@@ -66,6 +70,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
         },
         error => error.into(),
     })?;
+
     Box::new(started.log).close().map_err(|error| fault::boot(&error.into()))?;
     print(started.recovered.rescued.as_ref())
 }
@@ -107,6 +112,7 @@ pub(crate) fn show_forced_plan(
     if state.metadata.is_empty() {
         return Err(no_data(config));
     }
+
     let again = disk.markers().has_restarted(&state).map_err(SetupError::from)?;
     show_plan(&view, Standalone { again, ..standalone(order) })
 }

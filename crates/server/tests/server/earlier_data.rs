@@ -31,8 +31,8 @@ fn content(url: String) -> Outcome<String> {
     Ok(format!("{} {} {hash}", answer.header.unwrap_or_default().revision, answer.kvs.len()))
 }
 
-/// A lone member with snapshots every 300 entries, transactions, deletes and a `kill -9`, written by the first released
-/// version (33947b4).
+/// A lone member with snapshots every 300 entries, transactions, deletes and a `kill -9`, written by preview 1
+/// (33947b4).
 #[test]
 fn data_of_the_first_version_holds_what_it_held() {
     scenario("data of the first version", |scratch| {

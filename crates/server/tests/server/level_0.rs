@@ -1,4 +1,4 @@
-//! A cluster that is held at machine level 0 behaves as the first release did, and keeps history once it has risen.
+//! A cluster that is held at machine level 0 behaves as preview 1 did, and keeps history once it has risen.
 
 use std::time::Duration;
 

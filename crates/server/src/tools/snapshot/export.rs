@@ -39,6 +39,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     check_kinds(file, data_dir)?;
     unfinished(data_dir)?;
     wal_dir::check(data_dir, flags.wal_dir.as_deref())?;
+
     let dir = member_dir(data_dir);
     let given = flags.wal_dir.as_deref().map(|given| wal_dir::log_dir(data_dir, given));
     let log = given.clone().unwrap_or_else(|| dir.join("wal"));
@@ -51,6 +52,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     let _reading = progress::show("reading the member", Measure::Nothing);
     let view = WalView::open(links.as_ref().map_or(&*dir, TempDir::path));
     let view = view.map_err(|error| fault::store(&error, &dir))?;
+
     let tail = uncommitted_tail(flags.uncommitted_tail);
     let machine = KvMachine::default().replaying_through(u64::MAX); // no change of users is news
     let member = replay(&view, &*view.snapshots(), machine, tail)
@@ -59,6 +61,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
         let error = format!("the member in {} has received no data yet", data_dir.display());
         return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of another member"));
     }
+
     let bar = progress::show("writing the backup", Measure::Bytes);
     let mut shown = ShownFile { file: &part.file, bar };
     let (keys, revision) = write_backup(&member, &mut shown).map_err(|error| {
@@ -68,6 +71,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
     let syncing = progress::show("syncing the backup", Measure::Nothing);
     part.finish(file)?;
     drop(syncing);
+
     let Replayed { id, last_index, last_term, .. } = member;
     print(&format!(
         "saved {keys} keys at revision {revision} to {}, from member {id:x}, whose log ends at index {last_index} of \
@@ -127,6 +131,7 @@ fn check_places(file: &Path, data_dir: &Path, log: &Path) -> Result<(), Failure>
         let help = "stop it first, or ask it for a backup with `oarlock snapshot save`";
         return Err(Failure::new(Kind::InUse, error).at(log, None).help(help));
     }
+
     let place = parent(file).canonicalize().unwrap_or_default();
     let is_within = |dir: &Path| dir.canonicalize().is_ok_and(|dir| place.starts_with(dir));
     if is_within(&data_dir.join("member")) || is_within(log) {
@@ -158,11 +163,13 @@ fn describe_limits(member: &Replayed<KvMachine>, torn: Option<&TornTail>) -> Str
         ),
         false => "every entry is known to be committed\n".to_owned(),
     };
+
     if let Some(TornTail { bytes, .. }) = torn {
         text += &format!(
             "the log ends in a torn write of {bytes} bytes, which is left out, as at a start\n"
         );
     }
+
     // Even a member that lists no other may be an old copy.
     text + "warning: another member, or a later copy of this one, may hold more; use the one whose log ends in the \
         highest term, and then at the highest index\n"

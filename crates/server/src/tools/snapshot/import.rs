@@ -53,6 +53,7 @@ impl Import {
         let Some(RestoredMember { id, cluster }) = etcd_data::to_import(config)? else {
             return Ok(None);
         };
+
         let path = etcd_data::database(&config.data_dir);
         let database = BackupFile::open(&path)?;
         // Any other error means that the file system has no locks.
@@ -60,6 +61,7 @@ impl Import {
             let error = format!("an etcd, or one of its tools, has {} open", path.display());
             return Err(Failure::new(Kind::InUse, error).at(path, None).help("stop it first"));
         }
+
         log::info!(target: "oarlock_server::start", "importing the restored {}", path.display());
         // The restore has verified the checksum, and cut it off.
         let restored = backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
@@ -69,6 +71,7 @@ impl Import {
             let reason = "an etcd has run on it with another log, or its restore was interrupted";
             return Err(etcd_data::not_served(&path, reason).into());
         }
+
         warn_of_omissions(&restored);
         let cluster = cluster.founded_at(levels(Some(config.max_levels), &restored.store)?);
         let content = content(&database).map_err(|error| refused(&error, &path))?;
@@ -82,11 +85,13 @@ impl Import {
     pub(crate) fn write(self, config: &Config, log: &mut WalStore) -> Result<(), Failure> {
         let Self { id, cluster, store, content, database } = self;
         record(&config.member_dir(), &content, &database)?;
+
         let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
         let snapshots = log.snapshots();
         found_from_backup(log, &*snapshots, id, &cluster, &mut snapshot_content(store))
             .map_err(|error| fault::boot(&error))?;
         etcd_data::keep_etcd_out(&config.data_dir)?;
+
         log::info!(
             target: "oarlock_server::start",
             "imported {keys} keys at revision {revision} to {}; member/snap/db is now member/snap/imported.db, \
@@ -109,12 +114,14 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
     if !etcd_data::is_nested(&config.data_dir) || !path.exists() {
         return Ok(());
     }
+
     let database = BackupFile::open(&path)?;
     let recorded = fs::read_to_string(dir.join(RECORD)).unwrap_or_default();
     let (imported, last_stamp) = recorded.split_once('\n').unwrap_or_default();
     if stamp(&database).is_ok_and(|stamp| stamp == last_stamp) {
         return Ok(());
     }
+
     // An etcd that is started here by mistake creates an empty database, before it meets the barrier.
     let read = || backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
     let has_no_keys = backup::status(&database).is_ok_and(|it| it.total_keys == 0);
@@ -124,6 +131,7 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
     {
         return fs::remove_file(&path).map_err(|error| cannot("remove", &path, error));
     }
+
     // A copy of a directory that an earlier release has imported has another stamp, too.
     let is_same = content(&database).is_ok_and(|content| content == imported);
     if is_same && !etcd_data::is_database_renamed(&config.data_dir) {
@@ -135,6 +143,7 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
         );
         return Ok(());
     }
+
     let what = if is_same { "a new restore of" } else { "not" };
     let error =
         format!("{} is {what} the database that was imported to {}", path.display(), dir.display());

@@ -66,6 +66,7 @@ impl BackupFile {
             let help = "write the backup to a file, and give that file";
             return Err(Failure::new(Kind::Usage, error).at(path, None).help(help));
         }
+
         let mut magic = [0; 6];
         let is_read = file.read_exact_at(&mut magic, 0).is_ok();
         if let Some((_, format)) =

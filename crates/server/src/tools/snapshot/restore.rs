@@ -43,6 +43,7 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
         .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
     let own = cluster.member_by_name(&config.name);
     let id = own.ok_or_else(|| Failure::new(Kind::Internal, "a listed member is not in it"))?.id;
+
     warn_of_variable(flags, &config);
     warn_of_owner(&config.data_dir);
     Target::check(&config.data_dir)?;
@@ -111,10 +112,12 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
         format!("--initial-advertise-peer-urls={}", flags.initial_advertise_peer_urls),
     ];
     words.extend(flags.initial_cluster.iter().map(|list| format!("--initial-cluster={list}")));
+
     let mut serve = oarlock_etcd_config::parse(words, []).map_err(Failure::from)?.cli.serve;
     serve.data_dir.clone_from(&flags.data_dir);
     serve.wal_dir.clone_from(&flags.wal_dir);
     serve.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or_default();
+
     let config = Config::new(&serve)?;
     config.check_initial()?;
     Ok(config)
@@ -180,6 +183,7 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     let restored = backup::read_with(&file.with_progress(checksum), checksum, users);
     let restored = restored.map_err(|error| refused(&error, &flags.file))?;
     warn_of_omissions(&restored);
+
     let mut store = restored.store;
     if flags.bump_revision > 0 {
         store.skip_revisions(flags.bump_revision).map_err(|error| {
@@ -232,6 +236,7 @@ fn found(
     let log = WalOptions::new(&dir).create();
     let mut log = log.map_err(|error| fault::store(&error, &dir))?;
     let snapshots = log.snapshots();
+
     let mut content = ShownView { view: snapshot_content(store), bar: None };
     let founded = found_from_backup(&mut log, &*snapshots, id, cluster, &mut content);
     let founded = founded.map_err(|error| fault::boot(&error))?;

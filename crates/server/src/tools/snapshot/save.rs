@@ -47,6 +47,7 @@ const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member
 pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
     let url = url(flags)?;
     let part = Part::create(&flags.file)?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Kind::Internal, error))?;
     let version = runtime.block_on(async {
@@ -60,6 +61,7 @@ pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
         }
     })?;
     part.finish(&flags.file)?;
+
     print(&format!("Snapshot saved at {}\n", flags.file.display()))?;
     if version.is_empty() { Ok(()) } else { print(&format!("Server version {version}\n")) }
 }
@@ -73,6 +75,7 @@ fn url(flags: &SaveFlags) -> Result<String, Failure> {
         let help = "choose one: a backup is of the state of a single member";
         return Err(Failure::new(Kind::Usage, error).help(help));
     };
+
     let has_certificates =
         [&flags.cacert, &flags.cert, &flags.key].into_iter().any(Option::is_some);
     let scheme = if has_certificates { "https" } else { "http" };
@@ -113,12 +116,14 @@ async fn log_in(
         let help = "set ETCDCTL_PASSWORD, or give --password or --user NAME:PASSWORD";
         return Err(Failure::new(Kind::Usage, "the password of --user is missing").help(help));
     };
+
     let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
     let token = match AuthClient::new(channel).authenticate(request).await {
         Ok(answer) => answer.into_inner().token,
         Err(status) if status.message() == AuthError::NotEnabled.to_string() => return Ok(None),
         Err(status) => return Err(refused(url, &status, AT_FIRST)),
     };
+
     let mut token = AsciiMetadataValue::try_from(token).map_err(|_| {
         Failure::new(Kind::Io, format_args!("{url} has sent a token that is not text"))
     })?;
@@ -148,10 +153,12 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     if let Some(token) = log_in(url, flags, channel.clone()).await? {
         request.metadata_mut().insert("token", token);
     }
+
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let bar = progress::show("saving the backup", Measure::ShareOf(u64::MAX));
     let parts = client.snapshot(request).await;
     let mut parts = parts.map_err(|status| refused(url, &status, AT_FIRST))?.into_inner();
+
     let mut version = String::new();
     let (mut hash, mut tail, mut len) = (digest::Context::new(&digest::SHA256), Vec::new(), 0);
     while let Some(next) =
@@ -159,17 +166,20 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     {
         part.write(&next.blob)?;
         len += next.blob.len() as u64;
+
         // The last bytes may be the checksum, which is not part of what it covers.
         tail.extend_from_slice(&next.blob);
         let covered = tail.len().saturating_sub(CHECKSUM);
         hash.update(&tail[..covered]);
         tail.drain(..covered);
+
         if !next.version.is_empty() {
             version = next.version;
         }
         bar.set_length(next.remaining_bytes.saturating_add(len));
         bar.set_position(len);
     }
+
     if hash.finish().as_ref() != tail {
         let error = format!("{url} has sent {len} bytes whose checksum does not match");
         return Err(Failure::new(Kind::Io, error).help("save the backup again"));
@@ -192,6 +202,7 @@ impl Part {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(&path).map_err(failed)?;
+
         // Any other error means that the file system has no locks.
         let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         // Another process may have renamed the file between the open and the lock. It is then a finished backup.
@@ -200,6 +211,7 @@ impl Part {
             let help = "wait until it has ended, or give another file";
             return Err(Failure::new(Kind::InUse, error).at(&path, None).help(help));
         }
+
         file.set_len(0).map_err(failed)?;
         Ok(Self { file, path })
     }

@@ -25,6 +25,7 @@ pub(super) fn dialler(flags: &SaveFlags, file: Option<&str>) -> Result<TlsDialle
             );
         }
     };
+
     let config = match (&flags.cert, &flags.key) {
         (Some(cert), Some(key)) => with_certificate(cert, key, ca),
         (None, None) => anonymous_dialler(ca),

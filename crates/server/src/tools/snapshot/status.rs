@@ -37,6 +37,7 @@ pub(crate) fn status(flags: &StatusFlags) -> Result<(), Failure> {
             flags.file.display()
         );
     }
+
     let version = status.version.as_deref().unwrap_or_default();
     match flags.write_out {
         Form::Simple => print(&format!("{}\n", row(&status, version).join(", "))),

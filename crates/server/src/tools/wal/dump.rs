@@ -33,6 +33,7 @@ pub(crate) fn dump(flags: &DumpFlags) -> Result<(), Failure> {
             format!("--from {from} is greater than --to {to}: there is nothing between them");
         return Err(Failure::new(Kind::Usage, error));
     }
+
     let dir = LogDirs::of(&flags.location)?.log;
     let failed = |error: Error| fault::log(&error, &dir);
     let mut printer = Printer::new(flags, io::BufWriter::new(io::stdout().lock()));
@@ -106,6 +107,7 @@ impl<W: Write> Printer<W> {
         if self.range.is_some() {
             return Ok(());
         }
+
         if self.json {
             #[derive(Serialize)]
             struct Line<'a> {
@@ -116,6 +118,7 @@ impl<W: Write> Printer<W> {
             }
             return self.line(&Line { record, owner });
         }
+
         let state = |state: &HardState| {
             format!("term {}, vote {:x}, commit {}", state.term, state.vote, state.commit)
         };
@@ -140,6 +143,7 @@ impl<W: Write> Printer<W> {
         if self.range.as_ref().is_some_and(|range| !range.contains(&entry.index)) {
             return Ok(());
         }
+
         let Entry { index, term, kind, data } = entry;
         let payload = match self.payload {
             Payload::Describe if self.ours => Some(describe::entry(entry)),

@@ -44,6 +44,7 @@ impl LogDirs {
             return Err(Failure::new(Kind::Usage, error).at(dir, None).help(help));
         }
         wal_dir::check(dir, None)?;
+
         let of_member = member_dir(dir).join("wal");
         let alone = !of_member.is_dir() && Options::new().exists(dir).unwrap_or(false);
         let log = if alone { dir.to_owned() } else { of_member };

@@ -39,6 +39,7 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     } else {
         print(&plan.to_string())?;
     }
+
     match &plan.remedy {
         Remedy::None => return Err(refused(&plan, &RepairError::NoRemedy)),
         Remedy::Nothing => return Ok(ExitCode::SUCCESS),
@@ -54,6 +55,7 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
         }
         return Ok(ExitCode::from(EXIT_FOUND));
     }
+
     let mut how = ApplyOptions::new().accept_loss(flags.accept_loss);
     if let Some(copy) = &flags.copy_to {
         how = how.copy_to(copy);
@@ -81,11 +83,13 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
     if unchecked.remedy == Remedy::Nothing {
         return Ok(unchecked);
     }
+
     let (intact, marks) =
         intact_snapshots(snapshots).map_err(|error| fault::snapshot_file(&error))?;
     if marks.is_empty() && unchecked.relies_on().is_none_or(|id| intact.contains(&id)) {
         return Ok(unchecked);
     }
+
     let mut plan =
         Options::new().plan_repair_with(dir, &marks).map_err(|error| fault::log(&error, dir))?;
     if let (Some(needed), None) = (unchecked.relies_on(), plan.relies_on()) {
@@ -97,6 +101,7 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
         }
         print_stderr(&format!("warning: {missing}; with it, a repair would keep more\n"));
     }
+
     // The log of a node is created without metadata, and does not start without it.
     if matches!(&plan.remedy, Remedy::Rebuild(rebuild) if rebuild.metadata().is_empty()) {
         plan.remedy = Remedy::None;
@@ -120,6 +125,7 @@ fn intact_snapshots(dir: &Path) -> Result<(Vec<EntryId>, Vec<SnapshotMark>), sna
             Err(snapshot::Error::Corrupt { .. }) => continue,
             Err(error) => return Err(error), // the file may be intact
         }
+
         if let Ok((head, _)) = SnapshotHead::read_any(&mut store.open_file(id.index, id.term)?) {
             marks.push((&head.mark).into());
         }

@@ -30,11 +30,13 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
     });
     bar.finish_and_clear();
     let found = found.map_err(|error| fault::log(&error, &dir))?;
+
     if flags.json {
         print_json(&Json::of(&found))?;
     } else {
         print(&words(&found, &dir.display().to_string()))?;
     }
+
     let log = found.log.map_err(|error| fault::log(&error, &dir))?;
     for report in &found.snapshots {
         if let SnapshotState::Damaged { error } = &report.state {
@@ -49,6 +51,7 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
             .help(fault::KEEP)
             .remedy(oarlock_raftnode::bootstrap::Remedy::Replace));
     }
+
     Ok(match log.end {
         End::Torn { .. } => ExitCode::from(EXIT_FOUND),
         _ => ExitCode::SUCCESS,
@@ -80,6 +83,7 @@ fn words(found: &Examination, dir: &str) -> String {
             )
         }
     };
+
     if let Ok(log) = &found.log {
         for (segment, offset) in &log.damaged_headers {
             let _ = writeln!(
@@ -91,6 +95,7 @@ fn words(found: &Examination, dir: &str) -> String {
             let _ = writeln!(text, "  {name} is not a file of the log");
         }
     }
+
     for report in &found.snapshots {
         let (path, bytes) = (report.path.display(), report.bytes);
         let _ = match &report.state {
