@@ -74,6 +74,7 @@ impl Range {
             (record.bounds, record.keys) = (lower.clone(), record.keys - keys);
             Ok(keys)
         };
+
         let parent = self.group.clone();
         let is_forked = parent.fork(entry, child, |group| {
             // No sync: the host flushes the child.
@@ -84,6 +85,7 @@ impl Range {
             })?;
             Self::open(Arc::clone(&self.store), group)
         })?;
+
         if !is_forked {
             // With a sync: `accept` may give these keys to another range now, so no crash may bring them back.
             self.commit(entry.index, Durability::Immediate, |tables, record| {
@@ -147,6 +149,7 @@ impl StateMachine for Range {
         let mut lines = BufReader::new(content).lines();
         let bounds = lines.next().ok_or("the snapshot is empty")??.parse()?;
         let mut record = Record { bounds, applied: at.index, keys: 0 };
+
         self.store.write(Durability::Immediate, |tables| {
             tables.delete_range(self.group.id)?;
             for line in lines {

@@ -28,6 +28,7 @@ impl Ranges {
         let mut reserved = self.reserved.lock();
         let stored = BTreeMap::from_iter(self.store.read()?.records()?);
         reserved.retain(|(id, _)| !stored.contains_key(id)); // a record takes the place of the reservations
+
         let is_taken = (stored.iter().map(|(id, record)| (id, &record.bounds)))
             .chain(reserved.iter().map(|(id, bounds)| (id, bounds)))
             .any(|(id, bounds)| *id != range && bounds.overlaps(&wanted));

@@ -34,12 +34,14 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 fn main() -> ExitCode {
     let filter = env_logger::Env::new().default_filter_or("warn,oarlock_ranges=info");
     env_logger::init_from_env(filter);
+
     let args: Vec<String> = env::args().skip(1).collect();
     let result = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", id, dir, hosts, ref flags @ ..] => serve(id, dir.as_ref(), hosts, flags),
         [address, ref request @ ..] if address.contains(':') => call(address, request),
         _ => Err(USAGE.into()),
     };
+
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("{error}");
     for cause in iter::successors(error.source(), |cause| cause.source()) {
@@ -61,6 +63,7 @@ fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failur
             _ => return Err(USAGE.into()),
         }
     }
+
     let address = *hosts.get(&id).ok_or(format!("the list of hosts lacks host {id}"))?;
     let listener = TcpListener::bind(address)
         .map_err(|error| format!("cannot listen at {address}: {error}"))?;
@@ -85,6 +88,7 @@ fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failur
     while !server.is_stopping.load(Relaxed) {
         watch(&server.host)?;
     }
+
     // Other hosts take the lead now, so that no range waits for an election.
     if let Err(error) = server.host.hand_over(HAND_OVER_TIMEOUT).wait() {
         log::warn!("{error:?}");
@@ -116,6 +120,7 @@ fn start_host(
         .hosts(hosts.iter().map(|(id, address)| (*id, raft_url(*address))))
         .config(config)
         .start(Ranges::new(Store::open(dir, is_founder)?))?;
+
     if is_founder {
         match host.create(FIRST_RANGE, FOUNDERS) {
             Ok(_) | Err(Error::Removed { .. } | Error::Down { .. }) => {} // moved away, or for `watch`
@@ -140,6 +145,7 @@ fn watch(host: &Host<Ranges>) -> Result<(), Failure> {
     if let Some(error) = host.wait_failure(ROUND) {
         return Err(error.into());
     }
+
     for range in host.status().down {
         match host.group(range).map(|node| node.end()) {
             Ok(Some(NodeEnd::Failed(error))) => return Err(error.into()),

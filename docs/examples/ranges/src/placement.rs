@@ -43,6 +43,7 @@ pub fn move_misplaced_ranges(host: &Host<Ranges>) {
         if let Some(to) = linked.iter().find(|it| may_grow && !hosts.contains(it)) {
             let _ = host.add_member(range, *to).map(|it| it.wait()); // or in a later round
         }
+
         let Some((from, to)) = next_move(range, &hosts, &linked) else { continue };
         match host.move_member(range, from, to, MOVE_TIMEOUT).wait() {
             Ok(()) => log::info!("range {range} has moved from host {from} to host {to}"),

@@ -36,6 +36,7 @@ impl Connection {
     /// Sends a request, and returns the answer. After an error, the connection is of no more use.
     pub fn call(&mut self, request: &str) -> io::Result<String> {
         self.0.get_mut().write_all(format!("{request}\n").as_bytes())?;
+
         let mut lines = Vec::new();
         loop {
             match self.read_line()? {

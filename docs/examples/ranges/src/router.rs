@@ -46,6 +46,7 @@ pub fn serve_here(host: &Host<Ranges>, key: &str, action: Action<'_>) -> Result<
                 return Ok(reader.get(key)?.map_or("none".into(), |it| format!("value {it}")));
             }
         };
+
         match node.propose(command).wait().map(|applied| applied.output) {
             Ok(Outcome::Done) => return Ok(OK.into()),
             Ok(Outcome::WrongRange) => {}
@@ -81,6 +82,7 @@ impl Router {
             if answer != RETRY || Instant::now() >= deadline {
                 return Ok(answer);
             }
+
             thread::sleep(pause);
             pause = MAX_PAUSE.min(pause * 2);
         }
@@ -92,6 +94,7 @@ impl Router {
             Action::Put(value) => (format!("here put {key} {value}"), UNKNOWN),
             Action::Split => (format!("here split {key}"), RETRY),
         };
+
         let Ok(mut connection) = self.0.remove(&to).map_or_else(|| Connection::open(to), Ok) else {
             return RETRY.into();
         };

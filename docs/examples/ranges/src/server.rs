@@ -99,6 +99,7 @@ impl Server {
     fn status(&self) -> Result<String, Failure> {
         let reader = self.host.machines().store.read()?;
         let mut lines = format!("host={} keys={}", self.host.id(), reader.key_count()?);
+
         let mut records = reader.records()?;
         records.sort_by(|(_, a), (_, b)| a.bounds.cmp(&b.bounds));
         for (id, record) in records {
@@ -107,6 +108,7 @@ impl Server {
             };
             let mut hosts: Vec<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
             hosts.sort_unstable();
+
             write!(
                 lines,
                 "\nrange={id} start={} end={} keys={} hosts={} leader={} sent={} installed={}",

@@ -45,6 +45,7 @@ impl Store {
         fs::create_dir_all(dir)?;
         let store = Self(Database::create(dir.join("ranges.redb"))?);
         File::open(dir)?.sync_all()?; // redb does not sync the name of a new file
+
         let is_new = store.0.begin_read()?.list_tables()?.next().is_none();
         store.write(Durability::Immediate, |tables| match is_new && is_founder {
             true => tables.set_record(FIRST_RANGE, &Record::default()),
@@ -69,6 +70,7 @@ impl Store {
         transaction.set_durability(durability)?;
         // Otherwise a start after a crash reads the whole file.
         transaction.set_quick_repair(matches!(durability, Durability::Immediate));
+
         let result = change(&mut Tables {
             keys: transaction.open_table(KEYS)?,
             ranges: transaction.open_table(RANGES)?,

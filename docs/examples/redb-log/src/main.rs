@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [dir, line] = arguments.as_slice() else {
         return Err("usage: redb-log EXISTING_DIRECTORY LINE".into());
     };
+
     // The log is opened first, because its lock also keeps a second process away from the snapshots.
     let mut log = RedbLog::open(&Path::new(dir).join("log.redb"))?;
     let snapshots = SnapshotFiles::open(Path::new(dir).join("snap"))?;
@@ -30,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         transport.start(handler)?;
         Ok(Arc::new(transport))
     })?;
+
     print!("{}", node.propose(line.clone()).wait()?.output);
     node.shutdown();
     Ok(())

@@ -82,6 +82,7 @@ impl LogReader for Reader {
         let log = self.newest();
         log.state.check_index(low)?;
         log.state.check_index(high - 1)?;
+
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for index in low..high {
             let (entry, _) = log.read(index)?;

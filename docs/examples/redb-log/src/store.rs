@@ -59,6 +59,7 @@ impl RedbLog {
             Some(record) => decode_state(record.value())?,
             None => LogState::empty(),
         };
+
         let entries = transaction.open_table(ENTRIES).map_err(failed("read"))?;
         let (mut log, mut bytes) = (Version { state, terms: Terms::default(), entries }, 0);
         for index in log.state.first_index..=log.state.last_index {
@@ -66,6 +67,7 @@ impl RedbLog {
             log.terms.append(&entry);
             bytes += len;
         }
+
         let durable_mark = log.state.snapshot_index();
         let reader = Arc::new(Reader::new(log));
         Ok(Self { reader, database, durable_mark, bytes, is_poisoned: false })
@@ -86,6 +88,7 @@ impl RedbLog {
         for index in released.chain(overwritten) {
             self.bytes -= table.remove(index)?.map_or(0, |record| record.value().len() as u64);
         }
+
         for entry in entries {
             let record = encode_entry(entry);
             table.insert(entry.index, record.as_slice())?;
@@ -93,6 +96,7 @@ impl RedbLog {
             terms.append(entry);
         }
         drop(table);
+
         transaction.open_table(STATE)?.insert((), encode_state(&state).as_slice())?;
         transaction.commit()?;
 
@@ -136,6 +140,7 @@ impl LogStore for RedbLog {
         if bytes > MAX_BATCH_BYTES {
             return Err(LogError::TooLarge { bytes });
         }
+
         let state = self.reader.newest().state.after(batch)?;
         self.write(state, batch.entries).map_err(|error| self.poison("append to", error))
     }
@@ -156,6 +161,7 @@ impl LogStore for RedbLog {
         if before > self.durable_mark + 1 {
             return Err(LogError::NoMark { before });
         }
+
         let mut state = self.state()?;
         state.first_index = state.first_index.max(before);
         self.write(state, &[]).map_err(|error| self.poison("release", error))

@@ -51,6 +51,7 @@ impl<C: Clone + PartialEq> Answers<C> {
         if let Some((first, answer)) = self.by_key.get(&key) {
             return if *first == command { Ok(answer.clone()) } else { Err(Refusal::KeyReused) };
         }
+
         let answer = apply(command.clone())?;
         self.by_key.insert(key.clone(), (command, answer.clone()));
         self.oldest_first.push_back(key);

@@ -42,6 +42,7 @@ async fn expire<S: Leases>(leader: &Leadership<S>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Ok(leases) = leader.read_stale(S::leases) else { return };
+
         let now = Instant::now(); // after reading, so that no lease is timed from before its grant
         let deadline = |lease: &Lease| {
             let fresh = now + Duration::from_millis(lease.ttl_ms.into());

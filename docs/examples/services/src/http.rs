@@ -71,6 +71,7 @@ impl<S: Service> FromRequestParts<Node<S>> for Caller<S> {
         if request.uri.path().len() > MAX_PATH_BYTES {
             return Err(Failure(StatusCode::URI_TOO_LONG, "the path is too long".into()));
         }
+
         match request.headers.get("idempotency-key").and_then(|key| key.to_str().ok()) {
             Some(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => {
                 Ok(Self { node: node.clone(), key: key.into() })
@@ -104,6 +105,7 @@ impl<C: Clone, S: Service<Command = Request<C>, Output = Answer>> Caller<S> {
             if answer != Err(Refusal::Unavailable) || left.is_zero() {
                 return Ok(Json(answer?));
             }
+
             let (node, is_available) = (self.node.with_timeout(left), is_available.clone());
             match node.wait_for(move |state| is_available(state).then_some(())).await {
                 Ok(()) | Err(Error::Wait(WaitError::TimedOut)) => {}

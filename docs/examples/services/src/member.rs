@@ -56,6 +56,7 @@ async fn serve<S: Leases>(args: Args, routes: Router<Node<S>>) -> Result<(), Box
         .with_state(node.clone());
     let listener = TcpListener::bind(args.http).await;
     let listener = listener.map_err(|error| format!("cannot listen on {}: {error}", args.http))?;
+
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         served = axum::serve(listener, routes) => served?,

@@ -43,6 +43,7 @@ impl Client {
                 other => return Err(unexpected(&other)),
             },
         };
+
         // After an error the next transaction opens a new session, because the cluster may have forgotten this one.
         let answer = self
             .answer_to(&Call::Execute { client, sequence, statements: statements.into() })
@@ -62,12 +63,14 @@ impl Client {
         let (&Reply::Backup { bytes }, Some(connection)) = (&reply, self.connection.take()) else {
             return Err(unexpected(&reply));
         };
+
         let mut partial = path.as_os_str().to_owned();
         partial.push(".partial");
         let mut file = File::create(&partial)?;
         if io::copy(&mut connection.take(bytes), &mut file)? != bytes {
             return Err("the backup was cut off".into());
         }
+
         file.sync_all()?;
         fs::rename(partial, path)?;
         Ok(File::open(path::absolute(path)?.with_file_name("."))?.sync_all()?)
@@ -103,6 +106,7 @@ impl Client {
             if Instant::now() > deadline || self.members.is_empty() {
                 return Err(reason.into());
             }
+
             self.connection = None;
             self.members.rotate_left(1);
             thread::sleep(RETRY_PAUSE);

@@ -117,10 +117,12 @@ pub(crate) fn restore(
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(&scratch.0)?);
     io::copy(content, &mut file)?;
     file.into_inner()?;
+
     let received = scratch.connect()?;
     received.execute("UPDATE oarlock_state SET applied = ?", [i64::try_from(index)?])?;
     copy_pages(&received, live)?;
     drop((received, scratch));
+
     // SQLite's WAL now holds the whole database. If a reader prevents this checkpoint, a later one does the work.
     Ok(live.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?)
 }

@@ -81,6 +81,7 @@ impl SqlMachine {
             [i64::try_from(index)?],
         )?;
         self.database.own("COMMIT", [])?;
+
         self.uncommitted.clear();
         self.applied = index;
         Ok(())
@@ -111,12 +112,14 @@ impl StateMachine for SqlMachine {
         if self.syncs_each_entry && self.is_in_transaction() {
             self.commit(entry.index - 1)?; // only now, because an entry's session is stored after its `apply`
         }
+
         let Ok(statements) = serde_json::from_slice::<Vec<Statement>>(entry.data) else {
             return Ok(Err("the entry is not a list of statements".into()));
         };
         self.begin()?;
         self.database.own("SAVEPOINT entry", [])?;
         let answer = self.database.run(&statements)?;
+
         if answer.is_ok() {
             self.database.own("RELEASE entry", [])?;
             self.uncommitted.push(Change::Sql(statements));

@@ -21,12 +21,14 @@ const USAGE: &str = "usage:
 
 fn main() -> ExitCode {
     let _ = log::set_logger(&Stderr).map(|()| log::set_max_level(log::LevelFilter::Info));
+
     let args: Vec<String> = env::args().skip(1).collect();
     let result = match &args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", dir, flags @ ..] => options(dir, flags).and_then(serve),
         [members, command @ ..] if members.contains(':') => call(members, command),
         _ => Err(USAGE.into()),
     };
+
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("{error}");
     for cause in iter::successors(error.source(), |cause| cause.source()) {
@@ -52,6 +54,7 @@ fn options(dir: &str, flags: &[&str]) -> Result<Options, Failure> {
     let mut flags: BTreeMap<_, _> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     let rescues = flags.remove("--rescue").map_or(Ok(false), str::parse)?;
     let entries = flags.remove("--compact-every").map_or(Ok(10_000), str::parse)?;
+
     let options = Options {
         files: Files(dir.into()),
         peer_url: flags.remove("--peer").ok_or(USAGE)?.into(),
@@ -75,6 +78,7 @@ fn options(dir: &str, flags: &[&str]) -> Result<Options, Failure> {
 fn call(members: &str, command: &[&str]) -> Result<(), Failure> {
     let members: Vec<_> = members.split(',').map(str::to_socket_addrs).collect::<Result<_, _>>()?;
     let mut client = Client::new(members.into_iter().flatten().collect());
+
     let result = match *command {
         ["execute", ref sql @ ..] => {
             print(client.execute(Vec::from_iter(sql.iter().copied().map(Statement::from)))?)

@@ -44,6 +44,7 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
     if !is_new && options.backup.is_some() {
         return Err("this member has data, so --backup is not used: start without the flag".into());
     }
+
     if options.syncs_each_entry {
         machine.sync_each_entry()?;
     }
@@ -51,6 +52,7 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
     let setup = NodeSetup::new(options.files.log(), &options.peer_url)
         .config(options.config.clone())
         .builder(move |builder| builder.publish(&name, vec![client_url]));
+
     let machine = Sessions::new(machine)?;
     Ok(match &options.backup {
         Some(path) => {

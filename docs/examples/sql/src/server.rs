@@ -61,6 +61,7 @@ impl Handler {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
+
         let mut lines = BufReader::new(stream);
         loop {
             let call = match receive(&mut lines) {

@@ -55,6 +55,7 @@ impl Database {
         if statements.len() > MAX_STATEMENTS {
             return Err(Fault::refused(&format!("more than {MAX_STATEMENTS} statements")));
         }
+
         let mut used = Used::default();
         let results = statements
             .iter()
@@ -80,12 +81,14 @@ impl Database {
         if !self.is_writer && !prepared.readonly() {
             return Err(Fault::refused("a write in a query"));
         }
+
         let before = self.connection.total_changes();
         let rows = read_rows(&mut prepared, params, used);
         used.steps += prepared.get_status(StatementStatus::VmStep) as u64;
         if used.steps > MAX_STEPS && !matches!(rows, Err(Fault::Member(_))) {
             return Err(Fault::too_many_steps());
         }
+
         let rows = rows?;
         let columns: Vec<_> = prepared.column_names().map(String::from).collect();
         columns.iter().try_for_each(|name| used.add_to_answer(name.len()))?;

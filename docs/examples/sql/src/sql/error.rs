@@ -28,6 +28,7 @@ impl From<Error> for Fault {
             Error::SqlInputError { error, msg, .. } => (error.code, msg.clone()),
             _ => (ErrorCode::Unknown, error.to_string()), // rusqlite's own checks, such as the number of parameters
         };
+
         match code {
             ErrorCode::OperationInterrupted => Self::too_many_steps(),
             ErrorCode::Unknown // SQLITE_ERROR: syntax, unknown names, overflow

@@ -48,6 +48,7 @@ fn date(originals: &Connection, name: &str, call: &Context<'_>) -> Result<Value>
     if lacks_time || arguments().any(|value| value.as_bytes().is_ok_and(is_clock_word)) {
         return refuse(name);
     }
+
     let sql = format!("SELECT {name}({})", vec!["?"; call.len()].join(","));
     originals.prepare_cached(&sql)?.query_row(params_from_iter(arguments()), |row| {
         Value::read(row.get_ref(0)?)

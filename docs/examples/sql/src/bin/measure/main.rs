@@ -24,6 +24,7 @@ fn main() -> Result<(), Failure> {
     let program = env::current_exe()?.with_file_name("oarlock-sql");
     let cluster =
         &mut LocalCluster::new(program, dir.as_ref(), (Ipv4Addr::new(127, 0, 83, 1), 17100));
+
     for part in env::args().skip(2) {
         restart(cluster, &[])?;
         match part.as_str() {
@@ -44,6 +45,7 @@ fn fill(cluster: &LocalCluster) -> Result<(), Failure> {
     const ROWS: &str =
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
         INSERT INTO items (body) SELECT printf('%01000d', i) FROM n";
+
     let mut client = cluster.client(0..3);
     client.execute(["CREATE TABLE items (id INTEGER PRIMARY KEY, body TEXT)".into()])??;
     for _ in 0..200 {
@@ -81,6 +83,7 @@ fn start(cluster: &mut LocalCluster) -> Result<(), Failure> {
 fn compact(cluster: &mut LocalCluster) -> Result<(), Failure> {
     restart(cluster, &["--compact-every", "1000000"])?;
     compact_all(cluster)?;
+
     let mut client = cluster.client([cluster.leader()?]);
     for compacts in [false, true, false, true] {
         let (before, heads, mut within) = (written(cluster)?, cluster.count("bare_heads")?, 0.0);
@@ -94,6 +97,7 @@ fn compact(cluster: &mut LocalCluster) -> Result<(), Failure> {
             sleep(SECOND / 10); // files are removed in the background
             within += written(cluster)? - before;
         }
+
         let (total, heads) = (written(cluster)? - before, cluster.count("bare_heads")? - heads);
         println!(
             "compact: {heads} compactions on 3 members; {total:.2} MB, {within:.2} MB of it between the writes"
@@ -112,6 +116,7 @@ fn join(cluster: &mut LocalCluster, callers: usize) -> Result<(), Failure> {
         sleep(3 * SECOND); // time for a second copy to begin
         Ok(result)
     })?;
+
     compact_all(cluster)?; // waits for any copy that is being written
     println!(
         "join: {callers} callers, {writes} writes, {took:.1?}; copies: {} taken, {} sent, {} installed; \
