@@ -18,7 +18,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let current = Some(maximum.map_or(OPEN_FILES, |hard| hard.min(OPEN_FILES)));
     setrlimit(Resource::Nofile, Rlimit { current, maximum })?;
 
-    let (mut members, mut times) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut times = Vec::new();
     for _ in 0..20 {
         let begun = Instant::now();
         let member = MemberConfig::new().start()?;
@@ -28,6 +29,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         assert_eq!(answer.into_inner().header.map(|header| header.revision), Some(2));
         members.push(member);
     }
+
     times.sort();
     println!("first put: {:.1?} in the median, {:.1?} at most", times[10], times[19]);
     Ok(())

@@ -132,21 +132,24 @@ pub(crate) fn set_thresholds() {
 ///
 /// `malloc` returns only the end of an arena, and does not reuse one thread's free memory for another.
 pub(crate) fn trim_periodically() {
+    // Without the thread, the process only keeps more memory.
+    drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim_forever));
+}
+
+fn trim_forever() {
     /// `malloc_trim` locks one arena after the other, and visits all their free blocks. So that it delays few calls in
     /// a large heap too, the pause after it lasts this many times as long.
     const PAUSE_FACTOR: u32 = 100;
-    let trim = || {
-        loop {
-            let in_use = IN_USE.load(Ordering::Relaxed);
-            // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
-            let took = cpu_time(ClockId::ThreadCPUTime, || _ = unsafe { libc::malloc_trim(0) });
-            log::debug!(target: "oarlock_server::allocator", "trimmed the heap in {took:?}");
-            // The trim may have missed the blocks that were freed while it ran.
-            wait_until_due(took * PAUSE_FACTOR, in_use.max(IN_USE.load(Ordering::Relaxed)));
-        }
-    };
-    // Without the thread, the process only keeps more memory.
-    drop(thread::Builder::new().name("oarlock-trim".into()).spawn(trim));
+
+    loop {
+        let in_use = IN_USE.load(Ordering::Relaxed);
+        // SAFETY: `malloc_trim` takes a plain number, and is thread-safe (`malloc_trim(3)`).
+        let took = cpu_time(ClockId::ThreadCPUTime, || _ = unsafe { libc::malloc_trim(0) });
+        log::debug!(target: "oarlock_server::allocator", "trimmed the heap in {took:?}");
+
+        // The trim may have missed the blocks that were freed while it ran.
+        wait_until_due(took * PAUSE_FACTOR, in_use.max(IN_USE.load(Ordering::Relaxed)));
+    }
 }
 
 /// Waits until the heap has more free memory than the last trim left, at which `was_in_use` bytes were in use. glibc
@@ -162,12 +165,14 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
     /// An interval with less processor time is idle. Heartbeats take less.
     const IDLE: Duration = Duration::from_millis(30);
 
-    let (begun, trimmed) = (Instant::now(), heap_bytes().unwrap_or(was_in_use));
-    let (mut heap, mut least_free) = (trimmed, trimmed - was_in_use);
+    let begun = Instant::now();
+    let trimmed = heap_bytes().unwrap_or(was_in_use);
+    let mut heap = trimmed;
+    let mut least_free = trimmed - was_in_use;
     loop {
         let is_idle = cpu_time(ClockId::ProcessCPUTime, || thread::sleep(INTERVAL)) < IDLE;
-        let (in_use, expected) =
-            (IN_USE.load(Ordering::Relaxed), expected_state_bytes().cast_signed());
+        let in_use = IN_USE.load(Ordering::Relaxed);
+        let expected = expected_state_bytes().cast_signed();
         // Without the system's figure, the heap is taken to stay at its peak.
         heap = heap_bytes().unwrap_or(heap.max(in_use));
         log::trace!(target: "oarlock_server::allocator", "of {heap} bytes of heap, in use: {in_use}");
@@ -181,7 +186,8 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
 
         let has_grown = heap > trimmed + trimmed / 16 && heap > expected;
         let has_excess = heap > expected / 2 * 3;
-        if has_grown || begun.elapsed() >= pause && (is_idle || has_excess) {
+        let is_due_after_pause = is_idle || has_excess;
+        if has_grown || (is_due_after_pause && begun.elapsed() >= pause) {
             return;
         }
     }
@@ -189,15 +195,19 @@ fn wait_until_due(pause: Duration, was_in_use: i64) {
 
 /// The processor time that `clock` counts during `action`.
 fn cpu_time(clock: ClockId, action: impl FnOnce()) -> Duration {
-    let now = || clock_gettime(clock).try_into().unwrap_or(Duration::ZERO);
-    let before = now();
+    let before = read_clock(clock);
     action();
-    now().saturating_sub(before)
+    read_clock(clock).saturating_sub(before)
+}
+
+fn read_clock(clock: ClockId) -> Duration {
+    clock_gettime(clock).try_into().unwrap_or(Duration::ZERO)
 }
 
 /// The resident memory that belongs to no file (`RssAnon` in `proc(5)`).
 fn heap_bytes() -> Option<i64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    line.trim().strip_suffix(" kB")?.parse().ok().map(|kib: i64| kib << 10)
+    let kib: i64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kib << 10)
 }

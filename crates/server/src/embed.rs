@@ -66,13 +66,15 @@ impl MemberConfig {
         let (ready, is_ready) = mpsc::channel();
         let (stop, stopping) = oneshot::channel();
         let mut owner = Program { listening, ready, stopping: Some(stopping) };
-        let run = move || serve::run_for(&mut owner, &config);
-        let thread = thread::Builder::new().name("oarlock-member".into()).spawn(run);
-        let thread = thread.map_err(|error| Error::new(serve::no_threads(error)))?;
+        let thread = thread::Builder::new()
+            .name("oarlock-member".into())
+            .spawn(move || serve::run_for(&mut owner, &config))
+            .map_err(|error| Error::new(serve::no_threads(error)))?;
 
         let Ok(config) = listens.recv() else {
+            join(thread)?;
             let ended = Failure::new(Kind::Internal, "the member ended before it listened");
-            return Err(join(thread).err().unwrap_or_else(|| Error::new(ended)));
+            return Err(Error::new(ended));
         };
         let readiness = Mutex::new(Some(is_ready));
         Ok(Member { config, readiness, running: Some((stop, thread)), _temporary: temporary })
@@ -102,25 +104,30 @@ impl MemberConfig {
         flags.founding_delay.get_or_insert(Duration::ZERO);
 
         flags.data_dir = self.data_dir.clone().or(flags.data_dir.take());
-        let create = || tempfile::Builder::new().prefix("oarlock-").tempdir();
-        let temporary = flags.data_dir.is_none().then(create).transpose().map_err(|error| {
-            Failure::new(Kind::Io, error).context("cannot create a temporary directory")
-        })?;
-        if let Some(dir) = &temporary {
+        let mut temporary = None;
+        if flags.data_dir.is_none() {
+            let dir = tempfile::Builder::new().prefix("oarlock-").tempdir().map_err(|error| {
+                Failure::new(Kind::Io, error).context("cannot create a temporary directory")
+            })?;
             flags.data_dir = Some(dir.path().join("data"));
+            temporary = Some(dir);
         }
 
         let mut config = parsed.config()?;
-        // The program may change its working directory while the member runs.
-        let others = config.wal_dir.iter_mut().chain(&mut config.etcd_default_dir);
-        for dir in others.chain([&mut config.data_dir]) {
-            *dir = std::path::absolute(&*dir).map_err(|error| {
-                Failure::new(Kind::Io, error)
-                    .context(format_args!("cannot resolve {}", dir.display()))
-            })?;
-        }
+        make_dirs_absolute(&mut config)?;
         Ok((config, temporary))
     }
+}
+
+/// The program may change its working directory while the member runs.
+fn make_dirs_absolute(config: &mut Config) -> Result<(), Failure> {
+    let others = config.wal_dir.iter_mut().chain(&mut config.etcd_default_dir);
+    for dir in others.chain([&mut config.data_dir]) {
+        *dir = std::path::absolute(&*dir).map_err(|error| {
+            Failure::new(Kind::Io, error).context(format_args!("cannot resolve {}", dir.display()))
+        })?;
+    }
+    Ok(())
 }
 
 /// Leaves out the flags, which may hold a password.
@@ -170,9 +177,13 @@ impl Member {
     pub fn wait_ready(&self, timeout: Duration) -> bool {
         let begun = Instant::now();
         let Some(mut readiness) = self.readiness.try_lock_for(timeout) else { return false };
-        readiness
-            .take_if(|ready| ready.recv_timeout(timeout.saturating_sub(begun.elapsed())).is_ok());
-        readiness.is_none()
+        let Some(ready) = &*readiness else { return true };
+
+        let is_ready = ready.recv_timeout(timeout.saturating_sub(begun.elapsed())).is_ok();
+        if is_ready {
+            *readiness = None;
+        }
+        is_ready
     }
 
     /// Stops the member, as dropping it does. A leader first transfers its leadership.
@@ -199,8 +210,10 @@ impl Drop for Member {
 }
 
 fn join(thread: Thread) -> Result<(), Error> {
-    let panicked = |_| Err(Failure::new(Kind::Internal, "the member's thread panicked"));
-    thread.join().unwrap_or_else(panicked).map_err(Error::new)
+    match thread.join() {
+        Ok(ended) => ended.map_err(Error::new),
+        Err(_) => Err(Error::new(Failure::new(Kind::Internal, "the member's thread panicked"))),
+    }
 }
 
 /// The member's side of a [`Member`].

@@ -58,10 +58,13 @@ impl DirLock {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.ok(),
         };
-        // Any other error means that the file system has no locks. A failed restore may have removed the directory.
-        let is_taken = file.as_ref().is_some_and(|file| {
-            matches!(try_lock(file), Err(TryLockError::WouldBlock)) || !is_at(file, dir)
-        });
+        let mut is_taken = false;
+        if let Some(file) = &file {
+            // Any other error means that the file system has no locks.
+            let is_locked = matches!(try_lock(file), Err(TryLockError::WouldBlock));
+            // A failed restore may have removed the directory.
+            is_taken = is_locked || !is_at(file, dir);
+        }
 
         unfinished(dir)?;
         if is_taken {
@@ -73,9 +76,9 @@ impl DirLock {
 
 /// Whether `path` still names `file`.
 pub(crate) fn is_at(file: &File, path: &Path) -> bool {
-    let number = |found: fs::Metadata| (found.dev(), found.ino());
-    let (own, named) = (file.metadata().map(number), fs::metadata(path).map(number));
-    own.is_ok_and(|own| named.is_ok_and(|named| own == named))
+    let Ok(own) = file.metadata() else { return false };
+    let Ok(named) = fs::metadata(path) else { return false };
+    own.dev() == named.dev() && own.ino() == named.ino()
 }
 
 fn in_use(dir: &Path) -> Failure {

@@ -120,9 +120,11 @@ impl Failure {
 
     /// Adds the directory to a file that was named without one.
     pub(crate) fn within(mut self, dir: &Path) -> Self {
-        let alone = |file: &Path| file.parent().is_some_and(|parent| parent.as_os_str().is_empty());
-        if self.offset.is_some() && self.file.as_deref().is_some_and(alone) {
-            self.file = self.file.map(|file| dir.join(file));
+        if self.offset.is_some()
+            && let Some(file) = &mut self.file
+            && file.parent() == Some(Path::new(""))
+        {
+            *file = dir.join(&file);
         }
         self
     }
@@ -170,10 +172,6 @@ impl Failure {
         }
 
         let exit = self.kind.code();
-        let words = self.words.clone().unwrap_or_else(|| {
-            let help = self.help.as_ref().map(|help| format!("  what to do: {help}\n"));
-            format!("oarlock: {}\n{}", self.error, help.unwrap_or_default())
-        });
         let line = LastLine {
             exit,
             kind: self.kind,
@@ -184,8 +182,16 @@ impl Failure {
         };
         let json = serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"exit\":{exit}}}"));
 
-        print_stderr(&format!("{words}{json}\n"));
+        print_stderr(&format!("{}{json}\n", self.text_for_people()));
         ExitCode::from(exit)
+    }
+
+    fn text_for_people(&self) -> String {
+        if let Some(words) = &self.words {
+            return words.clone();
+        }
+        let help = self.help.as_ref().map(|help| format!("  what to do: {help}\n"));
+        format!("oarlock: {}\n{}", self.error, help.unwrap_or_default())
     }
 }
 

@@ -54,55 +54,48 @@ impl From<TooFewFiles> for Failure {
 
 impl From<SetupError> for Failure {
     fn from(error: SetupError) -> Self {
-        let (kind, remedy) = match (&error, error.remedy()) {
-            (SetupError::Open { source, dir }, _) => return store(source, dir),
-            (SetupError::Unwelcome(reason), _) => return unwelcome(reason),
-            (SetupError::OtherMembers(error), _) => return join_failure(error),
-            (SetupError::Marker { path, source }, _) => {
-                return io_failure(&error, source).at(path, None);
-            }
-            (SetupError::Boot { source, .. }, _) => return boot(source),
-            (SetupError::Start(error), _) => return start(error),
-            (SetupError::Replay { source, .. }, _) => return replay(source),
-            (SetupError::InUse { url }, _) => {
+        match &error {
+            SetupError::Open { source, dir } => store(source, dir),
+            SetupError::Unwelcome(reason) => unwelcome(reason),
+            SetupError::OtherMembers(error) => join_failure(error),
+            SetupError::Marker { path, source } => io_failure(&error, source).at(path, None),
+            SetupError::Boot { source, .. } => boot(source),
+            SetupError::Start(error) => start(error),
+            SetupError::Replay { source, .. } => replay(source),
+            SetupError::InUse { url } => {
                 let error = format!(
                     "the member at {url} has already been bootstrapped, and its data is not here"
                 );
                 let help = "with --self-repair, all members need that flag, and this one in their --initial-cluster";
-                return Self::new(Kind::NotMember, error).help(help).remedy(Remedy::PutBack);
+                Self::new(Kind::NotMember, error).help(help).remedy(Remedy::PutBack)
             }
-            (SetupError::Founders(_) | SetupError::NotAFounder { .. }, _) => {
-                return Self::from_error(Kind::Usage, &error);
+            SetupError::Founders(_) | SetupError::NotAFounder { .. } => {
+                Self::from_error(Kind::Usage, &error)
             }
-            (SetupError::RescueOfCopy { .. }, _) => {
-                return Self::from_error(Kind::NotMember, &error).help(
-                    "to make a cluster of its own from this directory, as in a drill, add --skip-rescue-check. Take \
-                     --force-new-cluster out only if this is the real member: a copy would take \
-                     that member's place in its cluster. If the real cluster has lost its majority, run `oarlock \
-                     rescue` on the survivor with the newest log",
-                );
+            SetupError::RescueOfCopy { .. } => Self::from_error(Kind::NotMember, &error).help(
+                "to make a cluster of its own from this directory, as in a drill, add --skip-rescue-check. Take \
+                 --force-new-cluster out only if this is the real member: a copy would take \
+                 that member's place in its cluster. If the real cluster has lost its majority, run `oarlock \
+                 rescue` on the survivor with the newest log",
+            ),
+            SetupError::CopyAfterRescue { .. } => Self::from_error(Kind::NotMember, &error).help(
+                "if this is the real member, and it has moved, drop the flag: start without --force-new-cluster \
+                 and --skip-rescue-check. Never do that with a copy, which would take that member's place. To \
+                 make a cluster of its own from a copy, as in a drill, run `oarlock rescue` on it, and start again",
+            ),
+            SetupError::RestoredBesideOther { .. } => Self::from_error(Kind::NotMember, &error).help(
+                "give each `oarlock snapshot restore` its member's --name, --initial-advertise-peer-urls and \
+                 --initial-cluster, and start without --force-new-cluster",
+            ),
+            SetupError::NoCluster { .. } => {
+                Self::from_error(Kind::InUse, &error).help("correct that, and start again")
             }
-            (SetupError::CopyAfterRescue { .. }, _) => {
-                return Self::from_error(Kind::NotMember, &error).help(
-                    "if this is the real member, and it has moved, drop the flag: start without --force-new-cluster \
-                     and --skip-rescue-check. Never do that with a copy, which would take that member's place. To \
-                     make a cluster of its own from a copy, as in a drill, run `oarlock rescue` on it, and start again",
-                );
-            }
-            (SetupError::RestoredBesideOther { .. }, _) => {
-                return Self::from_error(Kind::NotMember, &error).help(
-                    "give each `oarlock snapshot restore` its member's --name, --initial-advertise-peer-urls and \
-                     --initial-cluster, and start without --force-new-cluster",
-                );
-            }
-            (SetupError::NoCluster { .. }, _) => {
-                return Self::from_error(Kind::InUse, &error).help("correct that, and start again");
-            }
-            (_, None) => return Self::from_error(Kind::Io, &error),
-            (_, Some(Remedy::Wait)) => (Kind::InUse, Remedy::Wait),
-            (_, Some(remedy)) => (Kind::NotMember, remedy),
-        };
-        Self::from_error(kind, &error).remedy(remedy)
+            _ => match error.remedy() {
+                None => Self::from_error(Kind::Io, &error),
+                Some(Remedy::Wait) => Self::from_error(Kind::InUse, &error).remedy(Remedy::Wait),
+                Some(remedy) => Self::from_error(Kind::NotMember, &error).remedy(remedy),
+            },
+        }
     }
 }
 
@@ -171,22 +164,25 @@ pub(crate) fn log(error: &WalError, dir: &Path) -> Failure {
             )
         }
         WalError::NotFound { dir } => {
-            let failure = Failure::from_error(Kind::Usage, error).at(dir, None);
-            // Beside a database of etcd, our log would be `member/oarlock/wal`. A log may also be given directly.
-            let of_etcd = dir.ancestors().take(3).filter_map(etcd_data::found_in).last();
-            match of_etcd {
-                Some(file) => failure.help(format!(
-                    "{} is data of a real etcd: look at it with etcd's own tools, or give its member/snap/db to \
-                     `oarlock snapshot restore --skip-hash-check`",
-                    file.display()
-                )),
-                None => failure.help("give the --data-dir of a member that has run"),
-            }
+            Failure::from_error(Kind::Usage, error).at(dir, None).help(help_without_log(dir))
         }
         WalError::NoSpace { source, .. }
         | WalError::Io { source, .. }
         | WalError::NotPrepared { source, .. } => io_failure(error, source),
         other => Failure::from_error(Kind::Io, other).help(LOOK_AT_DISK),
+    }
+}
+
+fn help_without_log(dir: &Path) -> String {
+    // Beside a database of etcd, our log would be `member/oarlock/wal`. A log may also be given directly.
+    let of_etcd = dir.ancestors().take(3).filter_map(etcd_data::found_in).last();
+    match of_etcd {
+        Some(file) => format!(
+            "{} is data of a real etcd: look at it with etcd's own tools, or give its member/snap/db to \
+             `oarlock snapshot restore --skip-hash-check`",
+            file.display()
+        ),
+        None => "give the --data-dir of a member that has run".to_owned(),
     }
 }
 
@@ -203,11 +199,10 @@ pub(crate) fn snapshot_file(error: &FileError) -> Failure {
 
 /// A failure to open, read or write a file.
 fn io_failure(error: &(dyn std::error::Error + 'static), source: &io::Error) -> Failure {
-    let failure = Failure::from_error(Kind::Io, error);
-    let failure = match file_of(error) {
-        Some(path) => failure.at(path, None),
-        None => failure,
-    };
+    let mut failure = Failure::from_error(Kind::Io, error);
+    if let Some(path) = file_of(error) {
+        failure = failure.at(path, None);
+    }
 
     if let Some(missing) = NoRoom::of(source) {
         return failure.help(format!("{missing}; then start again: nothing acknowledged is lost"));
@@ -331,6 +326,7 @@ pub(crate) fn removed() -> Failure {
 /// The failure for an objection of the other members. The help names the likely mistake, and then the remedy.
 pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
     let failure = Failure::from_error(Kind::NotMember, error);
+
     let mistake = match error {
         Unwelcome::Removed { .. } => return removed(),
         Unwelcome::Verdict { id, verdict: found, .. } => return verdict(*id, *found),
@@ -370,6 +366,7 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         }
         _ => return failure.remedy(error.remedy()),
     };
+
     failure.help(mistake).remedy(error.remedy())
 }
 
@@ -397,13 +394,10 @@ fn log_error(error: &LogError) -> Failure {
     }
 
     match error {
-        LogError::Corrupt { place, .. } => {
-            let failure = damage(error);
-            match place {
-                Some((file, offset)) => failure.at(file, Some(*offset)),
-                None => failure,
-            }
+        LogError::Corrupt { place: Some((file, offset)), .. } => {
+            damage(error).at(file, Some(*offset))
         }
+        LogError::Corrupt { place: None, .. } => damage(error),
         LogError::Io { source, .. } | LogError::NoSpace { source } => io_failure(error, source),
         // Another caller, perhaps in the background, got the first failure.
         LogError::Poisoned { .. } => {

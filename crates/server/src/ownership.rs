@@ -24,45 +24,57 @@ pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
         return failure;
     }
 
-    let user = geteuid().as_raw();
     for given in [&config.data_dir].into_iter().chain(&config.wal_dir) {
         let Ok(dir) = std::path::absolute(given) else { continue };
         if let Some((path, owner)) = foreign_file(&dir, DEPTH) {
-            let (path, dir) = (path.display(), dir.display());
-            return failure
-                .context(format_args!("{path} is owned by user {owner}, but oarlock runs as user {user}"))
-                .help(format!(
-                    "a restore or a copy must be made by the member's user: run `chown -R {user} {dir}` as root, or \
-                     start the member as user {owner}"
-                ));
+            return with_foreign_data(failure, &dir, &path, owner);
         }
 
-        // The parent may be a directory such as `/var/lib`, whose owner must not change.
-        if failure.text().contains(given.to_string_lossy().trim_start_matches("./"))
+        let names_dir = failure.text().contains(given.to_string_lossy().trim_start_matches("./"));
+        if names_dir
             && let Some(parent) = dir.ancestors().find(|place| place.exists())
             && let Some((_, owner)) = foreign_file(parent, 0)
         {
-            let is_absent = dir.try_exists().is_ok_and(|exists| !exists);
-            let (parent, dir) = (parent.display(), dir.display());
-            let help = if is_absent {
-                format!(
-                    "create {dir} so that user {user} can write to it, or choose another directory. In a container, \
-                     mount a directory of that user: run `chown {user} DIR` on the host"
-                )
-            } else {
-                format!(
-                    "{dir} may hold a member's data: start the member as user {owner}, or let user {user} enter \
-                     {parent} and write to the data. For a container's volume, run `chown -R {user} DIR` on the host"
-                )
-            };
-            return failure
-                .context(format_args!(
-                    "{parent} is owned by user {owner}, but oarlock runs as user {user}"
-                ))
-                .help(help);
+            return with_foreign_parent(failure, &dir, parent, owner);
         }
     }
     failure
+}
+
+fn with_foreign_data(failure: Failure, dir: &Path, file: &Path, owner: u32) -> Failure {
+    let user = geteuid().as_raw();
+    let dir = dir.display();
+    with_owner(failure, file, owner).help(format!(
+        "a restore or a copy must be made by the member's user: run `chown -R {user} {dir}` as root, or start the \
+         member as user {owner}"
+    ))
+}
+
+/// The parent may be a directory such as `/var/lib`, whose owner must not change.
+fn with_foreign_parent(failure: Failure, dir: &Path, parent: &Path, owner: u32) -> Failure {
+    let user = geteuid().as_raw();
+    let is_absent = dir.try_exists().is_ok_and(|exists| !exists);
+    let dir = dir.display();
+    let help = if is_absent {
+        format!(
+            "create {dir} so that user {user} can write to it, or choose another directory. In a container, mount a \
+             directory of that user: run `chown {user} DIR` on the host"
+        )
+    } else {
+        format!(
+            "{dir} may hold a member's data: start the member as user {owner}, or let user {user} enter {} and write \
+             to the data. For a container's volume, run `chown -R {user} DIR` on the host",
+            parent.display()
+        )
+    };
+    with_owner(failure, parent, owner).help(help)
+}
+
+fn with_owner(failure: Failure, path: &Path, owner: u32) -> Failure {
+    let user = geteuid().as_raw();
+    let path = path.display();
+    failure
+        .context(format_args!("{path} is owned by user {owner}, but oarlock runs as user {user}"))
 }
 
 /// The first file at or below `path` that another user owns and this one cannot use, with its owner.

@@ -57,37 +57,40 @@ pub fn main() -> ExitCode {
         log::log!(level, "{warning}");
     }
 
-    let done = |()| ExitCode::SUCCESS;
-    let result = match &parsed.cli.tool {
-        None => parsed
-            .config()
-            .map_err(Failure::from)
-            .and_then(|config| {
-                serve::run(&config)
-                    .map_err(|failure| failure.within(&config.member_dir().join("wal")))
-                    .map_err(|failure| with_sources(failure, &parsed))
-            })
-            .map(done),
-        Some(Tool::CheckConfig) => check_config(&parsed).map(done),
-        Some(Tool::Manual(tool)) => print(&tool.text()).map(done),
-        Some(Tool::Rescue(flags)) => tools::rescue(flags)
-            .map(done)
-            .map_err(|failure| failure.within(&member_dir(&flags.data_dir).join("wal"))),
-        Some(Tool::Snapshot(SnapshotTool::Save(flags))) => tools::save(flags).map(done),
-        Some(Tool::Snapshot(SnapshotTool::Export(flags))) => tools::export(flags).map(done),
-        Some(Tool::Snapshot(SnapshotTool::Status(flags))) => tools::status(flags).map(done),
-        Some(Tool::Snapshot(SnapshotTool::Restore(flags))) => tools::restore(flags).map(done),
-        Some(Tool::Wal(WalTool::Dump(flags))) => tools::dump(flags).map(done),
-        Some(Tool::Wal(WalTool::Verify(flags))) => tools::verify(flags),
-        Some(Tool::Wal(WalTool::Repair(flags))) => tools::repair(flags),
-    };
-    result.unwrap_or_else(|failure| {
-        if is_log_plain {
-            return failure.report();
+    match run(&parsed) {
+        Ok(code) => code,
+        Err(failure) if is_log_plain => failure.report(),
+        Err(failure) => {
+            log::error!("{}", failure.text());
+            failure.words("").report()
         }
-        log::error!("{}", failure.text());
-        failure.words("").report()
-    })
+    }
+}
+
+/// Serves, or runs the subcommand.
+fn run(parsed: &Parsed) -> Result<ExitCode, Failure> {
+    match &parsed.cli.tool {
+        None => run_member(parsed)?,
+        Some(Tool::CheckConfig) => check_config(parsed)?,
+        Some(Tool::Manual(tool)) => print(&tool.text())?,
+        Some(Tool::Rescue(flags)) => tools::rescue(flags)
+            .map_err(|failure| failure.within(&member_dir(&flags.data_dir).join("wal")))?,
+        Some(Tool::Snapshot(SnapshotTool::Save(flags))) => tools::save(flags)?,
+        Some(Tool::Snapshot(SnapshotTool::Export(flags))) => tools::export(flags)?,
+        Some(Tool::Snapshot(SnapshotTool::Status(flags))) => tools::status(flags)?,
+        Some(Tool::Snapshot(SnapshotTool::Restore(flags))) => tools::restore(flags)?,
+        Some(Tool::Wal(WalTool::Dump(flags))) => tools::dump(flags)?,
+        Some(Tool::Wal(WalTool::Verify(flags))) => return tools::verify(flags),
+        Some(Tool::Wal(WalTool::Repair(flags))) => return tools::repair(flags),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_member(parsed: &Parsed) -> Result<(), Failure> {
+    let config = parsed.config()?;
+    serve::run(&config)
+        .map_err(|failure| failure.within(&config.member_dir().join("wal")))
+        .map_err(|failure| with_sources(failure, parsed))
 }
 
 /// Adds the variables, or the lines of the configuration file, that set the flags which `failure` names.
@@ -100,9 +103,11 @@ fn with_sources(failure: Failure, parsed: &Parsed) -> Failure {
 fn install(logger: Logger) -> bool {
     let is_plain = logger.is_plain();
     log::set_max_level(logger.max_level());
-    if log::set_boxed_logger(Box::new(AboveProgress(logger))).is_ok() && !is_plain {
-        let hook = |panic: &std::panic::PanicHookInfo<'_>| log::error!(stacktrace:% = Backtrace::capture(); "{panic}");
-        std::panic::set_hook(Box::new(hook));
+    let is_installed = log::set_boxed_logger(Box::new(AboveProgress(logger))).is_ok();
+    if is_installed && !is_plain {
+        std::panic::set_hook(Box::new(|panic| {
+            log::error!(stacktrace:% = Backtrace::capture(); "{panic}");
+        }));
     }
     is_plain
 }

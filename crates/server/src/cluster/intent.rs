@@ -97,13 +97,15 @@ pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) ->
         // The start has already repaired what it could.
         Cause::Setup(error) => in_terms_of_flags(config, goal, error).repairable(false),
     };
+
     // A member without peers has nobody to be replaced by, so the advice for its damage stays.
-    match refused.not_repaired.filter(|_| matches!(goal, Goal::Enter { .. })) {
-        Some(reason) => failure
+    let has_peers = matches!(goal, Goal::Enter { .. });
+    match refused.not_repaired {
+        Some(reason) if has_peers => failure
             .context(format_args!("the member does not repair itself, because {reason}"))
             .help("correct that if you can, and start again, or do it by hand")
             .remedy(Remedy::SaveAndReplace),
-        None => failure,
+        _ => failure,
     }
 }
 

@@ -15,10 +15,12 @@ pub(crate) fn new_urls(moved: &[(String, Vec<String>)], member: &Member) -> Vec<
 
 /// The names and ids in `--moved-members` that stand for no member of `cluster`.
 fn unknown<'a>(moved: &'a [(String, Vec<String>)], cluster: &Cluster) -> Vec<&'a str> {
-    let is_known = |entry| {
-        cluster.members().any(|member| !new_urls(std::slice::from_ref(entry), member).is_empty())
-    };
-    moved.iter().filter(|entry| !is_known(entry)).map(|(key, _)| key.as_str()).collect()
+    let unknown = moved.iter().filter(|entry| !names_a_member(entry, cluster));
+    unknown.map(|(key, _)| key.as_str()).collect()
+}
+
+fn names_a_member(entry: &(String, Vec<String>), cluster: &Cluster) -> bool {
+    cluster.members().any(|member| !new_urls(std::slice::from_ref(entry), member).is_empty())
 }
 
 /// Warns of entries of `--moved-members` that have no effect, once the log is applied up to `commit`. They are no
@@ -32,21 +34,30 @@ pub(crate) fn warn_of_unknown(
         return;
     }
 
-    let (moved, node) = (moved.to_vec(), node.clone());
-    let warn = move || {
-        let is_applied = node.until_applied(commit, Duration::from_secs(600)).wait().is_ok();
-        let cluster = node.cluster();
-        let unknown = unknown(&moved, &cluster);
-        if is_applied && !unknown.is_empty() {
-            let known = cluster.members().map(|it| format!("{:x} {:?}", it.id, it.name));
-            let known = known.collect::<Vec<_>>().join(", ");
-            log::warn!(
-                target: "oarlock_server::moves",
-                "--moved-members: {unknown:?} is not a member's name or id; the members are {known}"
-            );
-        }
-    };
-    drop(thread::Builder::new().name("oarlock-moves".into()).spawn(warn));
+    let moved = moved.to_vec();
+    let node = node.clone();
+    let builder = thread::Builder::new().name("oarlock-moves".into());
+    drop(builder.spawn(move || warn_once_applied(&moved, &node, commit)));
+}
+
+fn warn_once_applied(
+    moved: &[(String, Vec<String>)],
+    node: &NodeHandle<CommandResult>,
+    commit: u64,
+) {
+    let is_applied = node.until_applied(commit, Duration::from_secs(600)).wait().is_ok();
+    let cluster = node.cluster();
+    let unknown = unknown(moved, &cluster);
+    if !is_applied || unknown.is_empty() {
+        return;
+    }
+
+    let known = cluster.members().map(|member| format!("{:x} {:?}", member.id, member.name));
+    let known = known.collect::<Vec<_>>().join(", ");
+    log::warn!(
+        target: "oarlock_server::moves",
+        "--moved-members: {unknown:?} is not a member's name or id; the members are {known}"
+    );
 }
 
 /// Words the node's warning in terms of flags and commands.
@@ -60,7 +71,10 @@ impl Observer for Advice {
         if self.is_unexpectedly_alone {
             return;
         }
-        let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
+
+        let id = listed.id;
+        let old = listed.peer_urls.join(",");
+        let new = configured.join(",");
         log::warn!(
             target: "oarlock_server::moves",
             "--initial-advertise-peer-urls is {new}, but the peer URL in force for this member is {old}. To change \

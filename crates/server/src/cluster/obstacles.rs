@@ -25,8 +25,10 @@ pub(crate) fn watch(config: &Config, node: &NodeParts) {
         return;
     }
 
-    let (config, metrics) = (Arc::new(config.clone()), node.metrics.clone());
-    let (handle, state) = (node.handle.clone(), node.published.clone());
+    let config = Arc::new(config.clone());
+    let metrics = node.metrics.clone();
+    let handle = node.handle.clone();
+    let state = node.published.clone();
     let find = move || {
         let set_aside = disk.set_aside_dir();
         metrics.report_set_aside(set_aside.is_some());
@@ -95,24 +97,34 @@ pub(crate) fn check_space(config: &Config) -> Result<(), Failure> {
 
 /// The directory whose disk cannot take another snapshot and a new log, and the bytes that it lacks.
 fn missing_space(config: &Config) -> Option<(&Path, u64)> {
-    let sizes = |name| {
-        let files = fs::read_dir(config.member_dir().join(name)).into_iter().flatten();
-        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
-    };
-    let snapshot = sizes("snap").max().unwrap_or(0);
-    let log = sizes("wal").sum::<u64>().clamp(MIN_LOG_BYTES, MAX_LOG_BYTES);
+    let member_dir = config.member_dir();
+    let snapshot = file_sizes(&member_dir.join("snap")).max().unwrap_or(0);
+    let log = file_sizes(&member_dir.join("wal")).sum::<u64>().clamp(MIN_LOG_BYTES, MAX_LOG_BYTES);
 
-    let device = |dir: &Path| fs::metadata(dir).map(|found| found.dev()).ok();
-    match config.wal_dir.as_deref().filter(|dir| device(dir) != device(&config.data_dir)) {
-        Some(wal_dir) => shortfall(&config.data_dir, snapshot).or_else(|| shortfall(wal_dir, log)),
-        None => shortfall(&config.data_dir, snapshot + log),
+    match config.wal_dir.as_deref() {
+        Some(wal_dir) if device(wal_dir) != device(&config.data_dir) => {
+            shortfall(&config.data_dir, snapshot).or_else(|| shortfall(wal_dir, log))
+        }
+        _ => shortfall(&config.data_dir, snapshot + log),
     }
 }
 
+fn file_sizes(dir: &Path) -> impl Iterator<Item = u64> {
+    let files = fs::read_dir(dir).into_iter().flatten();
+    files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
+}
+
+fn device(dir: &Path) -> Option<u64> {
+    fs::metadata(dir).map(|found| found.dev()).ok()
+}
+
 fn shortfall(dir: &Path, needed: u64) -> Option<(&Path, u64)> {
+    let disk = rustix::fs::statvfs(dir).ok()?;
     // A file system without a size, such as ramfs, reports zeros.
-    let disk =
-        rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0 && disk.f_frsize > 0)?;
+    if disk.f_blocks == 0 || disk.f_frsize == 0 {
+        return None;
+    }
+
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     (free < needed).then(|| (dir, needed - free))
 }

@@ -18,19 +18,21 @@ pub(crate) const fn is_wanted(config: &Config) -> bool {
 
 /// Where a server's files are, and which of them a repair sets aside.
 pub(crate) fn disk(data_dir: &Path, wal_dir: Option<&Path>) -> Disk {
-    let is_data = |name: &OsStr| {
-        let name = name.to_string_lossy();
-        [".wal", ".tmp", ".torn-"].iter().any(|it| name.contains(it))
-            || ["LOCK", "wal-dir.id", "owner", "oarlock"].contains(&&*name)
-    };
     let member = data_dir.join("member");
     let wal_dir = wal_dir.filter(|dir| !dir.starts_with(&member)).map(Path::to_owned);
     Disk {
         root: DataDir { path: data_dir.to_owned(), is_data: |name| name == "member" },
-        log_root: wal_dir.clone().map(|path| DataDir { path, is_data }),
+        log_root: wal_dir.clone().map(|path| DataDir { path, is_data: is_log_file }),
         owner_dirs: [member].into_iter().chain(wal_dir).collect(),
         ..Disk::new(Arc::new(RealVfs), &member_dir(data_dir))
     }
+}
+
+/// Whether the file `name` in `--wal-dir` is the member's.
+fn is_log_file(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    [".wal", ".tmp", ".torn-"].iter().any(|part| name.contains(part))
+        || ["LOCK", "wal-dir.id", "owner", "oarlock"].contains(&&*name)
 }
 
 /// Gives up an interrupted repair, because the member serves from its data after all.
@@ -44,15 +46,20 @@ pub(crate) fn rules(config: &Config, state: PublishedState) -> JoinRules {
         return JoinRules::default();
     }
 
-    let discovered = config.with_discovered_members().inspect_err(|error| {
-        let error = &error.message;
-        log::warn!(target: "oarlock_server::start", "no other member can repair itself through this one: {error}");
-    });
+    let listed = match config.with_discovered_members() {
+        Ok(config) => config.other_peer_urls(),
+        Err(error) => {
+            log::warn!(
+                target: "oarlock_server::start",
+                "no other member can repair itself through this one: {}", error.message
+            );
+            Vec::new()
+        }
+    };
 
     let has_tls = config.checks_peers();
     // Whoever holds a member's address would read everything.
     let veto = move || (!has_tls && state.are_users_enabled()).then(|| NEEDS_TLS.to_owned());
-    let listed = discovered.map_or_else(|_| Vec::new(), |config| config.other_peer_urls());
     JoinRules {
         is_open: false,
         listed,

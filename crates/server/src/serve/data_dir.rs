@@ -152,7 +152,9 @@ impl Program for ServerProgram<'_> {
 pub(super) fn check_layout(config: &Config) -> Result<(), Failure> {
     let is_lost = etcd_data::has_lost_imported_log(&config.data_dir);
     etcd_data::check(config).map_err(|error| Failure::from(error).repairable(is_lost))?;
-    let (data_dir, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
+
+    let data_dir = &config.data_dir;
+    let wal_dir = config.wal_dir.as_deref();
     let is_lost = wal_dir.is_some_and(|dir| wal_dir::has_lost_one_disk(data_dir, dir));
     wal_dir::check(data_dir, wal_dir).map_err(|error| Failure::from(error).repairable(is_lost))
 }
@@ -192,18 +194,11 @@ fn check_place(flag: &str, dir: &Path) -> Result<(), Failure> {
 /// Creates the data directory with access for its owner only, as etcd does. Logs a warning if an existing one is open
 /// to others.
 fn make_data_dir(dir: &Path) -> Result<(), Failure> {
-    let failed = |error: std::io::Error| {
-        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
-            .at(dir, None)
-            .help(oarlock_etcd_config::file_advice(
-                &error,
-                "choose a directory that the user of oarlock may write to",
-            ))
-    };
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|error| unusable_data_dir(dir, &error))?;
 
-    let mode = std::fs::metadata(dir).map_err(failed)?.permissions().mode();
+    let metadata = std::fs::metadata(dir).map_err(|error| unusable_data_dir(dir, &error))?;
+    let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
         let mode = mode & 0o777;
         log::warn!(
@@ -212,4 +207,12 @@ fn make_data_dir(dir: &Path) -> Result<(), Failure> {
         );
     }
     Ok(())
+}
+
+fn unusable_data_dir(dir: &Path, error: &std::io::Error) -> Failure {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let usual = "choose a directory that the user of oarlock may write to";
+    Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
+        .at(dir, None)
+        .help(oarlock_etcd_config::file_advice(error, usual))
 }

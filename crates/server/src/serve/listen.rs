@@ -1,6 +1,6 @@
 //! Listens on the URLs of a flag, or says what to do.
 
-use std::{io, net::SocketAddr};
+use std::io;
 
 use oarlock_etcd_config::{ListenAddress, ListenUrl};
 use oarlock_grpc::{BindError, Holder, ListenSocket, Port};
@@ -25,42 +25,43 @@ pub(crate) fn listen(
     urls: &[ListenUrl],
     begin: Begin,
 ) -> Result<(Vec<Port>, Vec<ListenUrl>), Failure> {
-    let (mut ports, mut bound) = (Vec::<(&ListenAddress, Port)>::new(), Vec::new());
+    let mut ports: Vec<(&ListenAddress, Port)> = Vec::new();
+    let mut bound = Vec::new();
     for url in urls {
         let accepts = if url.is_secure { Accepts::Tls } else { Accepts::PlainText };
-        let at = ports
-            .iter()
-            .position(|(known, port)| **known == url.address && port.accepts != accepts);
-        match at {
-            Some(at) => ports[at].1.accepts = Accepts::Either,
-            None => {
-                // If it is listed twice, listening fails.
-                let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
-                if begin == Begin::Now {
-                    listener.listen().map_err(|error| failure(flag, url, (error, None)))?;
-                }
-                ports.push((&url.address, Port { listener, accepts }));
-            }
+        let shared = ports
+            .iter_mut()
+            .find(|(known, port)| **known == url.address && port.accepts != accepts);
+        if let Some((_, port)) = shared {
+            port.accepts = Accepts::Either;
+            bound.push(bound_url(flag, url, &port.listener)?);
+            continue;
         }
 
-        bound.push(match &ports[at.unwrap_or(ports.len() - 1)].1.listener {
-            ListenSocket::Tcp(listener) => {
-                let address =
-                    listener.local_addr().map_err(|error| failure(flag, url, (error, None)))?;
-                url.bound_to(address.port())
-            }
-            ListenSocket::Unix(_) => url.clone(),
-        });
+        // If the URL is listed twice, listening fails.
+        let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
+        if begin == Begin::Now {
+            listener.listen().map_err(|error| failure(flag, url, (error, None)))?;
+        }
+        bound.push(bound_url(flag, url, &listener)?);
+        ports.push((&url.address, Port { listener, accepts }));
     }
     Ok((ports.into_iter().map(|(_, port)| port).collect(), bound))
+}
+
+/// `url`, with the port of its `listener`.
+fn bound_url(flag: &str, url: &ListenUrl, listener: &ListenSocket) -> Result<ListenUrl, Failure> {
+    let ListenSocket::Tcp(listener) = listener else { return Ok(url.clone()) };
+    let address = listener.local_addr().map_err(|error| failure(flag, url, (error, None)))?;
+    Ok(url.bound_to(address.port()))
 }
 
 fn open_url(url: &ListenUrl, all: &[ListenUrl]) -> Result<ListenSocket, BindError> {
     match &url.address {
         ListenAddress::Tcp(address) => {
             // `[::]` serves IPv4 too, unless an IPv4 address has the same port.
-            let takes_ipv4 = |it: SocketAddr| it.is_ipv4() && it.port() == address.port();
-            let only_v6 = all.iter().filter_map(ListenUrl::tcp).any(takes_ipv4);
+            let mut addresses = all.iter().filter_map(ListenUrl::tcp);
+            let only_v6 = addresses.any(|other| other.is_ipv4() && other.port() == address.port());
             ListenSocket::on_port(*address, only_v6)
         }
         ListenAddress::Unix(file) => ListenSocket::in_file(file),
@@ -93,7 +94,7 @@ fn failure(flag: &str, url: &ListenUrl, (error, holder): BindError) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
     use super::*;
 

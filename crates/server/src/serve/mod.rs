@@ -89,10 +89,9 @@ struct Run {
     damage: Option<Failure>,
 }
 
-fn run_once<O: Owner>(
-    owner: &mut O,
-    Run { config, users, metrics, stop, damage }: &mut Run,
-) -> Result<(), Failure> {
+fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
+    let Run { config, users, metrics, stop, damage } = run;
+
     let mut runtime = runtime::Builder::new_multi_thread();
     if let Some(cores) = O::CORES {
         runtime.worker_threads(cores);
@@ -108,10 +107,14 @@ fn run_once<O: Owner>(
         Some(stop) => stop,
         None => stop.insert(runtime.block_on(async { owner.stop_request() })?),
     };
-    let (booted, tokens, metrics, damage) =
-        (config.clone(), users.tokens.clone(), metrics.clone(), damage.take());
-    let boot =
-        runtime.spawn_blocking(move || start::start(&booted, tokens, peer_ports, metrics, damage));
+
+    let boot = runtime.spawn_blocking({
+        let config = config.clone();
+        let tokens = users.tokens.clone();
+        let metrics = metrics.clone();
+        let damage = damage.take();
+        move || start::start(&config, tokens, peer_ports, metrics, damage)
+    });
     let started = runtime.block_on(async {
         tokio::select! {
             started = boot => started.map(Some),
@@ -135,7 +138,7 @@ fn run_once<O: Owner>(
 
     let Some(node) = node else { return Ok(()) };
     let handle = node.handle.clone();
-    let result = runtime.block_on(serve(owner, config, (node, users.clone()), client_ports, stop));
+    let result = runtime.block_on(serve(owner, config, node, users.clone(), client_ports, stop));
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(SHUTDOWN);
     result
@@ -167,7 +170,8 @@ pub(crate) fn no_threads(error: io::Error) -> Failure {
 async fn serve<O: Owner>(
     owner: &mut O,
     config: &Config,
-    (node, users): (NodeParts, UsersConfig),
+    node: NodeParts,
+    users: UsersConfig,
     client_ports: ClientPorts,
     mut stop: &mut StopRequest,
 ) -> Result<(), Failure> {
@@ -185,7 +189,8 @@ async fn serve<O: Owner>(
     announce(config);
     owner.listening(config);
 
-    let (mut ready, mut is_ready) = (Box::pin(api.ready()), false);
+    let mut ready = Box::pin(api.ready());
+    let mut is_ready = false;
     let verdict = loop {
         tokio::select! {
             () = &mut ready, if !is_ready => {
@@ -242,9 +247,11 @@ async fn serve<O: Owner>(
 /// Resolves when the node has ended, with the failure if that was the cause.
 fn end_of(node: NodeHandle<CommandResult>) -> io::Result<oneshot::Receiver<Result<(), Failure>>> {
     let (sender, receiver) = oneshot::channel();
-    let wait =
-        move || drop(sender.send(node.until_end().wait().map_or(Ok(()), |end| fault::end(&end))));
-    thread::Builder::new().name("oarlock-end".into()).spawn(wait).map(|_| receiver)
+    thread::Builder::new().name("oarlock-end".into()).spawn(move || {
+        let result = node.until_end().wait().map_or(Ok(()), |end| fault::end(&end));
+        drop(sender.send(result));
+    })?;
+    Ok(receiver)
 }
 
 /// Warns a sole member whose flags list others. It serves all the same, since it may be the one in production.
@@ -261,11 +268,9 @@ fn warn_if_alone(config: &Config, node: &NodeHandle<CommandResult>) {
 
 /// Logs the addresses.
 fn announce(config: &Config) {
-    let list = |urls: &[ListenUrl]| {
-        urls.iter().map(|listen| listen.url.as_str()).collect::<Vec<_>>().join(",")
-    };
-    let (peers, clients) = (config.advertise_peer.join(","), config.advertise_client.join(","));
+    let peers = config.advertise_peer.join(",");
     log::info!("serving peers on {}, advertised as {peers}", list(&config.listen_peer));
+
     for (what, urls) in [
         ("clients", &config.listen_client),
         ("HTTP", &config.listen_client_http),
@@ -275,5 +280,9 @@ fn announce(config: &Config) {
             log::info!("listening for {what} on {}", list(urls));
         }
     }
-    log::info!("serving clients, advertised as {clients}");
+    log::info!("serving clients, advertised as {}", config.advertise_client.join(","));
+}
+
+fn list(urls: &[ListenUrl]) -> String {
+    urls.iter().map(|listen| listen.url.as_str()).collect::<Vec<_>>().join(",")
 }

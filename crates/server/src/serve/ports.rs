@@ -33,7 +33,8 @@ pub(super) fn open(
     let (monitors, monitor_urls) = listen("--listen-metrics-urls", &config.listen_metrics, begin)?;
 
     config.set_bound_ports(peer_urls, client_urls)?;
-    (config.listen_client_http, config.listen_metrics) = (http_urls, monitor_urls);
+    config.listen_client_http = http_urls;
+    config.listen_metrics = monitor_urls;
 
     let peers = peers.into_iter().filter_map(|port| match port.listener {
         ListenSocket::Tcp(listener) => Some((listener, port.accepts)),

@@ -7,7 +7,7 @@ use std::{
 
 use oarlock_etcd_config::{Config, InitialState};
 use oarlock_grpc::ConnectionSlots;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{Owner, StopRequest, service_manager};
 use crate::exit::{Failure, Kind, print_stderr};
@@ -32,10 +32,6 @@ impl Owner for Process {
 
     /// From now on, these signals do not end the process directly.
     fn stop_request(&mut self) -> Result<StopRequest, Failure> {
-        let watch = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::new(Kind::Io, error).context("cannot watch for signals"))
-        };
         let mut terminate = watch(SignalKind::terminate())?;
         let mut interrupt = watch(SignalKind::interrupt())?;
         Ok(Box::pin(async move {
@@ -65,12 +61,17 @@ impl Owner for Process {
         }
 
         // Without this option, etcdctl uses 127.0.0.1:2379.
-        let endpoints = match config.has_default_client_url() {
-            true => String::new(),
-            false => format!("--endpoints={urls} "),
+        let endpoints = if config.has_default_client_url() {
+            String::new()
+        } else {
+            format!("--endpoints={urls} ")
         };
         let words = ["put greeting hello", "get greeting", "endpoint status -w table"];
         let lines = words.map(|words| format!("  etcdctl {endpoints}{words}\n")).concat();
         print_stderr(&format!("\noarlock is ready. Try it in another terminal:\n\n{lines}\n"));
     }
+}
+
+fn watch(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::new(Kind::Io, error).context("cannot watch for signals"))
 }

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use oarlock_admission::setup::{Cause, Damage, JoinHandler, Program, Start, Started};
 use oarlock_admission::tcp::{TcpNetwork, block_on};
 use oarlock_etcd_api::{
-    KvMachine, Metrics, NodeParts, TokenKind, Tokens, changes_users, is_compaction,
+    CommandResult, KvMachine, Metrics, NodeParts, TokenKind, Tokens, changes_users, is_compaction,
 };
 use oarlock_etcd_config::Config;
 use oarlock_membership::Levels;
-use oarlock_raftnode::{LogStore, NodeBuilder, WalStore, bootstrap::Recovered};
+use oarlock_raftnode::{LogStore, NodeBuilder, NodeHandle, WalStore, bootstrap::Recovered};
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
 use tokio::sync::mpsc::unbounded_channel;
 
@@ -56,11 +56,8 @@ pub(crate) fn start(
         if let Some(mut failure) = damage
             && let Some(fault) = failure.fault.take()
         {
-            start.report(Damage {
-                fault,
-                text: failure.text().into(),
-                cause: Cause::Program(failure),
-            });
+            let text = failure.text().into();
+            start.report(Damage { fault, text, cause: Cause::Program(failure) });
         }
         block_on(start.run()).map_err(|refused| intent::failure(config, intent.goal, refused))?
     };
@@ -99,7 +96,8 @@ fn run(
     let mut machine = machine.replaying_through(recovered.hard_state.commit);
     let apply_thread = machine.take_apply_thread();
     let published = machine.published();
-    let (wal, snapshots) = (store.wal().clone(), store.snapshots());
+    let wal = store.wal().clone();
+    let snapshots = store.snapshots();
 
     let identity = Identity::new(recovered.id, recovered.cluster.id())
         .incarnation(recovered.incarnation)
@@ -132,13 +130,7 @@ fn run(
         })
         .map_err(|error| fault::start(&error))?;
 
-    // A sole member campaigns at its first tick anyway. A short log is applied long before that.
-    if config.initial_cluster.len() == 1
-        && started.until_applied(commit, config.heartbeat.min(SHORT_REPLAY)).wait().is_ok()
-        && started.cluster().members().len() == 1
-    {
-        started.campaign();
-    }
+    campaign_if_alone(config, &started, commit);
     moved_members::warn_of_unknown(&config.moved_members, &started, commit);
 
     Ok(NodeParts {
@@ -150,6 +142,17 @@ fn run(
         request_timeout,
         questions,
     })
+}
+
+/// A sole member campaigns at its first tick anyway. A short log is applied up to `commit` long before that.
+fn campaign_if_alone(config: &Config, node: &NodeHandle<CommandResult>, commit: u64) {
+    if config.initial_cluster.len() != 1 {
+        return;
+    }
+    let is_applied = node.until_applied(commit, config.heartbeat.min(SHORT_REPLAY)).wait().is_ok();
+    if is_applied && node.cluster().members().len() == 1 {
+        node.campaign();
+    }
 }
 
 fn node_config(config: &Config) -> oarlock_raftnode::Config {

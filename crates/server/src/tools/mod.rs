@@ -16,7 +16,12 @@ pub(crate) use wal::{dump, repair, verify};
 
 /// Prints a few lines. A closed output is no error.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    match io::stdout().lock().write_all(text.as_bytes()) {
+    check_printed(io::stdout().lock().write_all(text.as_bytes()))
+}
+
+/// Turns any error of the output into a failure, except that it is closed.
+fn check_printed(printed: io::Result<()>) -> Result<(), Failure> {
+    match printed {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::new(Kind::Io, error).context("cannot print"))
         }

@@ -1,7 +1,7 @@
 //! `oarlock rescue`, and the plan behind `--force-new-cluster`.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use oarlock_admission::setup::{
     Disk, Goal, Intent, MemberList, Program, Rescue, RescueGuard, SetupError, Start,
@@ -34,7 +34,6 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     wal_dir::check(&flags.data_dir, None)?;
 
     let dir = member_dir(&flags.data_dir);
-    let failed = |error: WalStoreError| fault::store(&error, &dir);
     let force = ForceNew {
         tail: flags.plan.uncommitted_tail.unwrap_or(TailChoice::Keep),
         keep_cluster_id: flags.plan.keep_cluster_id,
@@ -42,15 +41,12 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     };
     let order = Standalone { again: true, ..standalone(force) };
     if force.dry_run {
-        return show_plan(&WalView::open(&dir).map_err(failed)?, order);
+        let view = WalView::open(&dir).map_err(|error| fault::store(&error, &dir))?;
+        return show_plan(&view, order);
     }
 
-    // With `--wal-dir`, this is a link into that directory.
-    let log_dir = dir.join("wal").read_link().unwrap_or_default();
-    let is_wal_dir =
-        |given: &&Path| given.is_absolute() && wal_dir::log_dir(&flags.data_dir, given) == log_dir;
-    let given = log_dir.ancestors().filter(is_wal_dir).last();
-    let mut command = Command(repair::disk(&flags.data_dir, given));
+    let wal_dir = linked_wal_dir(&flags.data_dir, &dir);
+    let mut command = Command(repair::disk(&flags.data_dir, wal_dir.as_deref()));
 
     let goal = Goal::Rescue(Rescue { options: order, applied: None, asks: false });
     let intent =
@@ -62,17 +58,31 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     });
 
     let started = block_on(Start::new(intent, &mut command, &network, &port).run());
-    let started = started.map_err(|refused| match SetupError::from(refused) {
-        error @ SetupError::NothingToRescue { .. } => match WalView::open(&dir) {
-            Ok(_) => Failure::from_error(Kind::Usage, &error)
-                .help("this member had not finished joining: give the --data-dir of a survivor"),
-            Err(no_log) => failed(no_log),
-        },
-        error => error.into(),
-    })?;
+    let started = started.map_err(|refused| refusal(refused.into(), &dir))?;
 
     Box::new(started.log).close().map_err(|error| fault::boot(&error.into()))?;
     print(started.recovered.rescued.as_ref())
+}
+
+/// The `--wal-dir` of the member in `member_dir`, if it has one. Its `wal` is then a link into that directory.
+fn linked_wal_dir(data_dir: &Path, member_dir: &Path) -> Option<PathBuf> {
+    let log_dir = member_dir.join("wal").read_link().unwrap_or_default();
+    let candidates = log_dir.ancestors().filter(|given| given.is_absolute());
+    candidates
+        .filter(|given| wal_dir::log_dir(data_dir, given) == log_dir)
+        .last()
+        .map(Path::to_owned)
+}
+
+fn refusal(error: SetupError, member_dir: &Path) -> Failure {
+    if !matches!(error, SetupError::NothingToRescue { .. }) {
+        return error.into();
+    }
+    match WalView::open(member_dir) {
+        Ok(_) => Failure::from_error(Kind::Usage, &error)
+            .help("this member had not finished joining: give the --data-dir of a survivor"),
+        Err(no_log) => fault::store(&no_log, member_dir),
+    }
 }
 
 /// `oarlock rescue`, as a start sees it.

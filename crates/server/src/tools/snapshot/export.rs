@@ -114,10 +114,12 @@ impl Seek for ShownFile<'_> {
 
 /// Refuses a file in the place of the directory, and the reverse.
 fn check_kinds(file: &Path, data_dir: &Path) -> Result<(), Failure> {
-    let (path, error) = match (file.is_dir(), data_dir.is_file()) {
-        (true, _) => (file, "is a directory, and the backup needs a file"),
-        (_, true) => (data_dir, "is a file, not a data directory"),
-        _ => return Ok(()),
+    let (path, error) = if file.is_dir() {
+        (file, "is a directory, and the backup needs a file")
+    } else if data_dir.is_file() {
+        (data_dir, "is a file, not a data directory")
+    } else {
+        return Ok(());
     };
     let failure = Failure::new(Kind::Usage, format!("{} {error}", path.display()));
     Err(failure.at(path, None).help("run `oarlock snapshot export FILE --data-dir DIR`"))
@@ -133,12 +135,16 @@ fn check_places(file: &Path, data_dir: &Path, log: &Path) -> Result<(), Failure>
     }
 
     let place = parent(file).canonicalize().unwrap_or_default();
-    let is_within = |dir: &Path| dir.canonicalize().is_ok_and(|dir| place.starts_with(dir));
-    if is_within(&data_dir.join("member")) || is_within(log) {
+    if is_within(&place, &data_dir.join("member")) || is_within(&place, log) {
         let error = format!("{} lies among the files of the member", file.display());
         return Err(Failure::new(Kind::Usage, error).at(file, None).help("give another place"));
     }
     Ok(())
+}
+
+/// Whether the canonical path `place` is `dir`, or lies below it.
+fn is_within(place: &Path, dir: &Path) -> bool {
+    dir.canonicalize().is_ok_and(|dir| place.starts_with(dir))
 }
 
 /// A member's directory made of links: to the snapshots in `dir`, and to `log`. A start would change the link in `dir`.
@@ -151,17 +157,20 @@ fn link_member(dir: &Path, log: &Path) -> io::Result<TempDir> {
 
 /// What the backup may lack, or have in excess. It is part of the result, so no filter of the log hides it.
 fn describe_limits(member: &Replayed<KvMachine>, torn: Option<&TornTail>) -> String {
-    let (first, last) = (member.commit_index + 1, member.last_index);
-    let fate = match member.applied_index == last {
-        true => "included: acknowledged writes may be among them, and so may others",
-        false => "left out: acknowledged writes may be among them",
+    let first = member.commit_index + 1;
+    let last = member.last_index;
+    let fate = if member.applied_index == last {
+        "included: acknowledged writes may be among them, and so may others"
+    } else {
+        "left out: acknowledged writes may be among them"
     };
-    let mut text = match first <= last {
-        true => format!(
+    let mut text = if first <= last {
+        format!(
             "entries {first} to {last} are not known to be committed, and are {fate}; \
              `oarlock wal dump --from {first}` shows them\n"
-        ),
-        false => "every entry is known to be committed\n".to_owned(),
+        )
+    } else {
+        "every entry is known to be committed\n".to_owned()
     };
 
     if let Some(TornTail { bytes, .. }) = torn {

@@ -57,7 +57,8 @@ impl Import {
         let path = etcd_data::database(&config.data_dir);
         let database = BackupFile::open(&path)?;
         // Any other error means that the file system has no locks.
-        if matches!(database.0.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        let is_locked = matches!(database.0.try_lock_shared(), Err(TryLockError::WouldBlock));
+        if is_locked {
             let error = format!("an etcd, or one of its tools, has {} open", path.display());
             return Err(Failure::new(Kind::InUse, error).at(path, None).help("stop it first"));
         }
@@ -86,7 +87,9 @@ impl Import {
         let Self { id, cluster, store, content, database } = self;
         record(&config.member_dir(), &content, &database)?;
 
-        let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
+        let revision = store.revision();
+        let keys = store.size().keys;
+        let users = describe_users(&store);
         let snapshots = log.snapshots();
         found_from_backup(log, &*snapshots, id, &cluster, &mut snapshot_content(store))
             .map_err(|error| fault::boot(&error))?;
@@ -110,7 +113,8 @@ impl Import {
 /// # Errors
 /// etcd's database is not the one that was imported (exit 64).
 pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
-    let (dir, path) = (config.member_dir(), etcd_data::database(&config.data_dir));
+    let dir = config.member_dir();
+    let path = etcd_data::database(&config.data_dir);
     if !etcd_data::is_nested(&config.data_dir) || !path.exists() {
         return Ok(());
     }
@@ -123,12 +127,7 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
     }
 
     // An etcd that is started here by mistake creates an empty database, before it meets the barrier.
-    let read = || backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
-    let has_no_keys = backup::status(&database).is_ok_and(|it| it.total_keys == 0);
-    if has_no_keys
-        && read().is_ok_and(|it| it.applied_index == 0)
-        && etcd_data::is_database_renamed(&config.data_dir)
-    {
+    if is_empty(&database) && etcd_data::is_database_renamed(&config.data_dir) {
         return fs::remove_file(&path).map_err(|error| cannot("remove", &path, error));
     }
 
@@ -153,9 +152,20 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
     ))
 }
 
+/// Whether `database` has no keys, and no entry was ever applied to it.
+fn is_empty(database: &BackupFile) -> bool {
+    let has_no_keys = backup::status(database).is_ok_and(|status| status.total_keys == 0);
+    if !has_no_keys {
+        return false;
+    }
+    let restored = backup::read_with(database, Checksum::Ignored, UsersPolicy::Keep);
+    restored.is_ok_and(|restored| restored.applied_index == 0)
+}
+
 /// Identifies the entries of a database. Reads all of it.
 fn content(database: &BackupFile) -> Result<String, backup::BackupError> {
-    backup::status(database).map(|it| format!("hash {:x}, revision {}", it.hash, it.revision))
+    let status = backup::status(database)?;
+    Ok(format!("hash {:x}, revision {}", status.hash, status.revision))
 }
 
 /// Changes whenever the file is written or replaced.
@@ -167,13 +177,14 @@ fn stamp(database: &BackupFile) -> io::Result<String> {
 /// Replaces the [`RECORD`] in `dir`, durably.
 fn record(dir: &Path, content: &str, database: &BackupFile) -> Result<(), Failure> {
     let path = dir.join(RECORD);
-    let write = || {
-        let new = path.with_extension("new");
-        let mut file = File::create(&new)?;
-        write!(file, "{content}\n{}", stamp(database)?)?;
-        file.sync_all()?;
-        fs::rename(new, &path)
-    };
-    write().map_err(|error| cannot("write", &path, error))?;
+    replace_record(&path, content, database).map_err(|error| cannot("write", &path, error))?;
     sync(dir)
+}
+
+fn replace_record(path: &Path, content: &str, database: &BackupFile) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut file = File::create(&new)?;
+    write!(file, "{content}\n{}", stamp(database)?)?;
+    file.sync_all()?;
+    fs::rename(new, path)
 }

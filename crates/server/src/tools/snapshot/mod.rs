@@ -42,24 +42,10 @@ struct BackupFile(File);
 
 impl BackupFile {
     fn open(path: &Path) -> Result<Self, Failure> {
-        let failed = |error: io::Error| {
-            let kind = match error.kind() {
-                io::ErrorKind::NotFound => Kind::Usage,
-                _ => Kind::Io,
-            };
-            let help = match error.kind() {
-                io::ErrorKind::PermissionDenied => "let this user read the file",
-                _ => "give a file that `etcdctl snapshot save` or `oarlock snapshot save` wrote",
-            };
-            Failure::new(kind, error)
-                .context(format_args!("cannot open the backup {}", path.display()))
-                .at(path, None)
-                .help(help)
-        };
-        let file = File::open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
+        let file = File::open(path).map_err(|error| cannot_open(path, error))?;
+        let metadata = file.metadata().map_err(|error| cannot_open(path, error))?;
         if metadata.is_dir() {
-            return Err(failed(io::ErrorKind::IsADirectory.into()));
+            return Err(cannot_open(path, io::ErrorKind::IsADirectory.into()));
         }
         if !metadata.is_file() {
             let error = format!("{} is not a regular file", path.display());
@@ -67,11 +53,7 @@ impl BackupFile {
             return Err(Failure::new(Kind::Usage, error).at(path, None).help(help));
         }
 
-        let mut magic = [0; 6];
-        let is_read = file.read_exact_at(&mut magic, 0).is_ok();
-        if let Some((_, format)) =
-            COMPRESSED.iter().find(|(it, _)| is_read && magic.starts_with(it))
-        {
+        if let Some(format) = compression(&file) {
             let error = format!("{} is compressed with {format}", path.display());
             let help = "unpack it, and give the unpacked file";
             return Err(Failure::new(Kind::Usage, error).at(path, None).help(help));
@@ -114,6 +96,29 @@ impl Source for ShownSource {
         self.bar.inc(buffer.len() as u64);
         self.file.read_at(offset, buffer)
     }
+}
+
+/// The format in which `file` is compressed, if it is.
+fn compression(file: &File) -> Option<&'static str> {
+    let mut start = [0; 6];
+    file.read_exact_at(&mut start, 0).ok()?;
+    let (_, format) = COMPRESSED.iter().find(|(magic, _)| start.starts_with(magic))?;
+    Some(format)
+}
+
+fn cannot_open(path: &Path, error: io::Error) -> Failure {
+    let kind = match error.kind() {
+        io::ErrorKind::NotFound => Kind::Usage,
+        _ => Kind::Io,
+    };
+    let help = match error.kind() {
+        io::ErrorKind::PermissionDenied => "let this user read the file",
+        _ => "give a file that `etcdctl snapshot save` or `oarlock snapshot save` wrote",
+    };
+    Failure::new(kind, error)
+        .context(format_args!("cannot open the backup {}", path.display()))
+        .at(path, None)
+        .help(help)
 }
 
 /// The backup at `path` cannot be used.

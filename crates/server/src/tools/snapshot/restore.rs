@@ -53,13 +53,17 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let mut target = Target::begin(&config.data_dir)?;
     let store = read(flags)?;
     let levels = levels(flags.max_levels, &store)?;
-    let (revision, keys, users) = (store.revision(), store.size().keys, describe_users(&store));
+    let revision = store.revision();
+    let keys = store.size().keys;
+    let users = describe_users(&store);
     warn_of_quota(flags, &config, used_bytes(&store));
 
     target.create_member()?;
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let founded = found(&config, id, &cluster.founded_at(levels), store);
-    if let (Err(_), Some(dir)) = (&founded, &config.wal_dir) {
+    if founded.is_err()
+        && let Some(dir) = &config.wal_dir
+    {
         log::warn!("move the files in {} aside: they may be a part of the log", dir.display());
     }
     let cluster_id = founded?;
@@ -84,11 +88,10 @@ pub(super) fn levels(
     };
     let error =
         format!("this backup needs level {levels}, which --max-levels={limit} does not allow");
-    let help = match limit.covers(LEVELS) {
-        true => {
-            "restore and start without --max-levels, or leave out its users and roles with --without-users"
-        }
-        false => "restore and start without --max-levels",
+    let help = if limit.covers(LEVELS) {
+        "restore and start without --max-levels, or leave out its users and roles with --without-users"
+    } else {
+        "restore and start without --max-levels"
     };
     Err(Failure::new(Kind::Usage, error).help(help))
 }
@@ -125,10 +128,9 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
 
 /// Subcommands read no variables, like `etcdutl`. A server with the same environment would miss the restored data.
 fn warn_of_variable(flags: &RestoreFlags, config: &Config) {
-    let variable = std::env::var_os("ETCD_DATA_DIR").map(PathBuf::from);
-    if let Some(dir) = variable.filter(|dir| dir != Path::new("") && *dir != config.data_dir)
-        && flags.data_dir.is_none()
-    {
+    let Some(dir) = std::env::var_os("ETCD_DATA_DIR").map(PathBuf::from) else { return };
+    let names_another_dir = dir != Path::new("") && dir != config.data_dir;
+    if names_another_dir && flags.data_dir.is_none() {
         log::warn!(
             "a restore does not read ETCD_DATA_DIR, and writes to {}; give --data-dir to restore to {}",
             config.data_dir.display(),
@@ -166,8 +168,11 @@ fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
 fn warn_of_owner(data_dir: &Path) {
     let Ok(dir) = std::path::absolute(data_dir) else { return };
     let Some(place) = dir.ancestors().find_map(|place| fs::metadata(place).ok()) else { return };
-    let (owner, user, dir) = (place.uid(), rustix::process::geteuid().as_raw(), dir.display());
+
+    let owner = place.uid();
+    let user = rustix::process::geteuid().as_raw();
     if owner != user && owner != 0 {
+        let dir = dir.display();
         log::warn!(
             "user {user} restores into a directory of user {owner}: if the member runs as user {owner}, restore as \
              that user, or run `chown -R {owner} {dir}` afterwards"
@@ -203,6 +208,7 @@ pub(super) fn warn_of_omissions(restored: &Restored) {
             "the users and roles of the backup are left out: everybody can read and write all keys"
         );
     }
+
     for alarm in restored.store.alarms() {
         log::warn!(
             "the backup has the alarm {} of member {:x}, so the cluster refuses writes until `etcdctl alarm disarm`",
@@ -210,6 +216,7 @@ pub(super) fn warn_of_omissions(restored: &Restored) {
             alarm.member_id
         );
     }
+
     if void_permissions > 0 {
         log::warn!("{void_permissions} permissions of the backup allow nothing, and are left out");
     }

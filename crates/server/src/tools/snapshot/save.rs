@@ -50,20 +50,14 @@ pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Kind::Internal, error))?;
-    let version = runtime.block_on(async {
-        let fetched = fetch(&url, flags, &part);
-        match flags.command_timeout {
-            None => fetched.await,
-            Some(limit) => tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| {
-                let error = format_args!("{url} has not sent the whole backup within {limit:?}");
-                Err(Failure::new(Kind::Io, error).help("give it more --command-timeout, or none"))
-            }),
-        }
-    })?;
+    let version = runtime.block_on(fetch_in_time(&url, flags, &part))?;
     part.finish(&flags.file)?;
 
     print(&format!("Snapshot saved at {}\n", flags.file.display()))?;
-    if version.is_empty() { Ok(()) } else { print(&format!("Server version {version}\n")) }
+    if !version.is_empty() {
+        print(&format!("Server version {version}\n"))?;
+    }
+    Ok(())
 }
 
 /// The one URL to connect to. As for `etcdctl`, the scheme can be left out, and is `https` if there are certificates.
@@ -84,25 +78,29 @@ fn url(flags: &SaveFlags) -> Result<String, Failure> {
 }
 
 async fn connect(url: &str, flags: &SaveFlags) -> Result<Channel, Failure> {
-    let unreachable = |error: tonic::transport::Error| {
-        Failure::from_error(Kind::Io, &error)
-            .context(format_args!("cannot connect to {url}"))
-            .help("give the client URL of a running member as --endpoints")
-    };
-    let endpoint = |url: String| match Endpoint::from_shared(url) {
-        Ok(endpoint) => Ok(endpoint.connect_timeout(CONNECT)),
-        Err(error) => Err(unreachable(error)),
-    };
     let file = url.strip_prefix("unixs:").map(|rest| rest.strip_prefix("//").unwrap_or(rest));
-    match url.strip_prefix("https://").or(file.and(Some("localhost"))) {
-        // With `https` in the URL, tonic would use its own TLS.
-        Some(rest) => {
+    let tls_host = if file.is_some() { Some("localhost") } else { url.strip_prefix("https://") };
+    let connected = match tls_host {
+        Some(host) => {
             let connector = secure::dialler(flags, file)?;
-            endpoint(format!("http://{rest}"))?.connect_with_connector(connector).await
+            // With `https` in the URL, tonic would use its own TLS.
+            endpoint(format!("http://{host}"), url)?.connect_with_connector(connector).await
         }
-        None => endpoint(url.to_owned())?.connect().await,
-    }
-    .map_err(unreachable)
+        None => endpoint(url.to_owned(), url)?.connect().await,
+    };
+    connected.map_err(|error| cannot_connect(url, &error))
+}
+
+/// The endpoint at `uri`. A failure names the `url` that was given.
+fn endpoint(uri: String, url: &str) -> Result<Endpoint, Failure> {
+    let endpoint = Endpoint::from_shared(uri).map_err(|error| cannot_connect(url, &error))?;
+    Ok(endpoint.connect_timeout(CONNECT))
+}
+
+fn cannot_connect(url: &str, error: &tonic::transport::Error) -> Failure {
+    Failure::from_error(Kind::Io, error)
+        .context(format_args!("cannot connect to {url}"))
+        .help("give the client URL of a running member as --endpoints")
 }
 
 /// The token for the user of the flags. `None` if they name none, or the member's users are not enabled.
@@ -138,12 +136,23 @@ fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => true,
         _ => status.message().starts_with("auth: "), // etcd 3.5 gives these no code
     };
-    let (kind, help) = match is_denied {
-        true => (Kind::Usage, "give a user with the role root as --user, and its password"),
-        false => (Kind::Io, help),
+    let (kind, help) = if is_denied {
+        (Kind::Usage, "give a user with the role root as --user, and its password")
+    } else {
+        (Kind::Io, help)
     };
     let failure = Failure::new(kind, format!("{:?}: {}", status.code(), status.message()));
     failure.context(format_args!("{url} has sent no complete backup")).help(help)
+}
+
+/// As [`fetch`], within `--command-timeout`.
+async fn fetch_in_time(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Failure> {
+    let fetched = fetch(url, flags, part);
+    let Some(limit) = flags.command_timeout else { return fetched.await };
+    tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| {
+        let error = format_args!("{url} has not sent the whole backup within {limit:?}");
+        Err(Failure::new(Kind::Io, error).help("give it more --command-timeout, or none"))
+    })
 }
 
 /// Writes what the member sends to `part`, and returns the version that it names.
@@ -160,7 +169,9 @@ async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Fail
     let mut parts = parts.map_err(|status| refused(url, &status, AT_FIRST))?.into_inner();
 
     let mut version = String::new();
-    let (mut hash, mut tail, mut len) = (digest::Context::new(&digest::SHA256), Vec::new(), 0);
+    let mut hash = digest::Context::new(&digest::SHA256);
+    let mut tail = Vec::new();
+    let mut len = 0;
     while let Some(next) =
         parts.message().await.map_err(|status| refused(url, &status, "save it again"))?
     {

@@ -14,26 +14,23 @@ use crate::exit::{Failure, Kind};
 /// # Errors
 /// The flags do not say whom to trust, or a file cannot be used.
 pub(super) fn dialler(flags: &SaveFlags, file: Option<&str>) -> Result<TlsDialler, Failure> {
-    let usage = |error| Err(Failure::new(Kind::Usage, error));
-    let ca = match (&flags.cacert, flags.insecure_skip_tls_verify) {
-        (_, true) => None,
-        (Some(ca), false) => Some(ca.as_path()),
-        (None, false) => {
-            return usage(
-                "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to \
-                     trust anybody",
-            );
-        }
-    };
+    let ca = if flags.insecure_skip_tls_verify { None } else { flags.cacert.as_deref() };
+    if ca.is_none() && !flags.insecure_skip_tls_verify {
+        let error = "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to trust \
+            anybody";
+        return Err(Failure::new(Kind::Usage, error));
+    }
 
     let config = match (&flags.cert, &flags.key) {
         (Some(cert), Some(key)) => with_certificate(cert, key, ca),
         (None, None) => anonymous_dialler(ca),
-        _ => return usage("--cert and --key must both be present or both absent"),
+        _ => {
+            let error = "--cert and --key must both be present or both absent";
+            return Err(Failure::new(Kind::Usage, error));
+        }
     };
-    config
-        .map(|config| TlsDialler::new(config, file.map(Into::into)))
-        .map_err(|error| Failure::from_error(Kind::Usage, &error))
+    let config = config.map_err(|error| Failure::from_error(Kind::Usage, &error))?;
+    Ok(TlsDialler::new(config, file.map(Into::into)))
 }
 
 fn with_certificate(

@@ -70,23 +70,29 @@ const TITLES: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERS
 
 /// A table as etcd's tools draw it: titles in the middle, values on the right.
 fn table(row: &[String]) -> String {
-    let widths = TITLES.iter().zip(row).map(|(title, value)| title.len().max(value.len()));
-    let widths: Vec<usize> = widths.collect();
-    let line = widths.iter().map(|width| "-".repeat(width + 2)).collect::<Vec<_>>().join("+");
-    let titles = TITLES.iter().zip(&widths).map(|(title, width)| {
-        format!(" {title:^width$} ") // an odd space goes to the right
-    });
-    let values = row.iter().zip(&widths).map(|(value, width)| format!(" {value:>width$} "));
-    let (titles, values) = (titles.collect::<Vec<_>>(), values.collect::<Vec<_>>());
+    let mut lines = Vec::new();
+    let mut titles = Vec::new();
+    let mut values = Vec::new();
+    for (title, value) in TITLES.iter().zip(row) {
+        let width = title.len().max(value.len());
+        lines.push("-".repeat(width + 2));
+        titles.push(format!(" {title:^width$} ")); // an odd space goes to the right
+        values.push(format!(" {value:>width$} "));
+    }
+
+    let line = lines.join("+");
     format!("+{line}+\n|{}|\n+{line}+\n|{}|\n+{line}+\n", titles.join("|"), values.join("|"))
 }
 
 /// A size as etcd's tools print it: powers of 1000, with a decimal place below ten.
 fn size(bytes: u64) -> String {
-    let (mut unit, mut rest) = (0, bytes as f64);
+    let mut unit = 0;
+    let mut rest = bytes as f64;
     while rest >= 1000.0 && unit < UNITS.len() - 1 {
-        (unit, rest) = (unit + 1, rest / 1000.0);
+        unit += 1;
+        rest /= 1000.0;
     }
+
     let rounded = (rest * 10.0).round() / 10.0;
     let places = usize::from(unit > 0 && rounded < 10.0);
     format!("{rounded:.places$} {}", UNITS[unit])

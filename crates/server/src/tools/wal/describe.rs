@@ -4,7 +4,7 @@ use bytes::Bytes;
 use oarlock_kv::command;
 use oarlock_membership::{ChangeEntry, EntryKind, EntryView};
 use oarlock_raftnode::{AttributeUpdate, ComparisonStep, Payload, bootstrap::Metadata};
-use oarlock_wal::Entry;
+use oarlock_wal::{Content, Entry, HardState};
 
 /// The owner of the log, or `None` if the log is not a server's.
 pub(super) fn owner(metadata: &Bytes) -> Option<String> {
@@ -15,16 +15,40 @@ pub(super) fn owner(metadata: &Bytes) -> Option<String> {
     ))
 }
 
+/// Describes a record without entries. `owner` is the [`owner`] of its metadata, if it has some.
+pub(super) fn record(content: &Content, owner: Option<String>) -> String {
+    match content {
+        Content::Metadata { .. } => owner.unwrap_or_else(|| content.to_string()),
+        Content::HardState(hard_state) => state(hard_state),
+        Content::Checkpoint { hard_state, last, snapshot, metadata, .. } => {
+            let owner = match &owner {
+                Some(owner) => owner,
+                None if metadata.is_empty() => "no metadata",
+                None => "metadata that is not a server's",
+            };
+            let mark = snapshot.as_ref().map(|mark| format!(", snapshot at {}", mark.id()));
+            let mark = mark.unwrap_or_default();
+            format!("checkpoint: {owner}; {}, last {last}{mark}", state(hard_state))
+        }
+        _ => content.to_string(),
+    }
+}
+
+fn state(state: &HardState) -> String {
+    format!("term {}, vote {:x}, commit {}", state.term, state.vote, state.commit)
+}
+
 /// Describes an entry of a server's log.
 pub(super) fn entry(entry: &Entry) -> String {
-    let view = |kind| EntryView { index: entry.index, term: entry.term, kind, data: &entry.data };
-    let change = match entry.kind {
+    let kind = match entry.kind {
         0 => return normal(entry),
-        1 => ChangeEntry::read(&view(EntryKind::ConfChange)),
-        2 => ChangeEntry::read(&view(EntryKind::ConfChangeV2)),
+        1 => EntryKind::ConfChange,
+        2 => EntryKind::ConfChangeV2,
         other => return format!("entry of the unknown kind {other}, {} bytes", entry.data.len()),
     };
-    match change {
+
+    let view = EntryView { index: entry.index, term: entry.term, kind, data: &entry.data };
+    match ChangeEntry::read(&view) {
         Ok(Some(change)) => format!("members: {change}"),
         Ok(None) => "members: nothing".to_owned(),
         Err(error) => format!("members: {error}"),

@@ -3,18 +3,20 @@
 use std::{
     io::{self, Write},
     ops::RangeInclusive,
+    path::Path,
     thread,
     time::Duration,
 };
 
 use oarlock_etcd_config::{DumpFlags, Payload};
-use oarlock_wal::{Content, Entry, Error, HardState, News, Options, Record};
+use oarlock_wal::{Content, Entry, Error, News, Options, Record};
 use serde::Serialize;
 
 use super::{LogDirs, describe};
 use crate::{
     exit::{Failure, Kind},
     fault,
+    tools::check_printed,
 };
 
 /// The pause between two checks for new records with `--follow`.
@@ -35,42 +37,39 @@ pub(crate) fn dump(flags: &DumpFlags) -> Result<(), Failure> {
     }
 
     let dir = LogDirs::of(&flags.location)?.log;
-    let failed = |error: Error| fault::log(&error, &dir);
     let mut printer = Printer::new(flags, io::BufWriter::new(io::stdout().lock()));
-    let printed = if flags.follow {
-        let mut follow = Options::new().follow(&dir).map_err(failed)?;
-        loop {
-            let printed = match follow.poll().map_err(failed)? {
-                News::Nothing => {
-                    let flushed = printer.out.flush();
-                    thread::sleep(POLL);
-                    flushed
-                }
-                News::Segment(record) => printer.record(&record),
-                News::Batch(records) => {
-                    records.iter().try_for_each(|record| printer.record(record))
-                }
-                News::Missed { from, to } => printer.missed(from, to),
-                other => printer.text(&format!("{other:?}")),
-            };
-            if printed.is_err() {
-                break printed;
+    if flags.follow {
+        return follow(&dir, &mut printer);
+    }
+
+    let mut records = Options::new().dump(&dir).map_err(|error| fault::log(&error, &dir))?;
+    let printed = records.try_for_each(|record| match record {
+        Ok(record) => printer.record(&record),
+        Err(error) => printer.damage(&error),
+    });
+    check_printed(printed.and_then(|()| printer.out.flush()))
+}
+
+/// Prints the records of the log in `dir` as they are written, until the log or the output fails.
+fn follow(dir: &Path, printer: &mut Printer<impl Write>) -> Result<(), Failure> {
+    let mut follow = Options::new().follow(dir).map_err(|error| fault::log(&error, dir))?;
+    loop {
+        let news = follow.poll().map_err(|error| fault::log(&error, dir))?;
+        let printed = match news {
+            News::Nothing => {
+                let flushed = printer.out.flush();
+                thread::sleep(POLL);
+                flushed
             }
+            News::Segment(record) => printer.record(&record),
+            News::Batch(records) => records.iter().try_for_each(|record| printer.record(record)),
+            News::Missed { from, to } => printer.missed(from, to),
+            other => printer.text(&format!("{other:?}")),
+        };
+
+        if printed.is_err() {
+            return check_printed(printed);
         }
-    } else {
-        let mut records = Options::new().dump(&dir).map_err(failed)?;
-        records
-            .try_for_each(|record| match record {
-                Ok(record) => printer.record(&record),
-                Err(error) => printer.damage(&error),
-            })
-            .and_then(|()| printer.out.flush())
-    };
-    match printed {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(Kind::Io, error).context("cannot print"))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -87,8 +86,8 @@ struct Printer<W> {
 
 impl<W: Write> Printer<W> {
     fn new(flags: &DumpFlags, out: W) -> Self {
-        let range = (flags.from.is_some() || flags.to.is_some())
-            .then(|| flags.from.unwrap_or(0)..=flags.to.unwrap_or(u64::MAX));
+        let has_range = flags.from.is_some() || flags.to.is_some();
+        let range = has_range.then(|| flags.from.unwrap_or(0)..=flags.to.unwrap_or(u64::MAX));
         Self { out, json: flags.json, payload: flags.payload, range, ours: false }
     }
 
@@ -119,23 +118,7 @@ impl<W: Write> Printer<W> {
             return self.line(&Line { record, owner });
         }
 
-        let state = |state: &HardState| {
-            format!("term {}, vote {:x}, commit {}", state.term, state.vote, state.commit)
-        };
-        let text = match (&record.content, owner) {
-            (Content::Metadata { .. }, Some(owner)) => owner,
-            (Content::HardState(hard_state), _) => state(hard_state),
-            (Content::Checkpoint { hard_state, last, snapshot, metadata, .. }, owner) => {
-                let owner = owner.unwrap_or_else(|| match metadata.is_empty() {
-                    true => "no metadata".to_owned(),
-                    false => "metadata that is not a server's".to_owned(),
-                });
-                let mark = snapshot.as_ref().map(|mark| format!(", snapshot at {}", mark.id()));
-                let mark = mark.unwrap_or_default();
-                format!("checkpoint: {owner}; {}, last {last}{mark}", state(hard_state))
-            }
-            (content, _) => content.to_string(),
-        };
+        let text = describe::record(&record.content, owner);
         writeln!(self.out, "{} {:>10} {:>6}  {text}", record.lsn, "-", "-")
     }
 
@@ -155,6 +138,7 @@ impl<W: Write> Printer<W> {
             let payload = payload.unwrap_or_else(|| format!("kind {kind}, {} bytes", data.len()));
             return writeln!(self.out, "{} {index:>10} {term:>6}  {payload}", record.lsn);
         }
+
         #[derive(Serialize)]
         struct Line<'a> {
             lsn: String,
@@ -166,15 +150,14 @@ impl<W: Write> Printer<W> {
             #[serde(skip_serializing_if = "Option::is_none")]
             payload: Option<&'a str>,
         }
-        let (lsn, len, payload) = (record.lsn.to_string(), data.len(), payload.as_deref());
         self.line(&Line {
-            lsn,
+            lsn: record.lsn.to_string(),
             record: "entry",
             index: *index,
             term: *term,
             kind: *kind,
-            len,
-            payload,
+            len: data.len(),
+            payload: payload.as_deref(),
         })
     }
 

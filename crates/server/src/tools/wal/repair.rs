@@ -56,25 +56,32 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::from(EXIT_FOUND));
     }
 
+    apply(&plan, flags)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Repairs the log, and prints the result.
+fn apply(plan: &Plan, flags: &RepairFlags) -> Result<(), Failure> {
     let mut how = ApplyOptions::new().accept_loss(flags.accept_loss);
     if let Some(copy) = &flags.copy_to {
         how = how.copy_to(copy);
     }
-    let done = plan.apply(&how).map_err(|error| refused(&plan, &error))?;
+    let done = plan.apply(&how).map_err(|error| refused(plan, &error))?;
     if flags.json {
-        print_json(&done)?;
-    } else {
-        let copy = done.copy.as_ref().map_or_else(String::new, |copy| {
-            format!("; what was there before is in {}", copy.display())
-        });
-        print(&format!("done: the log ends with {}{copy}\n", done.last))?;
-        if plan.weight() > Weight::Nothing {
-            print(
-                "this member may have lost acknowledged writes: never let it rejoin its old cluster\n",
-            )?;
-        }
+        return print_json(&done);
     }
-    Ok(ExitCode::SUCCESS)
+
+    let copy = match &done.copy {
+        Some(copy) => format!("; what was there before is in {}", copy.display()),
+        None => String::new(),
+    };
+    print(&format!("done: the log ends with {}{copy}\n", done.last))?;
+    if plan.weight() > Weight::Nothing {
+        print(
+            "this member may have lost acknowledged writes: never let it rejoin its old cluster\n",
+        )?;
+    }
+    Ok(())
 }
 
 /// Plans a repair that keeps what the intact snapshots hold, and relies on no other (W14).
@@ -92,7 +99,9 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
 
     let mut plan =
         Options::new().plan_repair_with(dir, &marks).map_err(|error| fault::log(&error, dir))?;
-    if let (Some(needed), None) = (unchecked.relies_on(), plan.relies_on()) {
+    if let Some(needed) = unchecked.relies_on()
+        && plan.relies_on().is_none()
+    {
         let missing = format!("{} has no intact snapshot of {needed}", snapshots.display());
         if !snapshots.is_dir() {
             let help = "give the member's data directory, or copy its snapshots there; if they are lost, create that \
@@ -112,7 +121,8 @@ fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
 /// The snapshots in `dir` that read back whole, and the marks of those that a node has written.
 fn intact_snapshots(dir: &Path) -> Result<(Vec<EntryId>, Vec<SnapshotMark>), snapshot::Error> {
     let store = snapshot::Options::new().read_only(true).open(dir)?;
-    let (mut intact, mut marks) = (Vec::new(), Vec::new());
+    let mut intact = Vec::new();
+    let mut marks = Vec::new();
     for id in store.list() {
         match store.open_file(id.index, id.term).and_then(SnapshotReader::verify) {
             Ok(_) => intact.push(EntryId::new(id.index, id.term)),

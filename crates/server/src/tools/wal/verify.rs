@@ -1,11 +1,11 @@
 //! `oarlock wal verify`.
 
-use std::{fmt::Write as _, process::ExitCode};
+use std::process::ExitCode;
 
 use oarlock_etcd_config::VerifyFlags;
 use oarlock_wal::{
     Options,
-    examine::{End, Examination, LogReport, Progress, SnapshotState},
+    examine::{End, Examination, LogReport, Progress, SnapshotReport, SnapshotState},
 };
 use serde::Serialize;
 
@@ -60,53 +60,53 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
 
 /// The result as text, one line for each finding.
 fn words(found: &Examination, dir: &str) -> String {
-    let mut text = String::new();
-    // Writing to a string cannot fail.
-    let _ = match &found.log {
-        Err(error) => writeln!(text, "{dir}: {error}"),
-        Ok(log) => {
-            let LogReport { entries, last, hard_state, segments, bytes, proven, .. } = log;
-            let (first, mib) = (entries.start(), bytes >> 20);
-            let state = match log.end {
-                End::BeingWritten { at } => format!("ok, the batch at {at} is being written"),
-                End::Torn { at, bytes } => format!(
-                    "torn at {at}: {bytes} bytes of which none is known to have been durable; the next start sets \
-                     them aside"
-                ),
-                _ => "ok".to_owned(),
-            };
-            writeln!(
-                text,
-                "{dir}: {state}\n  entries {first} to {}, the last of term {}; {hard_state}; proven durable up to \
-                 {proven}; {segments} segments, {mib} MiB",
-                last.index, last.term
-            )
-        }
+    let mut lines = match &found.log {
+        Ok(log) => log_lines(log, dir),
+        Err(error) => vec![format!("{dir}: {error}")],
+    };
+    lines.extend(found.snapshots.iter().map(snapshot_line));
+    lines.join("\n") + "\n"
+}
+
+fn log_lines(log: &LogReport, dir: &str) -> Vec<String> {
+    let state = match log.end {
+        End::BeingWritten { at } => format!("ok, the batch at {at} is being written"),
+        End::Torn { at, bytes } => format!(
+            "torn at {at}: {bytes} bytes of which none is known to have been durable; the next start sets them aside"
+        ),
+        _ => "ok".to_owned(),
     };
 
-    if let Ok(log) = &found.log {
-        for (segment, offset) in &log.damaged_headers {
-            let _ = writeln!(
-                text,
-                "  a copy of the header of {segment}, at {offset}, does not read back: look at the disk"
-            );
-        }
-        for name in &log.unknown {
-            let _ = writeln!(text, "  {name} is not a file of the log");
-        }
-    }
+    let LogReport { entries, last, hard_state, segments, bytes, proven, .. } = log;
+    let first = entries.start();
+    let mib = bytes >> 20;
+    let summary = format!(
+        "  entries {first} to {}, the last of term {}; {hard_state}; proven durable up to {proven}; {segments} \
+         segments, {mib} MiB",
+        last.index, last.term
+    );
 
-    for report in &found.snapshots {
-        let (path, bytes) = (report.path.display(), report.bytes);
-        let _ = match &report.state {
-            SnapshotState::Whole { covers } => {
-                writeln!(text, "{path}: ok, everything up to {covers}, {bytes} bytes")
-            }
-            SnapshotState::Damaged { error } => writeln!(text, "{path}: {error}"),
-            _ => writeln!(text, "{path}: set aside, unfinished, or none of ours"),
-        };
+    let mut lines = vec![format!("{dir}: {state}"), summary];
+    for (segment, offset) in &log.damaged_headers {
+        lines.push(format!(
+            "  a copy of the header of {segment}, at {offset}, does not read back: look at the disk"
+        ));
     }
-    text
+    for name in &log.unknown {
+        lines.push(format!("  {name} is not a file of the log"));
+    }
+    lines
+}
+
+fn snapshot_line(report: &SnapshotReport) -> String {
+    let path = report.path.display();
+    match &report.state {
+        SnapshotState::Whole { covers } => {
+            format!("{path}: ok, everything up to {covers}, {} bytes", report.bytes)
+        }
+        SnapshotState::Damaged { error } => format!("{path}: {error}"),
+        _ => format!("{path}: set aside, unfinished, or none of ours"),
+    }
 }
 
 /// The result as JSON.
@@ -117,7 +117,7 @@ struct Json<'a> {
     log: Option<&'a LogReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    snapshots: &'a [oarlock_wal::examine::SnapshotReport],
+    snapshots: &'a [SnapshotReport],
     snapshot_missing: bool,
 }
 
