@@ -56,6 +56,10 @@ impl<S: StateMachine> StateMachine for ForkChecked<S> {
         self.machine.restore(at, content)
     }
 
+    fn preloads_snapshot(&self) -> bool {
+        self.machine.preloads_snapshot()
+    }
+
     fn prefetch(&mut self, upcoming: &mut dyn Iterator<Item = Bytes>) {
         self.machine.prefetch(upcoming);
     }
