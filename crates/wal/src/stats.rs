@@ -38,7 +38,8 @@ pub struct Stats {
 /// Every method defaults to doing nothing.
 ///
 /// The log calls it after the work, and holds no lock then. So calls of several threads may overlap, a method may use
-/// the log, and a panic only reaches the caller: the batch stays appended.
+/// the log, and a panic only reaches the caller: the batch stays appended. A crate that is built on the log may hold a
+/// lock of its own, so a method must not call that crate.
 pub trait Observer: fmt::Debug + Send + Sync {
     /// A sync that a caller waited for has succeeded.
     fn fsync(&self, took: Duration) {
