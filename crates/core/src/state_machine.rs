@@ -204,6 +204,9 @@ pub trait StateMachine: Send + 'static {
     /// After a failed read, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
     /// The node logs a warning if bytes are left unread.
     ///
+    /// Replace the state even if it has the index of `at` already, because a start repeats a restore that may be
+    /// incomplete.
+    ///
     /// # Errors
     /// Damage ends the node with [`NodeError::Restore`](crate::NodeError::Restore).
     fn restore(&mut self, at: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError>;

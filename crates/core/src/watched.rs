@@ -2,7 +2,7 @@
 //! lasting error, which the callback may have ignored (O58).
 
 use std::fmt;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -47,6 +47,21 @@ impl FirstError {
     fn check(&self) -> io::Result<()> {
         self.0.get().map_or(Ok(()), |error| Err(copy_of(error)))
     }
+}
+
+/// Adds up the counts of a vectored call, each with the length of its slice, until one is short. The default of such a
+/// call would move only its first slice.
+fn sum_slices(transfers: impl Iterator<Item = (usize, io::Result<usize>)>) -> io::Result<usize> {
+    let mut moved = 0;
+    for (len, transfer) in transfers {
+        match transfer {
+            Ok(count) if count < len => return Ok(moved + count),
+            Ok(count) => moved += count,
+            Err(error) if moved > 0 && !is_lasting(&error) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(moved)
 }
 
 fn is_lasting(error: &io::Error) -> bool {
@@ -111,6 +126,10 @@ impl Read for Content {
             unread.store(left, Ordering::Relaxed);
             Ok(count)
         })
+    }
+
+    fn read_vectored(&mut self, buffers: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
+        sum_slices(buffers.iter_mut().map(|buffer| (buffer.len(), self.read(buffer))))
     }
 }
 
@@ -183,6 +202,10 @@ impl<W: Write> Write for ViewWriter<W> {
             0 => Err(ErrorKind::WriteZero.into()),
             count => Ok(count),
         })
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        sum_slices(slices.iter().map(|slice| (slice.len(), self.write(slice))))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! The two ends of a snapshot's content, where the owner's code reads or is read. Both transports use them (O25).
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, IoSliceMut, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -70,6 +70,12 @@ struct HandlerReader<R> {
     first_error: Option<String>,
 }
 
+impl<R> HandlerReader<R> {
+    fn is_more_due(&self) -> bool {
+        self.left.is_some_and(|left| left > 0)
+    }
+}
+
 impl<R: Read> Read for HandlerReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
@@ -86,10 +92,21 @@ impl<R: Read> Read for HandlerReader<R> {
             filled += count;
             self.left = self.left.map(|left| left.saturating_sub(count as u64));
 
-            let is_more_due = self.left.is_some_and(|left| left > 0);
-            if count == 0 || filled == buffer.len() || !is_more_due {
+            if count == 0 || filled == buffer.len() || !self.is_more_due() {
                 return Ok(filled);
             }
         }
+    }
+
+    fn read_vectored(&mut self, buffers: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
+        let mut filled = 0;
+        for buffer in buffers.iter_mut().filter(|buffer| !buffer.is_empty()) {
+            let count = self.read(buffer)?;
+            filled += count;
+            if count < buffer.len() || !self.is_more_due() {
+                break;
+            }
+        }
+        Ok(filled)
     }
 }

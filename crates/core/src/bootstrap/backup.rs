@@ -136,7 +136,8 @@ pub(super) fn cluster_of_backup(
         hash.update(bytes);
         fingerprint.write(bytes);
     };
-    content.write_to(&mut Hashed { to: io::sink(), update }).map_err(BootError::Backup)?;
+    let hashed = Hashed { to: io::sink(), update };
+    ViewWriter::new(hashed).write_view(content).map_err(BootError::Backup)?;
     let hash: [u8; 32] = hash.finalize().into();
     Ok((founders.clone().founded_with(&hash).with_history(None), fingerprint.finish()))
 }

@@ -18,15 +18,16 @@ pub fn begin_restore(store: &mut dyn LogStore, index: u64) -> Result<(), LogErro
     change_record(store, |earlier| earlier.max(index))
 }
 
-/// Clears the record after a restore without a failed read. That needs no sync, because another restore does no harm.
+/// Clears the record after a restore without a failed read, unless it names a snapshot after `index`. That needs no sync,
+/// because another restore does no harm.
 ///
 /// If the restore has replaced data that was [not trusted](Recovered::trusted_index), make it durable first. Otherwise
 /// a power cut could bring that data back.
 ///
 /// # Errors
 /// The log could not be read or written.
-pub fn end_restore(store: &mut dyn LogStore) -> Result<(), LogError> {
-    change_record(store, |_| 0)
+pub fn end_restore(store: &mut dyn LogStore, index: u64) -> Result<(), LogError> {
+    change_record(store, |recorded| if recorded > index { recorded } else { 0 })
 }
 
 fn change_record(store: &mut dyn LogStore, index: impl Fn(u64) -> u64) -> Result<(), LogError> {

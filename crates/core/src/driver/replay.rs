@@ -61,7 +61,7 @@ pub enum ReplayError {
 /// It may also include commands that the cluster never committed. Either way, another member may hold more.
 ///
 /// # Errors
-/// [`ReplayError`].
+/// [`ReplayError`]. Discard any data that `state` has stored by then: it may hold a part of the snapshot.
 pub fn replay<S: StateMachine>(
     store: &dyn LogStore,
     snapshots: &dyn SnapshotStore,

@@ -485,7 +485,7 @@ impl PreparedNode {
             self.record_restore(id)?; // for durable data that nothing had shown before
         }
         if restored.is_ok() && (!is_repeated || keeps_own_data) {
-            end_restore(&mut *self.store)?;
+            end_restore(&mut *self.store, u64::MAX)?; // also the record of a newer snapshot that is lost
         }
         restored
     }

@@ -1,6 +1,6 @@
 //! State machines and views that ignore errors, or move fewer bytes than they should (O57, O58).
 
-use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use oarlock_raftnode::bootstrap::{Boot, boot, found_from_backup, found_from_stat
 use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, Levels, MemSnapshots, MemStore, NodeBuilder, NodeError, NodeHandle,
-    RestoreError, SnapshotError, SnapshotId, SnapshotSink, SnapshotSource, SnapshotStore,
-    SnapshotView, StartError, StateMachine, Step, WaitError,
+    ApplyError, Committed, Levels, LogStore, MemSnapshots, MemStore, NodeBuilder, NodeError,
+    NodeHandle, RestoreError, SnapshotError, SnapshotId, SnapshotSink, SnapshotSource,
+    SnapshotStore, SnapshotView, StartError, StateMachine, Step, WaitError,
 };
 use parking_lot::Mutex;
 
@@ -186,7 +186,7 @@ impl Site {
         let recovered = boot(&mut self.log, &self.store, how).expect("it boots");
         let identity = recovered.identity();
         // Below library level 3 a snapshot keeps its content, so only the record decides whether it is restored.
-        let mut config = config().max_levels(Levels::new(2, 0));
+        let mut config = config().max_levels(Levels::new(2, 0)).snapshot_catchup_entries(0);
         if self.database.disk.lock().is_paused {
             config = config.stop_timeout(Duration::from_millis(500));
         }
@@ -330,6 +330,81 @@ fn an_apply_loop_that_swallows_a_failed_read_gets_the_snapshot_again() {
         drop(queue);
     }
     assert_eq!(site.database.disk.lock().committed.rows, ROWS, "O57");
+}
+
+#[test]
+fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
+    let network = MemNetwork::new(1);
+    let (leader, join) = leader_with_learner(&network);
+    let mut site = Site::default();
+    let node = site.start(&network, &join).expect("it starts");
+    site.rows_after_read(&node);
+    drop(node);
+    for _ in 0..10 {
+        leader.propose("row").wait().expect("applied");
+    }
+    let later = leader.snapshot_now(PATIENCE).wait().expect("taken");
+
+    // The loop is still at the snapshot of its start when the leader's arrives.
+    let (builder, identity) = site.builder(&Boot::Restart);
+    let transport = Arc::new(network.endpoint(identity));
+    let connect = |handler| {
+        transport.start(handler);
+        Ok(transport)
+    };
+    let (node, mut queue) = builder.start_handoff::<(), _>(0, connect).expect("it starts");
+    let mut first = queue.recv().expect("the first steps");
+    let marked = || Some(site.log.state().ok()?.snapshot?.index);
+    wait_for("the leader's snapshot", || marked().filter(|index| *index == later));
+    while first.step().is_some() {}
+    first.done();
+
+    // The node stops during the later restore.
+    let second = queue.recv().expect("the later snapshot");
+    node.status();
+    node.shutdown();
+    drop(second);
+    drop((queue, node));
+    let recovered = boot(&mut site.log, &site.store, &Boot::Restart).expect("it boots");
+    assert_eq!(recovered.trusted_index(later).ok(), Some(0), "O57");
+}
+
+/// Writes two rows with one call.
+struct Vectored;
+
+impl SnapshotView for Vectored {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        to.write_vectored(&[IoSlice::new(ROW.as_bytes()); 2]).map(drop)
+    }
+}
+
+#[test]
+fn vectored_calls_move_all_their_slices() {
+    let mut site = Site::default();
+    found_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut Vectored).expect("founded");
+
+    // The first start restores the backup, and the second the snapshot that the first has taken.
+    for _ in 0..2 {
+        let (builder, identity) = site.builder(&Boot::Restart);
+        let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
+        let (node, mut queue) =
+            builder.start_handoff::<(), _>(0, |_| Ok(transport)).expect("it starts");
+        let mut apply = queue.recv().expect("the first steps");
+        let Some(Step::Snapshot { mut content, .. }) = apply.step() else { panic!("no snapshot") };
+        let mut rows = [[0; ROW.len()]; 3];
+        let count = content.read_vectored(&mut rows.each_mut().map(|row| IoSliceMut::new(row)));
+        assert_eq!(count.ok(), Some(2 * ROW.len()), "O58");
+        while apply.step().is_some() {}
+        apply.done();
+
+        let mut election = queue.recv().expect("the entry of the election");
+        while election.step().is_some() {}
+        election.done();
+        let taken = node.snapshot_now(PATIENCE);
+        take_snapshot(&mut queue, Vectored);
+        taken.wait().expect("taken");
+        drop(queue);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! O25: handlers and sources with natural mistakes deliver no part of a snapshot, over TCP or in memory.
 
-use std::io::{self, Read};
+use std::io::{self, IoSliceMut, Read};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,14 @@ use crate::common::{CLUSTER, Event, Load, Recorder, eventually, tcp_member, url}
 const READS_ONCE: Load = |len, content, stored| {
     stored.resize(len.min(4 * MIB as u64) as usize + 1, 0);
     content.read(stored).map(|count| stored.truncate(count))
+};
+
+const READS_TWO_SLICES: Load = |len, content, stored| {
+    stored.resize(len as usize + 1, 0);
+    let (head, body) = stored.split_at_mut(8);
+    let count = content.read_vectored(&mut [IoSliceMut::new(head), IoSliceMut::new(body)])?;
+    stored.truncate(count);
+    Ok(())
 };
 
 const READS_EXACTLY: Load = |len, content, stored| {
@@ -81,7 +89,7 @@ impl Read for Failing {
 
 #[test]
 fn one_read_gets_the_announced_length_although_the_source_stays_open() {
-    for pair in Pair::both(READS_ONCE) {
+    for pair in [READS_ONCE, READS_TWO_SLICES].into_iter().flat_map(Pair::both) {
         let (_release, open) = blocked();
         let content = sevens(MIB).chain(sevens(2 * MIB)).chain(open);
         pair.send(3 * MIB as u64, content).expect("accepted");

@@ -16,8 +16,10 @@ pub enum Step {
     Command(Command),
     /// The new members: at the start, after a change, and after a snapshot.
     Members(Arc<Cluster>),
-    /// Replace the state by this snapshot, which is always newer than the state. Read the content to its end
-    /// before you discard the old state. It is verified while it is read, so an error may come late.
+    /// Replace the state by this snapshot. Read the content to its end before you discard the old state. It is verified
+    /// while it is read, so an error may come late.
+    ///
+    /// The snapshot is newer than the state, unless a start repeats a restore that may be incomplete. So never skip it.
     Snapshot {
         /// The snapshot: the last entry that it covers.
         id: SnapshotId,

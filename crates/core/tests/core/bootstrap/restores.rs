@@ -22,7 +22,7 @@ fn the_record_of_a_restore_keeps_its_bytes() {
     assert_eq!(format!("{record:x}"), include_str!("../../golden/metadata-restoring.hex").trim());
     assert_eq!(Metadata::decode(record), Ok(owner.clone()));
 
-    end_restore(&mut log).expect("written");
+    end_restore(&mut log, 9).expect("written");
     assert_eq!(log.state().expect("readable").metadata, owner.encode());
 }
 

@@ -231,7 +231,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
             }
             Work::Nothing if self.upcoming.is_empty() => {
                 if std::mem::take(&mut self.ends_first_restore) {
-                    self.shared.inbox.control(Control::FirstRestoreEnded);
+                    let index = self.applier.index();
+                    self.shared.inbox.control(Control::FirstRestoreEnded { index });
                 }
                 if self.shared.begins_with_restore.swap(false, Ordering::Release) {
                     let index = self.applier.index(); // reads wait for it (O24)

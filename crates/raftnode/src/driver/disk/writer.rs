@@ -62,8 +62,8 @@ pub(crate) enum WriteJob {
     /// Records the longest vote promise that can still be in force. Losing this record in a crash is safe, so it needs
     /// no sync of its own.
     Promised(Duration),
-    /// Clears the record of a restore (O57). It needs no sync of its own either.
-    RestoreEnded,
+    /// Clears the record of the restore at this index (O57). It needs no sync of its own either.
+    RestoreEnded(u64),
     /// Stores a verdict on this data directory (M19).
     Verdict(Verdict),
     /// Raises the number of starts, first on disk and then in new proposal ids (O22).
@@ -84,7 +84,7 @@ impl WriteJob {
     pub(super) const fn urgency(&self) -> Urgency {
         match self {
             Self::Write { urgency, .. } => *urgency,
-            Self::Promised(_) | Self::RestoreEnded => Urgency::Routine,
+            Self::Promised(_) | Self::RestoreEnded(_) => Urgency::Routine,
             Self::Mark { .. }
             | Self::Verdict(_)
             | Self::Incarnation(_)
@@ -201,7 +201,7 @@ impl Writer {
                     self.append(std::mem::take(&mut merged))?;
                     self.retry(|store| forget_promises(store, longest))?;
                 }
-                WriteJob::RestoreEnded => self.retry(end_restore)?,
+                WriteJob::RestoreEnded(index) => self.retry(|store| end_restore(store, index))?,
                 WriteJob::Verdict(_)
                 | WriteJob::Incarnation(_)
                 | WriteJob::Release(_)
@@ -246,7 +246,7 @@ impl Writer {
                 WriteJob::Write { .. }
                 | WriteJob::Mark { .. }
                 | WriteJob::Promised(_)
-                | WriteJob::RestoreEnded => {}
+                | WriteJob::RestoreEnded(_) => {}
             }
         }
         self.shared.log_bytes.store(self.store.size(), Ordering::Relaxed);
@@ -478,7 +478,7 @@ impl WriteGroup {
                     self.own += persist.entries.len();
                 }
             }
-            WriteJob::Promised(_) | WriteJob::RestoreEnded => {}
+            WriteJob::Promised(_) | WriteJob::RestoreEnded(_) => {}
             WriteJob::Mark { .. }
             | WriteJob::Verdict(_)
             | WriteJob::Incarnation(_)

@@ -38,7 +38,7 @@ pub(crate) enum Control {
     /// A snapshot was restored.
     Restored { mark: Box<SnapshotMark>, head: Box<SnapshotHead>, announcement: Bytes },
     /// An apply loop of the user's own has restored the snapshot with which the node started.
-    FirstRestoreEnded,
+    FirstRestoreEnded { index: u64 },
     /// The apply loop has reached an entry that the core has to apply.
     Members { entry: Box<MembersEntry>, reply: SyncSender<MembersApplied> },
     /// The apply thread or the snapshot thread failed, or a thread panicked. Ends the node.

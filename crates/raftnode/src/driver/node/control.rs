@@ -33,10 +33,10 @@ impl Node {
                 self.answer_reads();
             }
             Control::Restored { mark, head, announcement } => {
-                self.submit(WriteJob::RestoreEnded)?;
+                self.submit(WriteJob::RestoreEnded(mark.index))?;
                 self.restored(*mark, *head, announcement)?;
             }
-            Control::FirstRestoreEnded => self.submit(WriteJob::RestoreEnded)?,
+            Control::FirstRestoreEnded { index } => self.submit(WriteJob::RestoreEnded(index))?,
             Control::Members { entry, reply } => {
                 ready_loop::apply_members(self, *entry, |node, members| {
                     node.publish_levels();

@@ -132,10 +132,14 @@ impl SnapshotView for UntilSuperseded<Box<dyn SnapshotView>> {
 
 impl Write for UntilSuperseded<&mut dyn Write> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[io::IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
         if self.0.is_superseded() {
             self.0.is_abandoned.store(true, Ordering::Relaxed);
         }
-        self.0.check().and_then(|()| self.1.write(bytes))
+        self.0.check().and_then(|()| self.1.write_vectored(slices))
     }
 
     fn flush(&mut self) -> io::Result<()> {
