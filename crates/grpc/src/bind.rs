@@ -77,6 +77,7 @@ fn bind_file(file: &Path) -> io::Result<UnixListener> {
         if !found.file_type().is_socket() {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "that file is not a socket"));
         }
+
         // Without blocking, since the queue of a listener may be full.
         let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         probe.set_nonblocking(true)?;
@@ -85,6 +86,7 @@ fn bind_file(file: &Path) -> io::Result<UnixListener> {
             fs::remove_file(file)?;
         }
     }
+
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&SockAddr::unix(file)?)?;
     Ok(OwnedFd::from(socket).into())
@@ -103,6 +105,7 @@ fn bind(address: SocketAddr, only_v6: bool, max_wait: Duration) -> Result<TcpLis
         if holder != Some(Holder::TimeWait) || Instant::now() >= deadline {
             return Err((error, holder));
         }
+
         if !told {
             log::warn!(
                 target: "oarlock_server::listen",
@@ -121,6 +124,7 @@ fn open(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     if address.is_ipv6() {
         socket.set_only_v6(only_v6)?;
     }
+
     // Linux lets sockets with SO_REUSEADDR share a port until one listens. So the option is set only if connections of
     // an earlier process are in the way, and only for the call.
     if socket.bind(&address.into()).is_err() {
@@ -142,6 +146,7 @@ fn holder(address: SocketAddr) -> Holder {
 fn holder_in(tables: &str, address: SocketAddr) -> Holder {
     const TIME_WAIT: &str = "06";
     const LISTEN: &str = "0A";
+
     let mut holder = None;
     for line in tables.lines() {
         let mut fields = line.split_whitespace().skip(1);
@@ -152,6 +157,7 @@ fn holder_in(tables: &str, address: SocketAddr) -> Holder {
         if !same || own.port() != address.port() {
             continue;
         }
+
         match state {
             LISTEN => return Holder::Listener,
             TIME_WAIT => holder = holder.or(Some(Holder::TimeWait)),

@@ -146,6 +146,7 @@ impl ResponseBudget {
             is_evicted: AtomicBool::new(false),
             eviction: Notify::new(),
         });
+
         let mut connections = self.0.connections.lock();
         if connections.len() == connections.capacity() {
             // Removes closed connections before the list grows.
@@ -153,6 +154,7 @@ impl ResponseBudget {
         }
         connections.push(Arc::downgrade(&share));
         drop(connections);
+
         ConnectionBudget { pool: share, factor: 1 }
     }
 }
@@ -165,11 +167,13 @@ impl CommonPool {
             "answers wait, because others fill the {} MiB of memory for all answers",
             self.limits.common_kib >> 10
         ));
+
         if waiter.is_stalled()
             && waiter.reserved_kib.load(Ordering::Relaxed) > self.limits.common_kib as usize / 2
         {
             return waiter.evict();
         }
+
         for share in self.connections.lock().iter().filter_map(Weak::upgrade) {
             if share.reserved_kib.load(Ordering::Relaxed) > 0 && share.is_stalled() {
                 share.evict();
@@ -214,12 +218,14 @@ impl ConnectionPool {
         if taken.kib == 0 || taken.at.elapsed() < stall_timeout {
             return;
         }
+
         // A connection that reads is never closed, so it must leave common memory to the others.
         if self.is_stalled() {
             taken.generation += 1;
             self.free.add_permits(std::mem::take(&mut taken.kib));
         }
         drop(taken);
+
         self.common.share_warning.log(format_args!(
             "answers are delayed, because unread ones fill the {} MiB of memory for the answers of their connection",
             connection_kib >> 10
@@ -245,6 +251,7 @@ impl ConnectionBudget {
         if let Ok(permit) = Arc::clone(own).try_acquire_many_owned(kib) {
             return Some(self.reservation(0, None, Some(permit)));
         }
+
         let share =
             Arc::clone(free).try_acquire_many_owned(kib.min(common.limits.connection_kib)).ok()?;
         let common_kib = kib.min(common.limits.common_kib);
@@ -260,10 +267,12 @@ impl ConnectionBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
+
         let ConnectionPool { common, free, .. } = &*self.pool;
         let kib = kib(bytes.saturating_mul(self.factor));
         let share_kib = kib.min(common.limits.connection_kib);
         let share = common.acquire(free, share_kib, || self.pool.renew_blocked_share()).await;
+
         let common_kib = kib.min(common.limits.common_kib);
         let permit =
             common.acquire(&common.free, common_kib, || common.evict_stalled(&self.pool)).await;
@@ -283,6 +292,7 @@ impl ConnectionBudget {
             taken.at = Instant::now();
             (kib, taken.generation)
         });
+
         if common_kib > 0
             && self.pool.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
         {

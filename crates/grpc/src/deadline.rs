@@ -88,6 +88,7 @@ impl HttpBody for DeadlineBody {
             true => Some(Ok(trailers(&exceeded()))),
             false => ready!(Pin::new(body).poll_frame(cx)),
         };
+
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             Some(data) => _ = this.position.message_bytes(data),
             None => this.body = None,

@@ -46,6 +46,7 @@ impl Service<Uri> for TlsDialler {
                 Some(file) => as_tcp(UnixStream::connect(file).await?)?,
                 None => TcpStream::connect((&*host, uri.port_u16().unwrap_or(443))).await?,
             };
+
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
             let stream = connector.connect(name, socket).await;
             let explained = |error| HandshakeFault::of_io(&error).map_or(error, io::Error::other);

@@ -53,6 +53,7 @@ impl Listeners {
         for port in &self.ports {
             port.listener.listen()?;
         }
+
         let budget = ResponseBudget::new(BudgetLimits::default());
         for port in &self.ports {
             let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);
@@ -61,6 +62,7 @@ impl Listeners {
                 Arc::new(Acceptor::new(port.accepts, tls, slots, refusals))
             });
             let slots = Arc::new(Mutex::new(self.slots.clone()));
+
             for service in services {
                 let thread = &service.thread;
                 let _sockets_of_this_thread = thread.enter();

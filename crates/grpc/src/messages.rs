@@ -54,6 +54,7 @@ impl RequestMessages {
                 return Err(status);
             }
         };
+
         let (budget, message) = (budget.clone(), budget.upload());
         let (rest, header) = Default::default();
         Ok(Self { body, budget, max_bytes, is_gzip, rest, header, message })
@@ -90,6 +91,7 @@ impl RequestMessages {
                 let cut = || Status::internal("oarlock: the request ends within a message");
                 return if arrived == 0 { Ok(false) } else { Err(cut()) };
             }
+
             let piece = &self.rest[..self.rest.len().min(whole - arrived)];
             if arrived < MESSAGE_HEADER {
                 self.header[arrived..][..piece.len()].copy_from_slice(piece);
@@ -136,10 +138,12 @@ impl RequestMessages {
     fn unpack(&self, packed: &[u8]) -> Result<RequestMessage, Status> {
         let (mut decoder, mut unpacked) = (GzDecoder::new(packed), self.budget.upload());
         let (mut piece, max) = ([0; 16 << 10], self.max_bytes);
+
         // gzip ends with the unpacked length (RFC 1952, 2.3.1). A false one only makes the buffer grow in other steps.
         let announced = packed.last_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize);
         let announced = MESSAGE_HEADER + announced.min(max);
         unpacked.push(&[0; MESSAGE_HEADER], announced)?;
+
         loop {
             let len = decoder.read(&mut piece).map_err(|error| {
                 Status::internal(format!(
@@ -156,6 +160,7 @@ impl RequestMessages {
             }
             unpacked.push(&piece[..len], announced)?;
         }
+
         let (message, memory) = unpacked.take()?;
         let mut message = Vec::from(message);
         let len = (message.len() - MESSAGE_HEADER) as u32;

@@ -146,6 +146,7 @@ impl Upload {
             let is_small = len.max(announced) <= SMALL_BYTES;
             self.grow((2 * self.capacity).clamp(len, most), is_small)?;
         }
+
         let mut buffer = self.buffer.lock();
         let buffer = buffer.as_mut().ok_or(OverBudget)?;
         buffer.reserve_exact(self.capacity - self.len);
@@ -163,12 +164,14 @@ impl Upload {
                 pool.last_id = id;
                 id
             });
+
             let more = capacity - pool.incomplete.get(&id).ok_or(OverBudget)?.bytes;
             if let Err(error) = pool.make_room(more, is_small, id) {
                 pool.release(id);
                 *self.buffer.lock() = None;
                 return Err(error);
             }
+
             pool.used += more;
             pool.incomplete.entry(id).and_modify(|own| own.bytes = capacity);
         }
@@ -184,6 +187,7 @@ impl Upload {
         if self.len <= most {
             return self.take().map(|(bytes, _)| Bytes::copy_from_slice(&bytes));
         }
+
         let mut bytes = vec![0; most];
         let read = self.buffer.lock().as_mut().map(|buffer| buffer.read_exact(&mut bytes));
         read.and_then(Result::ok).ok_or(OverBudget)?;

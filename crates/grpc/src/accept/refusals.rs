@@ -43,6 +43,7 @@ impl RefusalCounters {
         let mut kinds = self.0.lock();
         let kind = kinds.entry(kind).or_default();
         kind.count += 1;
+
         let before = match kind.logged {
             Some((at, _)) if at.elapsed() < LOG_INTERVAL => return None,
             Some((_, count)) => count,

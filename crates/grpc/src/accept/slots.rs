@@ -43,6 +43,7 @@ impl ConnectionSlots {
                 current
             }
         };
+
         let Some(limit) = limit else { return Ok(Self::new(u64::MAX)) };
         match limit.checked_sub(RESERVED_FILES) {
             Some(slots @ 1..) => Ok(Self::new(slots)),

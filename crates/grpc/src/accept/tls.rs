@@ -69,10 +69,12 @@ impl TlsListener {
             refusals.add("busy", address, &"too many handshakes are in progress");
             return;
         };
+
         let acceptor = Arc::clone(&self.acceptor);
         let handshake = async move { acceptor.accept(stream, address).await };
         half_open.insert(address, self.handshakes.spawn_on(handshake, &self.workers));
         drop(half_open);
+
         if let Some(idle) = evicted {
             refusals.add("replaced", idle, &"others wait, and its handshake made no progress");
         }
@@ -122,6 +124,7 @@ impl Acceptor {
             let stream = self.handshake(stream).await?;
             Ok((stream, self.slots.take().await))
         });
+
         match entered.await {
             Ok(Ok((stream, slot))) => return Some((Socket::new(stream, slot), address)),
             Ok(Err(HandshakeError::PlainText(socket))) => {
@@ -159,9 +162,11 @@ impl Acceptor {
                 _ => Err(HandshakeError::PlainText(stream)),
             };
         }
+
         let tls = self.tls.clone();
         // Looking at the files may take long. An error means that the runtime ends.
         drop(tokio::task::spawn_blocking(move || tls.refresh()).await);
+
         let acceptor = TlsAcceptor::from(self.tls.acceptor());
         let accepted = acceptor.accept(stream).into_fallible().await;
         accepted.map(|stream| Stream::Tls(Box::new(stream))).map_err(|(error, socket)| {

@@ -86,6 +86,7 @@ async fn send(
         respond.send_response(head, true)?;
         return Ok(());
     }
+
     // The head leaves with the first message, as grpc-go sends it, unless that takes long.
     let first = tokio::time::timeout(HEAD_DELAY, poll_fn(|cx| body.as_mut().poll_frame(cx)));
     let first = tokio::select! {
@@ -94,6 +95,7 @@ async fn send(
     };
     let is_over = matches!(first, Ok(None));
     let mut stream = respond.send_response(head, is_over)?;
+
     let mut frame = match first {
         Ok(frame) => frame,
         Err(_) => poll_fn(|cx| next(body.as_mut(), &mut stream, cx)).await?,
@@ -121,6 +123,7 @@ async fn send(
         }
         frame = poll_fn(|cx| next(body.as_mut(), &mut stream, cx)).await?;
     }
+
     if !is_over {
         stream.send_data(Bytes::new(), true)?;
     }

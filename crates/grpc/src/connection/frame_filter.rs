@@ -75,6 +75,7 @@ impl<T: AsyncRead + Unpin> FrameFilter<T> {
         if self.parser == Parser::Off {
             return Ok(false);
         }
+
         self.pending.splice(PREFACE.len()..PREFACE.len(), SETTINGS_ACK);
         self.cleared += FRAME_HEADER;
         Ok(true)
@@ -122,6 +123,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FrameFilter<T> {
                 this.cleared -= given;
                 return Poll::Ready(Ok(()));
             }
+
             if this.pending.is_empty() {
                 // The common case: the bytes are corrected in the reader's buffer.
                 let before = buf.filled().len();
@@ -130,6 +132,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FrameFilter<T> {
                 if arrived.is_empty() {
                     return Poll::Ready(Ok(())); // the end of the stream
                 }
+
                 let Cleared { ready, len } = this.parser.clear(arrived);
                 this.pending.extend_from_slice(&arrived[ready..len]);
                 buf.set_filled(before + ready);
@@ -137,6 +140,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FrameFilter<T> {
                     return Poll::Ready(Ok(()));
                 }
             }
+
             let mut more = [0; 4096];
             let mut more = ReadBuf::new(&mut more);
             ready!(Pin::new(&mut this.inner).poll_read(cx, &mut more))?;
@@ -213,9 +217,11 @@ impl Parser {
                 (Self::Off, 0)
             };
         }
+
         let Self::Frames { skip } = self else {
             return Cleared { ready: bytes.len(), len: bytes.len() };
         };
+
         loop {
             let step = (*skip).min(bytes.len() - at);
             (*skip, at) = (*skip - step, at + step);
@@ -225,6 +231,7 @@ impl Parser {
             if len == 0 && (is_empty_data || kind == SETTINGS && flags & ACK != 0) {
                 bytes[at + 3] = IGNORED;
             }
+
             // `h2` does not tell when it refuses headers. Those beyond the limit fill at least two frames, unless they
             // consist of many short or repeated fields.
             if kind == CONTINUATION && len == MAX_FRAME_BYTES {
@@ -233,11 +240,13 @@ impl Parser {
                     MAX_HEADER_BYTES >> 10
                 ));
             }
+
             if kind == HEADERS && len <= MAX_FRAME_BYTES {
                 let end = at + FRAME_HEADER + len;
                 let Some(payload) = bytes.get_mut(at + FRAME_HEADER..end) else { break };
                 let before =
                     usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0);
+
                 // Unreadable headers are passed on, and the server reports the error.
                 if let Some(removed) = payload.get_mut(before..).and_then(authority::correct) {
                     len -= removed;
@@ -247,6 +256,7 @@ impl Parser {
                     bytes = &mut bytes[..left];
                 }
             }
+
             (*skip, at) = (len, at + FRAME_HEADER);
         }
         Cleared { ready: at, len: bytes.len() }

@@ -103,6 +103,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
     pub(super) async fn new(io: T, service: Service<S>, peer: Peer) -> Self {
         let max_streams = service.max_streams.unwrap_or(MAX_STREAMS).min(MAX_STREAMS);
         let load = ConnectionLoad::of_this_task(max_streams).await;
+
         let mut builder = Builder::new();
         builder
             .max_concurrent_streams(max_streams)
@@ -118,6 +119,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             .data_frame_budget(SMALL_FRAME_BUDGET_BYTES)
             .max_header_list_size(MAX_HEADER_BYTES)
             .max_send_buffer_size(MAX_UNSENT_BYTES);
+
         let state = State::Handshake(Box::pin(builder.handshake(io)));
         let (connection_state, arriving) = (S::ConnectionState::default(), Vec::new());
         Self {
@@ -149,6 +151,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             let window = (CONNECTION_WINDOW as usize + extra).min(MAX_WINDOW);
             connection.set_target_window_size(window as u32);
         }
+
         let expired = self.full_timer.take_if(|timer| timer.as_mut().poll(cx).is_ready());
         if expired.is_some() && self.load.is_full() {
             // After GOAWAY the open streams go on, and clients make new requests on a new connection.
@@ -173,6 +176,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             self.full_timer = Some(Box::pin(sleep(FULL_TIMEOUT)));
             cx.waker().wake_by_ref(); // the next poll starts the timer
         }
+
         let (parts, body) = request.into_parts();
         match (&self.service.calls, select::<S>(&parts)) {
             (Some(_), Some(head)) => {
@@ -200,6 +204,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
                 return drop(call.respond.send_response(Status::from(error).into_http(), true));
             }
         };
+
         let PartialCall { head, parts, respond, open, .. } = call;
         let (deadline, peer) = (deadline::of(&parts.headers), self.peer.clone());
         self.arrived.push(Call { head, deadline, body, peer, stream: respond, open });
@@ -216,6 +221,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
                 Poll::Pending => break,
             }
         }
+
         for call in earlier {
             self.collect(call, cx);
         }
@@ -253,6 +259,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Future for Http2<T, S> {
                 Poll::Pending => return Poll::Pending,
             }
         }
+
         this.make_room(cx);
         let ended = this.accept(cx);
         if let Some(sink) = &this.service.calls
@@ -290,6 +297,7 @@ impl<H> PartialCall<H> {
                     None => Read::ForService,
                 });
             }
+
             let data = match self.body.poll_data(cx) {
                 Poll::Pending => return Ok(Read::Part),
                 Poll::Ready(Some(Ok(data))) if data.is_empty() => continue,
@@ -298,6 +306,7 @@ impl<H> PartialCall<H> {
                 // Trailers follow, which no client sends.
                 Poll::Ready(None) => return Ok(Read::ForService),
             };
+
             // An error means that the stream has ended.
             let _ = self.body.flow_control().release_capacity(data.len());
             if self.data.is_none() {
@@ -306,6 +315,7 @@ impl<H> PartialCall<H> {
                     return Ok(Read::All(data)); // the common case
                 }
             }
+
             let upload = self.data.get_or_insert_with(|| budget.upload());
             upload.push(&data, self.expected)?;
             if self.expected > MAX_MESSAGE_BYTES || upload.len() > self.expected {

@@ -75,6 +75,7 @@ pub(crate) async fn serve<L, S: CallSink>(
             () = stop.as_mut() => break,
         }
     }
+
     drop(clients);
     while connections.join_next().await.is_some() {}
 }
@@ -126,6 +127,7 @@ async fn connection<S: CallSink>(
         speaks = io.speaks_http2() => speaks,
         () = stopped(stopping.clone()) => return,
     };
+
     let was_shedding = *service.shedding.borrow();
     let stopping = sent_away(stopping, service.shedding.clone(), was_shedding);
     match speaks_http2 {
@@ -198,6 +200,7 @@ async fn until_closed<S: GracefulConnection>(
     let mut vanished = pin!(vanished(socket, SILENCE_LIMIT));
     let mut stop = pin!(sent_away);
     let mut stops = false;
+
     loop {
         tokio::select! {
             biased;

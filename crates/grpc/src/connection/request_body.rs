@@ -75,6 +75,7 @@ impl RequestBody {
             end: None,
             reader: None,
         };
+
         // With the length, a service can refuse a long body at once.
         let left =
             headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
@@ -111,6 +112,7 @@ impl Intake {
                 self.end = Some(Err(OverBudget.into()));
             }
         }
+
         if let Some(stream) = &mut self.stream
             && (has_arrived || self.withheld.bytes() > 0)
         {
@@ -126,6 +128,7 @@ impl Intake {
                 ));
             }
         }
+
         // `h2` now wakes the caller instead of the reader.
         if (had, was_over) != (self.unread.len(), self.end.is_some())
             && let Some(reader) = self.reader.take()
@@ -164,6 +167,7 @@ impl Intake {
         let Some(data) = data else {
             return Poll::Ready(self.end.clone().unwrap_or(Ok(())).map(|()| None));
         };
+
         let released = data.len().min(self.released);
         self.released -= released;
         if let Some(stream) = &mut self.stream {

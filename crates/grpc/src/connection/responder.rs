@@ -52,10 +52,12 @@ impl Responder {
         self.buffer.put_u8(0); // not compressed
         self.buffer.put_u32(len as u32);
         message.encode_raw(&mut self.buffer);
+
         let mut data = self.buffer.split().freeze();
         if let Some(reservation) = reservation {
             data = Bytes::from_owner(ReservedChunk::new(data, Arc::new(reservation)));
         }
+
         let mut head = Response::new(());
         head.headers_mut().clone_from(&self.head);
         let send = || {

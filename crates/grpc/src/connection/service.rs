@@ -94,6 +94,7 @@ fn merge_slashes(uri: &mut Uri) {
     if !uri.path().contains("//") {
         return;
     }
+
     let mut merged = String::new();
     for character in uri.path().chars() {
         if character != '/' || !merged.ends_with('/') {
@@ -153,6 +154,7 @@ impl HttpBody for ReservedBody {
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
+
         // The last piece takes `rest` itself: an empty remainder would keep the whole buffer.
         let mut piece = if this.rest.len() <= this.piece_bytes {
             std::mem::take(&mut this.rest)

@@ -43,6 +43,7 @@ pub(super) fn correct(block: &mut [u8]) -> Option<usize> {
             0x80.. | 0x20..=0x3f => continue,
             _ => {}
         }
+
         let is_authority = match index {
             0 => string(block, &mut at)?.text().is_some_and(|name| name == b":authority"),
             index => index == AUTHORITY,
@@ -52,6 +53,7 @@ pub(super) fn correct(block: &mut [u8]) -> Option<usize> {
         if !is_authority {
             continue;
         }
+
         if value.text().is_some_and(|text| Authority::try_from(text).is_ok()) {
             return None;
         }
@@ -61,6 +63,7 @@ pub(super) fn correct(block: &mut [u8]) -> Option<usize> {
             (true, _) => return None, // an entry of the table can neither grow nor be left out
         }
     };
+
     let end = remove_from + replacement.len();
     block[remove_from..end].copy_from_slice(replacement);
     block.copy_within(at.., end);
@@ -79,6 +82,7 @@ fn integer(bytes: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
     if value < most {
         return Some(value);
     }
+
     for shift in [0, 7, 14] {
         let byte = next()?;
         value += (byte & 0x7f) << shift;
@@ -111,6 +115,7 @@ impl Literal<'_> {
             return Some(self.bytes.to_vec());
         }
         let bits = self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
+
         // The bits read so far, less the first code of their length.
         let (mut text, mut rank, mut len) = (Vec::new(), 0, 0);
         for bit in bits {
@@ -118,6 +123,7 @@ impl Literal<'_> {
             if len < SHORTEST_CODE {
                 continue;
             }
+
             let characters = HUFFMAN.get(len - SHORTEST_CODE)?;
             match characters.get(rank) {
                 Some(character) => {
