@@ -150,11 +150,10 @@ fn holder_in(tables: &str, address: SocketAddr) -> Holder {
     let mut holder = None;
     for line in tables.lines() {
         let mut fields = line.split_whitespace().skip(1);
-        let (own, _other, state) = (fields.next(), fields.next(), fields.next());
-        let Some((own, state)) = own.and_then(parse_address).zip(state) else { continue };
-        let (own_ip, ip) = (own.ip().to_canonical(), address.ip().to_canonical());
-        let same = own_ip == ip || own_ip.is_unspecified() || ip.is_unspecified();
-        if !same || own.port() != address.port() {
+        let local = fields.next().and_then(parse_address);
+        let state = fields.nth(1);
+        let Some((local, state)) = local.zip(state) else { continue };
+        if !overlaps(local, address) {
             continue;
         }
 
@@ -167,23 +166,35 @@ fn holder_in(tables: &str, address: SocketAddr) -> Holder {
     holder.unwrap_or(Holder::Listener)
 }
 
+/// Whether two addresses have the same port, and the same IP address or a wildcard.
+fn overlaps(first: SocketAddr, second: SocketAddr) -> bool {
+    let first_ip = first.ip().to_canonical();
+    let second_ip = second.ip().to_canonical();
+    let shares_ip =
+        first_ip == second_ip || first_ip.is_unspecified() || second_ip.is_unspecified();
+    shares_ip && first.port() == second.port()
+}
+
 /// Parses an address such as `0100007F:0947` for 127.0.0.1:2375: the address as 32-bit numbers in the machine's byte
 /// order, and the port as a number.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
-    let word = |at: usize| {
-        let word = u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?;
-        Some(word.to_ne_bytes())
-    };
     let ip = match ip.len() {
-        8 => IpAddr::from(Ipv4Addr::from(word(0)?)),
+        8 => IpAddr::from(Ipv4Addr::from(parse_word(ip, 0)?)),
         32 => {
-            let words = [word(0)?, word(8)?, word(16)?, word(24)?];
+            let words =
+                [parse_word(ip, 0)?, parse_word(ip, 8)?, parse_word(ip, 16)?, parse_word(ip, 24)?];
             IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(words.concat()).ok()?))
         }
         _ => return None,
     };
     Some((ip, u16::from_str_radix(port, 16).ok()?).into())
+}
+
+/// The bytes of the eight hexadecimal digits that begin at `at`.
+fn parse_word(digits: &str, at: usize) -> Option<[u8; 4]> {
+    let word = u32::from_str_radix(digits.get(at..at + 8)?, 16).ok()?;
+    Some(word.to_ne_bytes())
 }
 
 #[cfg(test)]

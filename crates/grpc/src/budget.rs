@@ -286,17 +286,19 @@ impl ConnectionBudget {
         permit: Option<OwnedSemaphorePermit>,
     ) -> Reservation {
         let taken = share.map(|share| {
-            let (kib, mut taken) = (share.num_permits(), self.pool.taken.lock());
+            let kib = share.num_permits();
+            let mut taken = self.pool.taken.lock();
             share.forget();
             taken.kib += kib;
             taken.at = Instant::now();
             (kib, taken.generation)
         });
 
-        if common_kib > 0
-            && self.pool.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed) == 0
-        {
-            *self.pool.last_read.lock() = Instant::now();
+        if common_kib > 0 {
+            let before = self.pool.reserved_kib.fetch_add(common_kib as usize, Ordering::Relaxed);
+            if before == 0 {
+                self.note_read();
+            }
         }
         Reservation { share: Arc::clone(&self.pool), common_kib, taken, _permit: permit }
     }
@@ -344,7 +346,9 @@ impl ResponseMemory {
 
     /// Records that the server is still making the message, so the client is not the one that is late.
     pub fn note_progress(&self) {
-        self.get().inspect(|reservation| reservation.note_read());
+        if let Some(reservation) = self.get() {
+            reservation.note_read();
+        }
     }
 }
 

@@ -53,7 +53,8 @@ pub(crate) async fn within(
     let Some(deadline) = deadline else { return response.await };
     match timeout_at(deadline, response).await {
         Ok(response) => response.map(|body| {
-            let (timer, position) = (Box::pin(sleep_until(deadline)), MessagePosition::default());
+            let timer = Box::pin(sleep_until(deadline));
+            let position = MessagePosition::default();
             Body::new(DeadlineBody { body: Some(body), timer, position })
         }),
         Err(_) => exceeded().into_http(),
@@ -84,9 +85,10 @@ impl HttpBody for DeadlineBody {
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let is_late =
             this.position.is_between_messages() && this.timer.as_mut().poll(cx).is_ready();
-        let frame = match is_late {
-            true => Some(Ok(trailers(&exceeded()))),
-            false => ready!(Pin::new(body).poll_frame(cx)),
+        let frame = if is_late {
+            Some(Ok(trailers(&exceeded())))
+        } else {
+            ready!(Pin::new(body).poll_frame(cx))
         };
 
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {

@@ -38,7 +38,8 @@ impl Service<Uri> for TlsDialler {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (connector, file) = (TlsConnector::from(Arc::clone(&self.0)), self.1.clone());
+        let connector = TlsConnector::from(Arc::clone(&self.0));
+        let file = self.1.clone();
         Box::pin(async move {
             let host = uri.host().unwrap_or_default();
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -49,8 +50,11 @@ impl Service<Uri> for TlsDialler {
 
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
             let stream = connector.connect(name, socket).await;
-            let explained = |error| HandshakeFault::of_io(&error).map_or(error, io::Error::other);
-            stream.map(TokioIo::new).map_err(explained)
+            stream.map(TokioIo::new).map_err(explain_handshake)
         })
     }
+}
+
+fn explain_handshake(error: io::Error) -> io::Error {
+    HandshakeFault::of_io(&error).map_or(error, io::Error::other)
 }

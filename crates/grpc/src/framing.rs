@@ -47,12 +47,14 @@ impl MessagePosition {
         while let Some((byte, rest)) = data.split_first() {
             if self.header == 0 && self.left > 0 {
                 let taken = data.len().min(self.left as usize);
-                (bytes, data) = (bytes + taken as u64, &data[taken..]);
+                bytes += taken as u64;
+                data = &data[taken..];
                 self.left -= taken as u32;
             } else {
                 // The first byte, the flag for compression, is shifted out by the four of the length.
                 self.left = self.left << 8 | u32::from(*byte);
-                (self.header, data) = ((self.header + 1) % MESSAGE_HEADER, rest);
+                self.header = (self.header + 1) % MESSAGE_HEADER;
+                data = rest;
             }
         }
         bytes

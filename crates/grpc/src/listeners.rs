@@ -58,8 +58,7 @@ impl Listeners {
         for port in &self.ports {
             let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);
             let acceptor = tls.map(|tls| {
-                let (slots, refusals) = (self.slots.clone(), refusals.clone());
-                Arc::new(Acceptor::new(port.accepts, tls, slots, refusals))
+                Arc::new(Acceptor::new(port.accepts, tls, self.slots.clone(), refusals.clone()))
             });
             let slots = Arc::new(Mutex::new(self.slots.clone()));
 
@@ -67,8 +66,10 @@ impl Listeners {
                 let thread = &service.thread;
                 let _sockets_of_this_thread = thread.enter();
                 let listener = Source::new(&port.listener)?;
-                let (service, budget, stopping) =
-                    (service.clone(), budget.clone(), stopping.clone());
+                let service = service.clone();
+                let budget = budget.clone();
+                let stopping = stopping.clone();
+
                 if let Some(acceptor) = acceptor.clone() {
                     let listener = TlsListener::new(listener, acceptor, service.workers.clone());
                     tasks.spawn_on(connection::serve(listener, service, budget, stopping), thread);

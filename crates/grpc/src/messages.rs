@@ -55,9 +55,15 @@ impl RequestMessages {
             }
         };
 
-        let (budget, message) = (budget.clone(), budget.upload());
-        let (rest, header) = Default::default();
-        Ok(Self { body, budget, max_bytes, is_gzip, rest, header, message })
+        Ok(Self {
+            body,
+            budget: budget.clone(),
+            max_bytes,
+            is_gzip,
+            rest: Bytes::new(),
+            header: [0; MESSAGE_HEADER],
+            message: budget.upload(),
+        })
     }
 
     /// The next message of a stream; `None` at its end. No byte is lost if the future is dropped.
@@ -83,13 +89,17 @@ impl RequestMessages {
     /// Reads until the present message is complete. Returns `false` if the body ends before its first byte.
     async fn receive(&mut self) -> Result<bool, Status> {
         loop {
-            let (arrived, whole) = (self.message.len(), self.whole_len()?);
+            let arrived = self.message.len();
+            let whole = self.whole_len()?;
             if arrived == whole {
                 return Ok(true);
             }
-            if self.rest.is_empty() && !self.read_frame().await? {
-                let cut = || Status::internal("oarlock: the request ends within a message");
-                return if arrived == 0 { Ok(false) } else { Err(cut()) };
+            let has_more = !self.rest.is_empty() || self.read_frame().await?;
+            if !has_more {
+                if arrived > 0 {
+                    return Err(Status::internal("oarlock: the request ends within a message"));
+                }
+                return Ok(false);
             }
 
             let piece = &self.rest[..self.rest.len().min(whole - arrived)];
@@ -108,7 +118,8 @@ impl RequestMessages {
             return Ok(MESSAGE_HEADER);
         }
         let [_, len @ ..] = self.header;
-        let (len, max) = (u32::from_be_bytes(len) as usize, self.max_bytes);
+        let len = u32::from_be_bytes(len) as usize;
+        let max = self.max_bytes;
         if len > max {
             // grpc-go's text (`recvMsg` in its `rpc_util.go`), which etcd's clients know.
             let text = format!("grpc: received message larger than max ({len} vs. {max})");
@@ -136,14 +147,16 @@ impl RequestMessages {
     }
 
     fn unpack(&self, packed: &[u8]) -> Result<RequestMessage, Status> {
-        let (mut decoder, mut unpacked) = (GzDecoder::new(packed), self.budget.upload());
-        let (mut piece, max) = ([0; 16 << 10], self.max_bytes);
+        let mut decoder = GzDecoder::new(packed);
+        let mut unpacked = self.budget.upload();
+        let max = self.max_bytes;
 
         // gzip ends with the unpacked length (RFC 1952, 2.3.1). A false one only makes the buffer grow in other steps.
         let announced = packed.last_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize);
         let announced = MESSAGE_HEADER + announced.min(max);
         unpacked.push(&[0; MESSAGE_HEADER], announced)?;
 
+        let mut piece = [0; 16 << 10];
         loop {
             let len = decoder.read(&mut piece).map_err(|error| {
                 Status::internal(format!(

@@ -91,15 +91,29 @@ impl Pool {
         while self.used.saturating_add(bytes) > limit {
             self.warn();
             let oldest = self.incomplete.iter().find(|(id, _)| **id != own);
-            let oldest = oldest.filter(|(_, it)| is_small || it.since.elapsed() >= STALL_TIMEOUT);
-            let id = *oldest.ok_or(OverBudget)?.0;
-            self.release(id).inspect(|dropped| *dropped.buffer.lock() = None);
+            let (&id, oldest) = oldest.ok_or(OverBudget)?;
+            if !is_small && oldest.since.elapsed() < STALL_TIMEOUT {
+                return Err(OverBudget);
+            }
+            if let Some(dropped) = self.release(id) {
+                *dropped.buffer.lock() = None;
+            }
         }
         Ok(())
     }
 
+    /// Enters a body of which no bytes are counted yet, and returns its key.
+    fn register(&mut self, buffer: &Buffer) -> u64 {
+        self.last_id += 1;
+        let body = Incomplete { since: Instant::now(), bytes: 0, buffer: Arc::clone(buffer) };
+        self.incomplete.insert(self.last_id, body);
+        self.last_id
+    }
+
     fn release(&mut self, id: u64) -> Option<Incomplete> {
-        self.incomplete.remove(&id).inspect(|it| self.used -= it.bytes)
+        let body = self.incomplete.remove(&id)?;
+        self.used -= body.bytes;
+        Some(body)
     }
 
     fn warn(&self) {
@@ -158,12 +172,7 @@ impl Upload {
     fn grow(&mut self, capacity: usize, is_small: bool) -> Result<(), OverBudget> {
         if capacity > UNCOUNTED_REQUEST_BYTES {
             let mut pool = self.budget.0.lock();
-            let id = *self.id.get_or_insert_with(|| {
-                let (id, buffer) = (pool.last_id + 1, Arc::clone(&self.buffer));
-                pool.incomplete.insert(id, Incomplete { since: Instant::now(), bytes: 0, buffer });
-                pool.last_id = id;
-                id
-            });
+            let id = *self.id.get_or_insert_with(|| pool.register(&self.buffer));
 
             let more = capacity - pool.incomplete.get(&id).ok_or(OverBudget)?.bytes;
             if let Err(error) = pool.make_room(more, is_small, id) {
@@ -201,9 +210,10 @@ impl Upload {
     /// The bytes were dropped.
     pub fn take(&mut self) -> Result<(Bytes, RequestMemory), OverBudget> {
         let counted = self.id.take().and_then(|id| self.budget.0.lock().incomplete.remove(&id));
-        let memory = RequestMemory(counted.map(|it| (self.budget.clone(), it.bytes)));
+        let memory = RequestMemory(counted.map(|body| (self.budget.clone(), body.bytes)));
         let bytes = self.buffer.lock().as_mut().map(std::mem::take).ok_or(OverBudget)?;
-        (self.len, self.capacity) = (0, 0);
+        self.len = 0;
+        self.capacity = 0;
         Ok((Vec::from(bytes).into(), memory))
     }
 }

@@ -47,7 +47,7 @@ impl ConnectionThreads {
 
     /// The runtime of each thread.
     pub fn handles(&self) -> impl ExactSizeIterator<Item = &Handle> {
-        self.0.iter().map(|it| &it.handle)
+        self.0.iter().map(|thread| &thread.handle)
     }
 }
 

@@ -38,12 +38,11 @@ impl HalfOpen {
     pub(super) fn evict_for(&mut self, client: SocketAddr) -> Result<Option<SocketAddr>, Full> {
         let open = self.handshakes.iter().enumerate();
         let open = open.map(|(at, entry)| (at, entry.client.ip(), entry.since));
-        let to_evict = self.limits.to_evict(client.ip(), open)?;
-        Ok(to_evict.map(|to_evict| {
-            let entry = self.handshakes.remove(to_evict);
-            entry.handshake.abort();
-            entry.client
-        }))
+        let Some(victim) = self.limits.to_evict(client.ip(), open)? else { return Ok(None) };
+
+        let entry = self.handshakes.remove(victim);
+        entry.handshake.abort();
+        Ok(Some(entry.client))
     }
 
     pub(super) fn insert(&mut self, client: SocketAddr, handshake: AbortHandle) {

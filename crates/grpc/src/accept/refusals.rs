@@ -41,16 +41,16 @@ impl RefusalCounters {
     /// Counts a refusal. If it is time to log the reason again, returns the number of refusals that were not logged.
     fn count(&self, kind: &'static str) -> Option<u64> {
         let mut kinds = self.0.lock();
-        let kind = kinds.entry(kind).or_default();
-        kind.count += 1;
+        let counter = kinds.entry(kind).or_default();
+        counter.count += 1;
 
-        let before = match kind.logged {
+        let before = match counter.logged {
             Some((at, _)) if at.elapsed() < LOG_INTERVAL => return None,
             Some((_, count)) => count,
             None => 0,
         };
-        kind.logged = Some((Instant::now(), kind.count));
-        Some(kind.count - before - 1)
+        counter.logged = Some((Instant::now(), counter.count));
+        Some(counter.count - before - 1)
     }
 
     /// The short name of each reason, and its count.

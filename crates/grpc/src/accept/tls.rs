@@ -89,10 +89,11 @@ impl Listener for TlsListener {
         loop {
             tokio::select! {
                 Some(ended) = self.handshakes.join_next_with_id() => {
-                    self.acceptor.half_open.lock().remove(match &ended {
+                    let id = match &ended {
                         Ok((id, _)) => *id,
                         Err(error) => error.id(),
-                    });
+                    };
+                    self.acceptor.half_open.lock().remove(id);
                     if let Ok((_, Some(client))) = ended {
                         return client;
                     }
@@ -168,13 +169,13 @@ impl Acceptor {
         drop(tokio::task::spawn_blocking(move || tls.refresh()).await);
 
         let acceptor = TlsAcceptor::from(self.tls.acceptor());
-        let accepted = acceptor.accept(stream).into_fallible().await;
-        accepted.map(|stream| Stream::Tls(Box::new(stream))).map_err(|(error, socket)| {
-            match HandshakeFault::of_io(&error) {
-                Some(fault) => HandshakeError::Insecure(fault, socket),
-                None => HandshakeError::Gone(error),
-            }
-        })
+        match acceptor.accept(stream).into_fallible().await {
+            Ok(stream) => Ok(Stream::Tls(Box::new(stream))),
+            Err((error, socket)) => match HandshakeFault::of_io(&error) {
+                Some(fault) => Err(HandshakeError::Insecure(fault, socket)),
+                None => Err(HandshakeError::Gone(error)),
+            },
+        }
     }
 }
 

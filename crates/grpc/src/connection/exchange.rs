@@ -12,7 +12,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::{HeaderValue, header},
+    http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
 use bytes::Bytes;
@@ -74,13 +74,7 @@ async fn send(
 ) -> Result<(), SendError> {
     let (mut head, body) = response.into_parts();
     let mut body = pin!(body);
-    let now = httpdate::fmt_http_date(SystemTime::now());
-    if let Ok(now) = HeaderValue::try_from(now) {
-        head.headers.entry(header::DATE).or_insert(now);
-    }
-    if let Some(len) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
-        head.headers.entry(header::CONTENT_LENGTH).or_insert(len.into());
-    }
+    add_default_headers(&mut head.headers, &body);
     let head = Response::from_parts(head, ());
     if body.is_end_stream() {
         respond.send_response(head, true)?;
@@ -128,6 +122,19 @@ async fn send(
         stream.send_data(Bytes::new(), true)?;
     }
     Ok(())
+}
+
+/// Adds the date, and the length of a body that knows it, unless the service has set them.
+fn add_default_headers(headers: &mut HeaderMap, body: &Body) {
+    let now = httpdate::fmt_http_date(SystemTime::now());
+    if let Ok(now) = HeaderValue::try_from(now) {
+        headers.entry(header::DATE).or_insert(now);
+    }
+    if let Some(len) = body.size_hint().exact()
+        && !body.is_end_stream()
+    {
+        headers.entry(header::CONTENT_LENGTH).or_insert(len.into());
+    }
 }
 
 type Next = Option<Result<Frame<Bytes>, axum::Error>>;

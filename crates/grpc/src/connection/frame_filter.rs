@@ -211,11 +211,12 @@ impl Parser {
             if bytes.len() < PREFACE.len() && PREFACE.starts_with(bytes) {
                 return Cleared { ready: 0, len: bytes.len() };
             }
-            (*self, at) = if bytes.starts_with(PREFACE) {
-                (Self::Frames { skip: 0 }, PREFACE.len())
+            if bytes.starts_with(PREFACE) {
+                *self = Self::Frames { skip: 0 };
+                at = PREFACE.len();
             } else {
-                (Self::Off, 0)
-            };
+                *self = Self::Off;
+            }
         }
 
         let Self::Frames { skip } = self else {
@@ -224,11 +225,12 @@ impl Parser {
 
         loop {
             let step = (*skip).min(bytes.len() - at);
-            (*skip, at) = (*skip - step, at + step);
+            *skip -= step;
+            at += step;
+
             let Some(&[a, b, c, kind, flags, ..]) = bytes.get(at..at + FRAME_HEADER) else { break };
             let mut len = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-            let is_empty_data = kind == DATA && flags & END_STREAM == 0;
-            if len == 0 && (is_empty_data || kind == SETTINGS && flags & ACK != 0) {
+            if len == 0 && is_hidden_when_empty(kind, flags) {
                 bytes[at + 3] = IGNORED;
             }
 
@@ -257,9 +259,19 @@ impl Parser {
                 }
             }
 
-            (*skip, at) = (len, at + FRAME_HEADER);
+            *skip = len;
+            at += FRAME_HEADER;
         }
         Cleared { ready: at, len: bytes.len() }
+    }
+}
+
+/// Whether `h2` must not see such a frame if it is empty: data that ends no stream, or the acknowledgement of settings.
+const fn is_hidden_when_empty(kind: u8, flags: u8) -> bool {
+    match kind {
+        DATA => flags & END_STREAM == 0,
+        SETTINGS => flags & ACK != 0,
+        _ => false,
     }
 }
 

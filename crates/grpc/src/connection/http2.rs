@@ -120,17 +120,15 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             .max_header_list_size(MAX_HEADER_BYTES)
             .max_send_buffer_size(MAX_UNSENT_BYTES);
 
-        let state = State::Handshake(Box::pin(builder.handshake(io)));
-        let (connection_state, arriving) = (S::ConnectionState::default(), Vec::new());
         Self {
-            state,
+            state: State::Handshake(Box::pin(builder.handshake(io))),
             service,
             peer,
-            connection_state,
+            connection_state: S::ConnectionState::default(),
             load,
             extra_window: 0,
             full_timer: None,
-            arriving,
+            arriving: Vec::new(),
             arrived: Vec::new(),
         }
     }
@@ -147,7 +145,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
     fn make_room(&mut self, cx: &mut Context<'_>) {
         let State::Open(connection) = &mut self.state else { return };
         let extra = self.load.extra_window();
-        if std::mem::replace(&mut self.extra_window, extra) != extra {
+        if extra != self.extra_window {
+            self.extra_window = extra;
             let window = (CONNECTION_WINDOW as usize + extra).min(MAX_WINDOW);
             connection.set_target_window_size(window as u32);
         }
@@ -206,7 +205,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
         };
 
         let PartialCall { head, parts, respond, open, .. } = call;
-        let (deadline, peer) = (deadline::of(&parts.headers), self.peer.clone());
+        let deadline = deadline::of(&parts.headers);
+        let peer = self.peer.clone();
         self.arrived.push(Call { head, deadline, body, peer, stream: respond, open });
     }
 
@@ -292,10 +292,11 @@ impl<H> PartialCall<H> {
     fn read(&mut self, budget: &RequestBudget, cx: &mut Context<'_>) -> Result<Read, OverBudget> {
         loop {
             if self.body.is_end_stream() {
-                return Ok(match self.data.as_mut().filter(|data| data.len() == self.expected) {
-                    Some(data) => Read::All(data.take()?.0), // the sink bounds the calls that it holds
-                    None => Read::ForService,
-                });
+                return match &mut self.data {
+                    // The sink bounds the calls that it holds.
+                    Some(data) if data.len() == self.expected => Ok(Read::All(data.take()?.0)),
+                    _ => Ok(Read::ForService),
+                };
             }
 
             let data = match self.body.poll_data(cx) {

@@ -43,8 +43,13 @@ impl ConnectionLoad {
     /// The load of the connection that the calling task serves.
     pub(super) async fn of_this_task(max_streams: u32) -> Self {
         let connection = std::future::poll_fn(|cx| cx.waker().clone().into()).await;
-        let (streams, half_full, unread) = Default::default();
-        Self(Arc::new(Counts { max_streams, streams, half_full, unread, connection }))
+        Self(Arc::new(Counts {
+            max_streams,
+            streams: AtomicU32::new(0),
+            half_full: Notify::new(),
+            unread: AtomicUsize::new(0),
+            connection,
+        }))
     }
 
     /// Resolves when the connection holds half of its limit of streams.
@@ -60,7 +65,8 @@ impl ConnectionLoad {
     }
 
     pub(super) fn open_stream(&self) -> OpenStream {
-        if self.0.streams.fetch_add(1, Ordering::SeqCst) + 1 == self.0.max_streams.div_ceil(2) {
+        let streams = self.0.streams.fetch_add(1, Ordering::SeqCst) + 1;
+        if streams == self.0.max_streams.div_ceil(2) {
             self.0.half_full.notify_waiters();
         }
         OpenStream(Arc::clone(&self.0))
@@ -105,7 +111,9 @@ impl UnreadInput {
     }
 
     pub(super) fn set(&mut self, bytes: usize) {
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        let change = bytes.wrapping_sub(self.bytes);
+        self.bytes = bytes;
+
         let before = self.counts.unread.fetch_add(change, Ordering::Relaxed);
         if before / WINDOW_STEP != before.wrapping_add(change) / WINDOW_STEP {
             self.counts.connection.wake_by_ref();

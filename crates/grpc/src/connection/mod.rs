@@ -44,7 +44,7 @@ use self::{
 use crate::{
     LimitWarning,
     accept::{SILENCE_LIMIT, Socket, vanished},
-    budget::ResponseBudget,
+    budget::{Eviction, ResponseBudget},
     peer::Peer,
 };
 
@@ -122,7 +122,8 @@ async fn connection<S: CallSink>(
     stopping: watch::Receiver<bool>,
 ) {
     let descriptor = socket.as_raw_fd();
-    let (mut io, address) = (FrameFilter::new(socket), peer.address());
+    let mut io = FrameFilter::new(socket);
+    let address = peer.address();
     let speaks_http2 = tokio::select! {
         speaks = io.speaks_http2() => speaks,
         () = stopped(stopping.clone()) => return,
@@ -134,10 +135,11 @@ async fn connection<S: CallSink>(
         Ok(true) => {
             // Clients that balance between servers use a connection only once the server has spoken. The others have
             // no choice, and get their answers.
-            if was_shedding
-                && !matches!(timeout(EAGER_REQUEST, io.sends_request()).await, Ok(Ok(true)))
-            {
-                return;
+            if was_shedding {
+                let sends_request = timeout(EAGER_REQUEST, io.sends_request()).await;
+                if !matches!(sends_request, Ok(Ok(true))) {
+                    return;
+                }
             }
             let http2 = Http2::new(io, service, peer.clone()).await;
             until_closed(http2, descriptor, &peer, stopping).await;
@@ -210,15 +212,7 @@ async fn until_closed<S: GracefulConnection>(
                 }
                 return;
             }
-            eviction = evicted.as_mut() => {
-                let (kib, seconds) = (eviction.reserved_kib, eviction.stalled_for.as_secs());
-                log::warn!(
-                    target: "oarlock_server::connections",
-                    "closed the connection of {address}: its client has read nothing of answers of {kib} KiB for \
-                     {seconds} s, and other answers wait for the memory"
-                );
-                return;
-            }
+            eviction = evicted.as_mut() => return log_eviction(address, eviction),
             () = vanished.as_mut() => return log_vanished(address),
             () = stop.as_mut(), if !stops => {
                 stops = true;
@@ -240,6 +234,16 @@ fn log_end<S: GracefulConnection>(address: SocketAddr, error: &S::Error) {
             "the connection of {address} ended: {error}"
         );
     }
+}
+
+fn log_eviction(address: SocketAddr, eviction: Eviction) {
+    let kib = eviction.reserved_kib;
+    let seconds = eviction.stalled_for.as_secs();
+    log::warn!(
+        target: "oarlock_server::connections",
+        "closed the connection of {address}: its client has read nothing of answers of {kib} KiB for \
+         {seconds} s, and other answers wait for the memory"
+    );
 }
 
 fn log_vanished(address: SocketAddr) {

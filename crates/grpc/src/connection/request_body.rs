@@ -26,7 +26,7 @@ use tonic::Status;
 use super::{http2::STREAM_WINDOW, load::UnreadInput};
 use crate::{
     LimitWarning,
-    request_budget::{OverBudget, RequestBudget, UNCOUNTED_REQUEST_BYTES, Upload},
+    request_budget::{RequestBudget, UNCOUNTED_REQUEST_BYTES, Upload},
 };
 
 pub(super) static FULL_WINDOW: LimitWarning = LimitWarning::new();
@@ -104,12 +104,17 @@ pub(super) async fn counting_unread(intake: Weak<Mutex<Intake>>, answer: impl Fu
 impl Intake {
     /// Moves all data that has arrived to `unread`, or discards it once that has failed.
     fn set_aside(&mut self, cx: &mut Context<'_>) {
-        let (had, was_over) = (self.unread.len(), self.end.is_some());
+        let had = self.unread.len();
+        let was_over = self.end.is_some();
+
         let mut has_arrived = false;
         while let Poll::Ready(Some(data)) = self.poll_data(cx) {
             has_arrived = true;
-            if self.end.is_none() && self.unread.push(&data, 0).is_err() {
-                self.end = Some(Err(OverBudget.into()));
+            if self.end.is_some() {
+                continue;
+            }
+            if let Err(error) = self.unread.push(&data, 0) {
+                self.end = Some(Err(error.into()));
             }
         }
 
@@ -130,9 +135,8 @@ impl Intake {
         }
 
         // `h2` now wakes the caller instead of the reader.
-        if (had, was_over) != (self.unread.len(), self.end.is_some())
-            && let Some(reader) = self.reader.take()
-        {
+        let has_changed = self.unread.len() != had || self.end.is_some() != was_over;
+        if has_changed && let Some(reader) = self.reader.take() {
             reader.wake();
         }
     }
@@ -199,8 +203,13 @@ impl HttpBody for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         let Intake { unread, end, stream, .. } = &*self.intake.lock();
-        let is_over = || stream.as_ref().is_none_or(RecvStream::is_end_stream);
-        unread.is_empty() && end.as_ref().map_or_else(is_over, Result::is_ok)
+        if !unread.is_empty() {
+            return false;
+        }
+        match end {
+            Some(end) => end.is_ok(),
+            None => stream.as_ref().is_none_or(RecvStream::is_end_stream),
+        }
     }
 }
 
@@ -208,20 +217,26 @@ impl Drop for RequestBody {
     /// Discards the rest of a body whose length was announced. `h2` would reset the stream after the answer, as RFC
     /// 9113 (8.1) allows, and curl 7.88 then reports an error in place of the answer.
     fn drop(&mut self) {
-        if self.left.is_some()
-            && let Some(mut rest) =
-                self.intake.lock().stream.take().filter(|it| !it.is_end_stream())
+        if self.left.is_none() {
+            return;
+        }
+
+        let mut intake = self.intake.lock();
+        let Some(rest) = intake.stream.take() else { return };
+        if !rest.is_end_stream()
             && let Ok(runtime) = Handle::try_current()
         {
-            let discard = async move {
-                let set_aside = rest.flow_control().used_capacity();
-                let _ = rest.flow_control().release_capacity(set_aside);
-                while let Some(Ok(_)) = rest.data().await {
-                    let unread = rest.flow_control().used_capacity();
-                    let _ = rest.flow_control().release_capacity(unread);
-                }
-            };
-            runtime.spawn(async { timeout(DISCARD_TIMEOUT, discard).await });
+            runtime.spawn(async { timeout(DISCARD_TIMEOUT, discard(rest)).await });
         }
+    }
+}
+
+/// Reads `rest` to its end, and keeps the client's window open.
+async fn discard(mut rest: RecvStream) {
+    let set_aside = rest.flow_control().used_capacity();
+    let _ = rest.flow_control().release_capacity(set_aside);
+    while let Some(Ok(_)) = rest.data().await {
+        let unread = rest.flow_control().used_capacity();
+        let _ = rest.flow_control().release_capacity(unread);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use bytes::{BufMut, Bytes, BytesMut};
+use h2::server::SendResponse;
 use prost::Message;
 use tonic::Status;
 
@@ -58,15 +59,15 @@ impl Responder {
             data = Bytes::from_owner(ReservedChunk::new(data, Arc::new(reservation)));
         }
 
+        drop(self.send_frames(&mut call.stream, data));
+    }
+
+    fn send_frames(&self, respond: &mut SendResponse<Bytes>, data: Bytes) -> Result<(), h2::Error> {
         let mut head = Response::new(());
         head.headers_mut().clone_from(&self.head);
-        let send = || {
-            let mut stream = call.stream.send_response(head, false)?;
-            stream.send_data(data, false)?;
-            stream.send_trailers(self.trailers.clone())
-        };
-        let sent: Result<(), h2::Error> = send();
-        drop(sent);
+        let mut stream = respond.send_response(head, false)?;
+        stream.send_data(data, false)?;
+        stream.send_trailers(self.trailers.clone())
     }
 
     /// Ends `call` with an error.

@@ -30,7 +30,8 @@ const SHORTEST_CODE: usize = 5;
 pub(super) fn correct(block: &mut [u8]) -> Option<usize> {
     let mut at = 0;
     let (remove_from, replacement) = loop {
-        let (field, first) = (at, *block.get(at)?);
+        let field = at;
+        let first = *block.get(at)?;
         let prefix = match first {
             0x80.. => 7,      // a complete field from the table
             0x40..=0x7f => 6, // a name from the table or as text, with a value to add to the table
@@ -72,25 +73,26 @@ pub(super) fn correct(block: &mut [u8]) -> Option<usize> {
 
 /// Reads an integer whose first byte has `prefix` bits (section 5.1), and advances `at` behind it.
 fn integer(bytes: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
-    let mut next = || {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        Some(usize::from(byte))
-    };
     let most = (1 << prefix) - 1;
-    let mut value = next()? & most;
+    let mut value = next_byte(bytes, at)? & most;
     if value < most {
         return Some(value);
     }
 
     for shift in [0, 7, 14] {
-        let byte = next()?;
+        let byte = next_byte(bytes, at)?;
         value += (byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Some(value);
         }
     }
     None // longer than any frame that is checked
+}
+
+fn next_byte(bytes: &[u8], at: &mut usize) -> Option<usize> {
+    let byte = *bytes.get(*at)?;
+    *at += 1;
+    Some(usize::from(byte))
 }
 
 /// A string literal (section 5.2).
@@ -116,10 +118,13 @@ impl Literal<'_> {
         }
         let bits = self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
 
+        let mut text = Vec::new();
         // The bits read so far, less the first code of their length.
-        let (mut text, mut rank, mut len) = (Vec::new(), 0, 0);
+        let mut rank = 0;
+        let mut len = 0;
         for bit in bits {
-            (rank, len) = (rank << 1 | usize::from(bit), len + 1);
+            rank = rank << 1 | usize::from(bit);
+            len += 1;
             if len < SHORTEST_CODE {
                 continue;
             }
@@ -128,7 +133,8 @@ impl Literal<'_> {
             match characters.get(rank) {
                 Some(character) => {
                     text.push(*character);
-                    (rank, len) = (0, 0);
+                    rank = 0;
+                    len = 0;
                 }
                 None => rank -= characters.len(),
             }
