@@ -106,6 +106,7 @@ impl EtcdApi {
         let access = UserAccess::new(users, tokens, refusals);
         let caught_up = Arc::clone(&access.caught_up);
         let is_strict = access.config.strict_check;
+
         let counts = Arc::new(ClientCounts::new(extensive_metrics));
         let (node, questions) = Node::new(node, Arc::clone(&counts));
         let (stop, stopping) = watch::channel(false);
@@ -114,6 +115,7 @@ impl EtcdApi {
         let backups = Backups::new(backup_dir);
         let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
         api.counts = counts;
+
         tokio::spawn(catch_up::follow(
             node.clone(),
             Arc::clone(&caught_up),
@@ -171,6 +173,7 @@ impl EtcdApi {
                 thread: thread.clone(),
                 workers: self.workers.clone(),
             };
+
             let (queue, batch_loop) =
                 batch::new(self.api.clone(), client_routes.clone(), self.workers.clone());
             tasks.batches.spawn_on(batch_loop, thread);
@@ -179,6 +182,7 @@ impl EtcdApi {
             to_monitors
                 .push(Service { shedding: watch::channel(false).1, ..plain(&self.monitor_routes) });
         }
+
         let (refusals, stopping) = (self.node.refused_clients(), self.stop.subscribe());
         ports.clients.serve(&to_clients, refusals, &stopping, &mut tasks.ports)?;
         ports.http.serve(&to_http, refusals, &stopping, &mut tasks.ports)?;

@@ -119,6 +119,7 @@ async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, work
         rounds: Rounds::new(),
         next_check: Instant::now(),
     };
+
     let mut check = pin!(tokio::time::sleep_until(batches.next_check));
     let mut next_round = pin!(tokio::time::sleep_until(batches.next_check));
     let mut round_due = None;
@@ -130,6 +131,7 @@ async fn serve<B: Backend>(api: Api<B>, queue: Arc<CallQueue>, app: Router, work
             () = queue.replies.wake.notified() => batches.drain_queue(),
             () = next_round.as_mut(), if round_due.is_some() => {}
         }
+
         if check.deadline() != batches.next_check {
             check.as_mut().reset(batches.next_check);
         }
@@ -196,6 +198,7 @@ impl<B: Backend> BatchLoop<B> {
         if calls.is_empty() {
             return;
         }
+
         let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
         self.responder.start(&mut calls, since);
         let headroom = self.api.headroom();
@@ -203,6 +206,7 @@ impl<B: Backend> BatchLoop<B> {
             if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
                 self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
             }
+
             let (caller, generation) = (caller_of(&call), state.users.generation);
             match self.api.begin(&state, headroom, &caller, call.head.method, &call.body) {
                 Ok(Dispatch::Write { command, pin, quota }) => {
@@ -232,6 +236,7 @@ impl<B: Backend> BatchLoop<B> {
                 Err(error) => self.responder.error(&mut call, error),
             }
         }
+
         if !commands.is_empty() {
             self.api.propose_many(commands, &self.queue.replies);
         }
@@ -299,6 +304,7 @@ impl<B: Backend> BatchLoop<B> {
         if reads.len() > 1 {
             self.api.prefetch(ranges);
         }
+
         for (read, mut call) in reads {
             match self.api.read_few(&read, call.peer.budget(), state) {
                 Ok(Some((ReadResponse::Range(response), reservation))) => {
@@ -321,6 +327,7 @@ impl<B: Backend> BatchLoop<B> {
         let mut request = Request::post(call.head.method.path()).version(Version::HTTP_2);
         request = request.header(header::CONTENT_TYPE, "application/grpc");
         request = request.extension(caller_of(&call)).extension(Counted);
+
         match request.body(Body::from(call.body.clone())) {
             Ok(request) => {
                 let response = route(self.app.clone(), &call.peer, request);

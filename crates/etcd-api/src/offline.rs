@@ -37,6 +37,7 @@ pub(crate) fn origin(cluster: &Cluster, index: u64, term: u64) -> Origin {
         saved.is_learner = member.is_learner;
         origin.members.push(saved);
     }
+
     origin.removed = cluster.removed().iter().copied().collect();
     (origin.index, origin.term) = (index, term);
     origin

@@ -58,6 +58,7 @@ impl CountingResponder {
             self.methods[call.head.method as usize].started += 1;
             self.received += call.body.len().saturating_sub(MESSAGE_HEADER) as u64;
         }
+
         for method in &mut self.methods {
             move_to(&method.counts.started, &mut method.started);
         }

@@ -61,6 +61,7 @@ impl<R> Rounds<R> {
         if now < due {
             return Some(due);
         }
+
         let reads = std::mem::take(&mut self.waiting);
         let bytes = std::mem::take(&mut self.waiting_bytes);
         self.open_bytes += bytes;

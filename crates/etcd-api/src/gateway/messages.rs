@@ -56,6 +56,7 @@ impl Messages {
                 let is_error = status.code() != Code::Ok;
                 return Poll::Ready(is_error.then_some(Err(status)));
             }
+
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.push(data),
@@ -92,6 +93,7 @@ impl Messages {
         if self.arrived.len() < end {
             return None;
         }
+
         // An empty remainder would keep the buffer of a large message.
         let is_all = self.arrived.len() == end;
         let mut message =

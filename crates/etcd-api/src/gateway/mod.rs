@@ -85,6 +85,7 @@ async fn answer(State(mut gateway): State<Gateway>, request: Request) -> Respons
     if request.method() != Method::POST {
         return refuse_method(request.headers());
     }
+
     let (head, body) = request.into_parts();
     let Some(method) = METHODS.iter().find(|method| method.path == *path) else {
         // gRPC says why the method is not served.
@@ -135,11 +136,13 @@ impl Gateway {
                 Err(status) => return refuse(&status),
             }
         };
+
         if method.streams_answers
             && let Some(peer) = head.extensions.get_mut::<Peer>()
         {
             *peer = peer.with_response_factor(answers::Lines::MEMORY_FACTOR);
         }
+
         let mut response = self.call(head, method.path, body).await;
         let memory = response.extensions_mut().remove::<ResponseMemory>();
         let mut messages = Messages::new(response);
@@ -158,6 +161,7 @@ impl Gateway {
             None if method.streams_answers => Ok(Body::empty()),
             None => Err(Status::internal("oarlock: no answer")),
         };
+
         let mut response = match body {
             Ok(body) => Response::new(body),
             Err(status) => return refuse(&status),
@@ -193,6 +197,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
     }
+
     if let Some(token) = headers.get(AUTHORIZATION) {
         let bare = token.as_bytes().strip_prefix(b"Bearer ").unwrap_or(token.as_bytes());
         if let Ok(token) = HeaderValue::from_bytes(bare) {
@@ -202,6 +207,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     if let Some(timeout) = headers.get(&GRPC_TIMEOUT) {
         metadata.insert(&GRPC_TIMEOUT, timeout.clone());
     }
+
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     metadata.insert(TE, HeaderValue::from_static("trailers"));
     metadata

@@ -60,6 +60,7 @@ impl Objects {
                 self.after_backslash = !self.after_backslash && *byte == b'\\';
                 continue;
             }
+
             match byte {
                 b'{' => self.depth += 1,
                 _ if self.depth == 0 && !is_blank(*byte) => {
@@ -78,6 +79,7 @@ impl Objects {
                 _ => {}
             }
         }
+
         let rest = std::mem::take(&mut self.arrived);
         if self.depth > 0 {
             self.scanned.push(&rest, 0)?; // otherwise it is white space alone

@@ -55,6 +55,7 @@ impl<'de> Visitor<'de> for Object<'_> {
                 map.next_value::<IgnoredAny>()?; // newer clients may know more fields
                 continue;
             };
+
             let is_set = map.next_value_seed(Value { field, out: self.out, in_list: false })?;
             let bit = u64::from(is_set) << field.group;
             if given & bit != 0 {
@@ -241,6 +242,7 @@ impl Value<'_> {
         encode_varint(u64::from(self.field.number) << 3 | 2, out);
         let begin = out.len();
         content(out)?;
+
         let end = out.len();
         encode_varint((end - begin) as u64, out);
         let length = out.len() - end;

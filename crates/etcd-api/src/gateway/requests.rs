@@ -67,6 +67,7 @@ async fn collect(
 ) -> Result<(Bytes, RequestMemory), Status> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     check_size(announced, limits)?;
+
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(broken)?;
         if let Ok(data) = frame.into_data() {
@@ -166,6 +167,7 @@ impl Stream {
                 self.timer = None;
                 return Poll::Ready(Some(message(&json, self.schema)));
             }
+
             check_size(self.objects.pending(), self.limits)?;
             if self.objects.pending() > 0 {
                 let timeout = self.limits.timeout;
@@ -174,6 +176,7 @@ impl Stream {
                     return Poll::Ready(Some(Err(too_slow(self.limits))));
                 }
             }
+
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {

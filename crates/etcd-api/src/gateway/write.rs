@@ -76,6 +76,7 @@ impl Json {
             self.open.pop();
             return Ok(!self.open.is_empty());
         }
+
         let end = object.end;
         let key = varint(&self.message[..end], &mut self.at)?;
         let field = u32::try_from(key >> 3).ok().and_then(|number| object.message.numbered(number));
@@ -95,6 +96,7 @@ impl Json {
             out.push(',');
         }
         object.is_empty = false;
+
         match key & 7 {
             0 => number(field, varint(&self.message[..end], &mut self.at)?, out)?,
             2 => {

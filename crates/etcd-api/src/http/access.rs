@@ -57,6 +57,7 @@ pub(crate) async fn control(
     if speaks_grpc(&request) {
         return next.run(request).await;
     }
+
     let host = host(&request);
     if !access.hosts.allow(&host) {
         let reason = format!(
@@ -64,11 +65,13 @@ pub(crate) async fn control(
         );
         return (StatusCode::MISDIRECTED_REQUEST, reason).into_response();
     }
+
     let origin = access.origin(request.headers());
     let mut response = match *request.method() {
         Method::OPTIONS => StatusCode::OK.into_response(),
         _ => next.run(request).await,
     };
+
     if let Some(origin) = origin {
         let headers = response.headers_mut();
         let fixed = HeaderValue::from_static;

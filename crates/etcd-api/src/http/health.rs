@@ -66,6 +66,7 @@ async fn health<B: Backend>(
         health: &'static str,
         reason: String,
     }
+
     let query = query.unwrap_or_default();
     let asked = |pair: &str| query.split('&').any(|given| given == pair);
     let alarms = quota::alarms(backend.kv(), quota, backend.vitals().member_id);
@@ -126,10 +127,12 @@ async fn run<B: Backend>(
             }
         }
     }
+
     let is_verbose = pairs().any(|(name, _)| name == "verbose");
     if is_healthy && !is_verbose {
         report.clear();
     }
+
     // This is no failure: an upgrade that waits for each member to be ready would never get to the last one.
     if checks == READYZ
         && is_healthy
@@ -137,6 +140,7 @@ async fn run<B: Backend>(
     {
         report += &format!("[!]{reason}\n");
     }
+
     let (status, body) = match is_healthy {
         true => (StatusCode::OK, report + "ok\n"),
         false => (StatusCode::SERVICE_UNAVAILABLE, report),

@@ -51,14 +51,17 @@ async fn advance_horizon(backend: &impl Backend, horizon: watch::Sender<Duration
     loop {
         let begun = Instant::now();
         sleep(TICK).await;
+
         let (now, committed) = (backend.leases().now(), backend.vitals().committed);
         while leads(backend).is_some() && backend.vitals().applied < committed {
             sleep(TICK / 5).await;
         }
+
         let took = begun.elapsed();
         if took > STALL && leads(backend).is_some() {
             grace_ends = grace_ends.max(Instant::now() + took.clamp(MIN_GRACE, MAX_GRACE));
         }
+
         let (first, since) = *deferred.get_or_insert((now, Instant::now()));
         let is_calm = Instant::now() >= grace_ends || leads(backend).is_none();
         // Leases end also if one stall follows the other.
@@ -83,6 +86,7 @@ async fn revoke_up_to(backend: &impl Backend, mut horizon: watch::Receiver<Durat
             }
             continue;
         }
+
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
             && leads(backend) == Some(term)
             && let until = { *horizon.borrow() }
@@ -111,6 +115,7 @@ async fn revoke(backend: &impl Backend, term: u64, mut due: Vec<(i64, Bytes)>) {
         // All are proposed before the first is waited for, so they share writes to the log.
         let propose = |(_, entry): &(i64, Bytes)| backend.propose_in_term(term, entry.clone());
         let outcomes: Vec<_> = due.iter().map(propose).collect();
+
         let mut refused = Vec::new();
         for ((id, entry), outcome) in due.into_iter().zip(outcomes) {
             match outcome.await {
@@ -130,6 +135,7 @@ async fn revoke(backend: &impl Backend, term: u64, mut due: Vec<(i64, Bytes)>) {
             }
             backend.leases().revoked(term, id);
         }
+
         if !refused.is_empty() {
             sleep(PAUSE).await;
         }

@@ -59,6 +59,7 @@ impl LeaseQuestion {
         if self.renew.is_empty() || store.users().rights(&caller).is_ok_and(|it| it.is_root()) {
             return denied;
         }
+
         for id in BTreeSet::from_iter(&self.renew) {
             denied.extend(store.check_lease(&caller, *id, Access::Write).err().map(|_| *id));
             consume_budget().await;
@@ -97,6 +98,7 @@ pub(crate) async fn ask(
             Ok(Err(error)) => error,
             Err(_) => return Err(Error::TimedOut),
         };
+
         let is_transient =
             matches!(error, Error::NoLeader | Error::NotLeader | Error::LeaderChanged);
         if !is_transient || Instant::now() + RETRY_PAUSE >= until {
@@ -110,6 +112,7 @@ async fn ask_once(backend: &impl Backend, question: &LeaseQuestion) -> Result<Le
     if backend.vitals().is_leader() {
         return answer(backend, question).await;
     }
+
     let answer = backend.ask_leader(question.encode_to_vec().into()).await?;
     let answer = LeaseAnswer::decode(answer).unwrap_or_default();
     let is_complete =
@@ -147,6 +150,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
     let denied = question.denied(backend.kv()).await;
     leases
         .prolong(&Vec::from_iter(question.renew.iter().copied().filter(|id| !denied.contains(id))));
+
     let mut renewed = vec![None; question.renew.len()];
     loop {
         // One round serves all leases. It begins after the question arrived, so no other leader has ended these leases
@@ -155,11 +159,13 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         if !leases.begin(term, backend.kv()) {
             return Err(Error::LeaderChanged);
         }
+
         // The state is current now, unlike that of the member that validated the renewals (U3).
         let denied = question.denied(backend.kv()).await;
         for (id, renewed) in question.renew.iter().zip(&mut renewed) {
             *renewed = renewed.or(denied.contains(id).then_some(DENIED));
         }
+
         let mut ending = Vec::new();
         for (id, renewed) in question.renew.iter().zip(&mut renewed).filter(|(_, it)| it.is_none())
         {
@@ -168,6 +174,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
                 RenewalResult::Pending(outcome) => ending.push(outcome),
             }
         }
+
         let left = question.left.iter().map(|id| leases.seconds_left(term, *id));
         let left = left.collect::<Option<_>>().ok_or(Error::LeaderChanged)?;
         // This must follow the computation of `left`: no revocation begins for a lease that was gone by then.
@@ -175,6 +182,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         if ending.is_empty() {
             return Ok(LeaseAnswer { renewed: renewed.into_iter().flatten().collect(), left });
         }
+
         for outcome in ending {
             let _ = outcome.await; // the sender is dropped when the outcome is known (T4, T8)
         }

@@ -106,6 +106,7 @@ impl HttpBody for CountedBody {
         let next = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let frame = next.as_ref().and_then(|frame| frame.as_ref().ok());
         let bytes = frame.and_then(Frame::data_ref).map(|data| self.framing.message_bytes(data));
+
         match (&mut self.side, bytes) {
             (Side::Request(counts, _), Some(bytes)) => {
                 counts.received.fetch_add(bytes, Relaxed);

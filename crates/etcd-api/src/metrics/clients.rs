@@ -105,6 +105,7 @@ impl ClientCounts {
         let help = "The time from a call's arrival to its end. Only with --metrics=extensive.";
         let options = HistogramOpts::new("grpc_server_handling_seconds", help);
         let seconds = HistogramVec::new(options, &LABELS).ok().filter(|_| records_latency);
+
         let listed = METHODS.iter().map(|it| match (it.streams_requests, it.streams_answers) {
             (false, false) => (it.path, "unary"),
             (false, true) => (it.path, "server_stream"),
@@ -175,6 +176,7 @@ impl Page {
         let started = IntCounterVec::new(options, &LABELS)?;
         let options = Opts::new("grpc_server_handled_total", "Calls ended or cancelled.");
         let handled = IntCounterVec::new(options, &[&LABELS[..], &["grpc_code"]].concat())?;
+
         for it in &counts.methods {
             let [kind, service, method] = it.labels;
             for (code, count) in CODES.into_iter().zip(&it.handled) {
@@ -184,6 +186,7 @@ impl Page {
             // Read last, so that the open calls are never fewer than none.
             started.with_label_values(&it.labels).inc_by(it.started.load(Relaxed));
         }
+
         self.add(started);
         self.add(handled);
         if let Some(seconds) = &counts.seconds {
@@ -222,8 +225,10 @@ impl Page {
         counter("etcd_network_client_grpc_received_bytes_total", help, &[received])?;
         let help = "Bytes of the messages to clients.";
         counter("etcd_network_client_grpc_sent_bytes_total", help, &[sent])?;
+
         counter("etcd_server_health_success", "Healthy answers of /health.", &[healthy])?;
         counter("etcd_server_health_failures", "Unhealthy answers of /health.", &[unhealthy])?;
+
         let help = "Puts applied, also within transactions.";
         counter("etcd_mvcc_put_total", help, &[&applied.puts])?;
         let help = "Deletes of a key or range applied, also within transactions.";
@@ -236,6 +241,7 @@ impl Page {
         counter("etcd_mvcc_txn_total", help, &[&applied.txns, &reads.txns])?;
         let help = "Entries that took over 100 ms to apply. Single puts are not timed.";
         counter("etcd_server_slow_apply_total", help, &[&applied.slow_applies])?;
+
         let help = "Open watch streams, with those of locks and elections.";
         self.gauge(
             "etcd_debugging_mvcc_watch_stream_total",

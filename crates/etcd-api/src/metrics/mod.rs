@@ -84,6 +84,7 @@ impl Metrics {
         )
         .buckets(exponential_buckets(0.001, 2.0, 14)?);
         let fsync = Histogram::with_opts(options)?;
+
         let (started, refused_clients) = (SystemTime::now(), RefusalCounters::default());
         let refusals = Refusals::default();
         let help = "Times that this process has replaced its member by a new one (--self-repair).";
@@ -135,12 +136,14 @@ impl Metrics {
         page.add(self.fsync.clone());
         page.add(self.repairs.clone());
         page.add(self.set_aside.clone());
+
         page.calls(reading.clients)?;
         page.clients(reading.clients, reading.applied)?;
         page.server(reading)?;
         page.conditions(reading.id, &reading.conditions)?;
         page.sizes(reading, self.quota_bytes)?;
         page.leases(reading.lease_count, &reading.leases)?;
+
         page.counters(
             "oarlock_clients_refused_total",
             "Connections of clients that were refused before their first request.",
@@ -153,6 +156,7 @@ impl Metrics {
             "reason",
             self.refusals.counts(),
         )?;
+
         page.process(self.started)?;
         page.node(reading.node)?; // last: the log's own size and sync times replace those that the node sees
         Ok(page)
@@ -212,6 +216,7 @@ impl Page {
         let (minor, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or_default();
         let help = "The etcd version that the cluster reports, as a label.";
         self.info("etcd_cluster_version", help, "cluster_version", minor)?;
+
         let help = "The revision of the users and roles.";
         self.gauge("etcd_debugging_auth_revision", help, reading.auth_revision)?;
         let help = "Bytes written to the log.";
@@ -224,6 +229,7 @@ impl Page {
         self.gauge("oarlock_log_bytes", "Bytes of the log on disk.", reading.log_bytes)?;
         self.gauge("oarlock_keys", "Keys held.", reading.keys)?;
         self.gauge("etcd_debugging_mvcc_keys_total", "The same as oarlock_keys.", reading.keys)?;
+
         self.gauge(
             "etcd_debugging_mvcc_current_revision",
             "The latest revision.",
@@ -234,6 +240,7 @@ impl Page {
             "The revision of the last compaction; -1 before the first.",
             reading.compacted,
         )?;
+
         self.gauge(
             "etcd_mvcc_db_total_size_in_bytes",
             "Bytes of keys, values and history, which count towards the quota.",
@@ -244,6 +251,7 @@ impl Page {
             "The same as the total size: compacted history is not counted.",
             reading.state_bytes,
         )?;
+
         // Without a quota there is no value that alerts could compare with.
         quota_bytes.map_or(Ok(()), |bytes| {
             self.gauge(

@@ -61,11 +61,13 @@ impl Page {
             if self.0.borrow().iter().any(|own| own.desc()[0].fq_name == *name) {
                 continue;
             }
+
             for series in family.mut_metric() {
                 let mut pairs = series.take_label();
                 pairs.retain(|pair| labels.iter().any(|label| label == pair.name()));
                 series.set_label(pairs);
             }
+
             let help =
                 HELP.iter().find(|(of, _)| of == name).map_or(&*about.help, |(_, help)| help);
             let is_twin = name.starts_with(TWINS) && !name.ends_with("_total");

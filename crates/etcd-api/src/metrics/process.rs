@@ -24,12 +24,14 @@ impl Page {
         )?;
         cpu.inc_by(cpu_time().as_secs_f64());
         self.add(cpu);
+
         let start = Gauge::new(
             "process_start_time_seconds",
             "Start time of the process since unix epoch in seconds.",
         )?;
         start.set(started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
         self.add(start);
+
         if let Some(most) = getrlimit(Resource::Nofile).current {
             self.gauge("process_max_fds", "Maximum number of open file descriptors.", most)?;
             self.gauge("os_fd_limit", "The same as process_max_fds.", most)?;
@@ -39,6 +41,7 @@ impl Page {
             self.gauge("process_open_fds", "Number of open file descriptors.", open)?;
             self.gauge("os_fd_used", "The same as process_open_fds.", open)?;
         }
+
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         for (name, help, field) in [
             ("process_resident_memory_bytes", "Resident memory size in bytes.", "VmRSS:"),

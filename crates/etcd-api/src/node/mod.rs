@@ -154,10 +154,12 @@ impl Node {
         if frame <= COMMON_FRAME_BYTES {
             return Ok(());
         }
+
         let links = self.status().await.ok_or(Error::Stopped)?.links;
         let Some(link) = links.iter().find(|link| (1..frame).contains(&link.max_frame)) else {
             return Ok(());
         };
+
         log::warn!(
             target: "oarlock_server::api",
             "refused a request of {} bytes, which member {:x} cannot read: upgrade that member, or raise its \
@@ -289,6 +291,7 @@ impl Backend for Node {
                 lost.last_index, lost.commit
             ),
         });
+
         let stalled = status.disk_stalled.then(|| "oarlock: the disk has stalled".to_owned());
         // With a leader, refusals do not matter: they may be old ones, of a peer that is gone.
         let refused = status.links.iter().filter(|_| status.leader == 0).filter_map(refusal);
@@ -298,6 +301,7 @@ impl Backend for Node {
             let (id, seconds) = (peer.id, peer.stuck_ms / 1000);
             format!("oarlock: member {name} ({id:x}) has taken no entries for {seconds} s")
         });
+
         let full = status.disk_full.then(|| Error::DiskFull.to_string());
         lost.into_iter().chain(stalled).chain(full).chain(refused).chain(stuck).collect()
     }
@@ -337,6 +341,7 @@ impl Observed for Node {
             let (used, leases) = (quota::used_bytes(store), store.lease_count() as u64);
             (used, store.size().keys, leases, store.revision(), store.compacted())
         });
+
         let reading = Reading {
             id: self.0.handle.id(),
             node: &self.0.node_metrics,
@@ -383,6 +388,7 @@ impl Observed for Node {
             /// The digest of the resulting state.
             state_digest: String,
         }
+
         let kv = self.0.published.look(|store, applied| KvStatus {
             index: applied.index,
             revision: store.revision(),
@@ -393,6 +399,7 @@ impl Observed for Node {
             digest: format!("{:016x}", applied.digest),
             state_digest: format!("{:016x}", store.digest()),
         });
+
         let debug = Debug { raft: self.status().await, kv, transport: self.0.transport.stats() };
         serde_json::to_string_pretty(&debug)
             .unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()))

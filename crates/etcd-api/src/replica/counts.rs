@@ -37,6 +37,7 @@ impl OperationCounts {
         if begun.is_some_and(|begun| begun.elapsed() > SLOW_APPLY) {
             increment(&self.slow_applies);
         }
+
         match &outcome {
             Ok(Reply::Put(_)) => increment(&self.puts),
             Ok(Reply::DeleteRange(_)) => increment(&self.deletes),

@@ -164,6 +164,7 @@ impl LeaseDeadlines {
         let mut state = self.0.state.lock();
         let (lessor, now) = (state.in_term(term)?, self.now());
         lessor.prolong(id, now); // the round may have taken longer than the lease
+
         Some(match lessor.renew(id, now) {
             Renewal::Renewed(ttl) => {
                 self.0.counts.renewed.fetch_add(1, Ordering::Relaxed);

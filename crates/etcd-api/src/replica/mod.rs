@@ -161,6 +161,7 @@ impl KvMachine {
     ) -> Result<CommandResult, command::CommandError> {
         let level = self.published.store.with(Store::level);
         let entry = Entry::decode(data.clone(), level, term)?;
+
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
         let outcome = entry.map_err(Rejection::from).and_then(|entry| {
@@ -211,6 +212,7 @@ impl StateMachine for KvMachine {
             None => Store::read_image(content)?,
         };
         store.raise(self.published.store.with(Store::level)); // the level that `level_changed` has set
+
         let mut applied = self.published.applied.lock();
         self.published.store.replace(store);
         *applied = AppliedPosition { index: at.index, digest };
@@ -272,6 +274,7 @@ fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
             [digest, index, Xxh3::oneshot(data)].map(u64::to_le_bytes).as_flattened(),
         );
     }
+
     let head = digest.to_le_bytes().into_iter().chain(index.to_le_bytes());
     head.chain(data.iter().copied()).fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -78,6 +78,7 @@ impl Preload {
         let (id, wanted) = (SnapshotId::new(newest.index, newest.term), Arc::new(()));
         let content =
             WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
+
         let (store_sender, read) = mpsc::channel();
         let (loop_sender, apply_loop) = mpsc::channel::<ApplyLoop>();
         let work = move || {

@@ -35,6 +35,7 @@ impl<B: Backend> Api<B> {
         if self.backend.kv().with(Store::level) < Level::History {
             return self.alarms_at_level_0(action);
         }
+
         if action == AlarmAction::Get {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
             let asked = request.alarm();
@@ -42,6 +43,7 @@ impl<B: Backend> Api<B> {
             alarms.retain(|alarm| asked == AlarmType::None || alarm.alarm() == asked);
             return Ok(Response::new(AlarmResponse { header: self.header(), alarms }));
         }
+
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let change = AlarmChange { alarm: Some(alarm), raised: action == AlarmAction::Activate };
         match self.write(validated.caller, Op::Alarm(change)).await? {
@@ -104,6 +106,7 @@ impl<B: Backend> Api<B> {
         if !self.backend.purger().free_while(is_full).await {
             return Ok(());
         }
+
         let member_id = self.backend.vitals().member_id;
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         // One request raises the alarm. Others that come meanwhile only need the answer.

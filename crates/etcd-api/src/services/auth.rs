@@ -30,6 +30,7 @@ impl<B: Backend> Api<B> {
         let password = Secret::from(password);
         let address = validated.caller.peer().map(|peer| peer.address());
         let _slot = self.login_slots.acquire(address.map(|address| address.ip())).await?;
+
         for _ in 0..LOGIN_ATTEMPTS {
             match self.log_in(&name, password.clone()).await {
                 Ok(token) => {
@@ -55,10 +56,12 @@ impl<B: Backend> Api<B> {
         if !users.is_enabled() {
             return Err(AuthError::NotEnabled.into());
         }
+
         let hash = users.user(name).map(|user| user.password().ok_or(Error::NoPasswordUser));
         if !self.passwords.verify(password, hash.transpose()?).await? {
             return Err(Error::AuthFailed);
         }
+
         // The token gets the latest revision, or an unrelated change during the wait would make a JWT old at once.
         let latest = self.backend.kv().users();
         if !latest.is_enabled() {

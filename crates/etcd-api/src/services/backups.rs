@@ -118,6 +118,7 @@ impl Backups {
             *idle_for.0.lock() = State::GivenUp;
             slots.retain(|slot| !std::ptr::eq(slot.as_ptr(), &raw const **idle_for));
         }
+
         let slot = Arc::new(BackupSlot(Mutex::new(State::Writing)));
         slots.push(Arc::downgrade(&slot));
         Ok(slot)
@@ -145,6 +146,7 @@ impl Backups {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(&path)?;
@@ -233,6 +235,7 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
         if !(self.is_wanted)() {
             return Err(io::Error::other("nobody waits for the backup any more"));
         }
+
         let end = self.written + bytes.len() as u64;
         if end > self.next_check {
             let disk = rustix::fs::fstatvfs(&self.file.0)?;
@@ -242,6 +245,7 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
             }
             self.next_check = end + CHECK_INTERVAL_BYTES;
         }
+
         let written = self.file.0.write(&bytes[..bytes.len().min(MAX_WRITE_BYTES)])?;
         self.written += written as u64;
         self.pacer.wrote(written as u64, || {

@@ -115,6 +115,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<Dispatch, Error> {
         let mut message = body.clone();
         message.advance(MESSAGE_HEADER.min(message.len()));
+
         let op = match method {
             Method::Range => {
                 let Ok(request) = RangeRequest::decode(message) else {
@@ -148,12 +149,14 @@ impl<B: Backend> Api<B> {
                 Op::Txn(validated.request)
             }
         };
+
         let bytes = match &op {
             Op::Put(put) => quota::put_bytes(put),
             Op::Txn(txn) => quota::txn_bytes(txn),
             _ => 0,
         };
         let Some(quota) = self.quota.reserve(headroom, bytes) else { return Ok(Dispatch::Service) };
+
         let pin = self.backend.kv().pin_reply(&op);
         let command = self.command(caller.identity(), Action::Op(op))?;
         Ok(Dispatch::Write { command, pin, quota })

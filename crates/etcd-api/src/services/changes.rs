@@ -37,6 +37,7 @@ impl<B: Backend> Changes<B> {
             if let Some(event) = self.events.pop_front() {
                 return Ok(Some(event));
             }
+
             let response = self.watch.next().await?;
             if response.canceled && response.compact_revision == 0 {
                 return Err(self

@@ -32,6 +32,7 @@ impl<B: Backend> Api<B> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member::joining(request.peer_ur_ls, now);
         let id = member.id;
+
         let change = if request.is_learner {
             Change::AddLearner(Member { is_learner: true, ..member })
         } else {
@@ -39,6 +40,7 @@ impl<B: Backend> Api<B> {
             self.guard(|counts| cluster.ready_to_add_voter(counts))?;
             Change::AddVoter(member)
         };
+
         self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(change).await?;
         Ok(Response::new(MemberAddResponse {
@@ -55,6 +57,7 @@ impl<B: Backend> Api<B> {
         let id = validated.request.id;
         let cluster = self.backend.cluster();
         let member = cluster.member(id).ok_or(Error::MemberNotFound)?;
+
         let own = self.backend.vitals().member_id;
         if member.is_voter() && id != own && self.backend.active_since(id).is_none() {
             // Only the static check applies, because removing an unreachable member can only help the others.
@@ -62,6 +65,7 @@ impl<B: Backend> Api<B> {
         } else {
             self.guard(|counts| cluster.ready_to_remove(id, counts))?;
         }
+
         self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(Change::Remove(id)).await?;
         Ok(Response::new(MemberRemoveResponse {
@@ -106,11 +110,13 @@ impl<B: Backend> Api<B> {
         if member.is_voter() {
             return Err(Error::NotLearner.into());
         }
+
         // As in etcd, connections are not checked, and the learner counts as started. The leader refuses a learner that
         // has not caught up.
         self.static_guard(|counts| {
             cluster.ready_to_promote(id, |member| member.id == id || counts(member))
         })?;
+
         self.confirm(&validated).await?; // judged by the current users (U4)
         let cluster = self.backend.change_members(Change::Promote(id)).await?;
         Ok(Response::new(MemberPromoteResponse {

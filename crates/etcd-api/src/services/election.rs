@@ -34,6 +34,7 @@ impl<B: Backend> Api<B> {
         let lease = self.lease_for(caller, validated.request.lease).await.map_err(lock_status)?;
         let CampaignRequest { name, value, .. } = validated.request;
         let prefix = prefix(&name);
+
         let Enqueued { queue_key, mut header, is_first, waiter } =
             self.enqueue(caller, &prefix, lease, value).await.map_err(lock_status)?;
         if !is_first {
@@ -41,6 +42,7 @@ impl<B: Backend> Api<B> {
                 self.wait_until_first(caller, &prefix, &queue_key).await.map_err(lock_status)?;
             header = reached.ok_or_else(not_leader)?;
         }
+
         waiter.keep_key();
         let leader = LeaderKey { name, key: queue_key.key, rev: queue_key.created, lease };
         Ok(Response::new(CampaignResponse { header: Some(header), leader: Some(leader) }))
@@ -120,6 +122,7 @@ impl<B: Backend> Api<B> {
             success: vec![op(Op::RequestPut(put))],
             failure: Vec::new(),
         };
+
         let txn = self.validate(caller, txn).await.map_err(lock_status)?;
         let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
         if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
@@ -163,6 +166,7 @@ impl<B: Backend> Observer<B> {
             (self.changes, self.revision) = (None, 0); // a compaction was faster
             return Ok(None);
         };
+
         let is_put = change.r#type() == EventType::Put;
         let key = change.kv.unwrap_or_default();
         self.revision = key.mod_revision;
@@ -185,11 +189,13 @@ impl<B: Backend> Observer<B> {
             }
             found => found?.into_inner(),
         };
+
         let (leader, header) = first_of(found);
         if self.revision == 0 {
             self.revision = header.revision;
         }
         self.has_leader = leader.is_some();
+
         let (key, end) = match &leader {
             Some(leader) => (leader.key.clone(), Bytes::new()),
             None => (self.prefix.clone(), prefix_end(&self.prefix)),

@@ -64,6 +64,7 @@ impl<B: Backend> Api<B> {
                 (other, _) => Err(mismatch(&other)),
             };
         }
+
         // A transaction that only reads needs no entry in the log.
         if !is_serializable(request) {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
@@ -85,6 +86,7 @@ impl<B: Backend> Api<B> {
                 Reply::Done(revision) => revision,
                 other => return Err(mismatch(&other)),
             };
+
         if physical {
             self.backend.purger().free_all().await;
         }

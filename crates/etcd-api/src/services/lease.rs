@@ -99,11 +99,13 @@ impl<B: Backend> Api<B> {
         let LeaseTimeToLiveRequest { id, keys } = validated.request;
         let question = LeaseQuestion { left: vec![id], ..LeaseQuestion::default() };
         let left = ask(&self.backend, &question, self.limits.request_timeout).await?.left;
+
         // This member may lag behind the leader, which knows of a lease as soon as it is granted.
         self.confirm(&validated).await?; // the read sees every answered write (O24)
         let (keys, memory) =
             if keys { self.lease_keys(id, budget).await? } else { Default::default() };
         self.check_keys(validated.caller, &keys)?;
+
         let (revision, lease) = self.backend.kv().with(|store| (store.revision(), store.lease(id)));
         let ttl = left.first().copied().filter(|_| lease.is_some()).unwrap_or(-1);
         let response = LeaseTimeToLiveResponse {
@@ -123,6 +125,7 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<LeaseLeasesResponse> {
         let bytes = self.backend.kv().with(Store::lease_count) * size_of::<LeaseStatus>();
         let memory = reserve(validated.caller.budget(), bytes).await?;
+
         let (revision, leases) = self.backend.kv().with(|store| (store.revision(), store.leases()));
         let leases: Vec<_> = leases.map(|lease| LeaseStatus { id: lease.id }).collect();
         self.check_leases(validated.caller, &leases).await?;
@@ -145,6 +148,7 @@ impl<B: Backend> Api<B> {
         if self.validator.users().users.rights(&identity)?.is_root() {
             return Ok(());
         }
+
         for lease in leases {
             let checked = self.backend.kv().check_lease(&identity, lease.id, Access::Read);
             checked.map_err(Error::from).inspect_err(|error| self.note(caller, error))?;
@@ -164,12 +168,14 @@ impl<B: Backend> Api<B> {
             bytes += piece.iter().map(|key| key.len() + KEY_OVERHEAD).sum::<usize>();
             yield_now().await;
         }
+
         let (mut keys, memory) = (Vec::new(), reserve(budget, bytes).await?);
         for piece in store.lease_keys(id) {
             keys.extend(piece);
             memory.note_progress();
             yield_now().await;
         }
+
         keys.sort_unstable();
         keys.dedup();
         Ok((keys, memory))
@@ -185,6 +191,7 @@ impl<B: Backend> Api<B> {
         self.backend.need_machine_level(1).await?;
         let _quota = self.reserve_quota(LEASE_BYTES).await?;
         let ttl = ttl.max(self.limits.min_lease_ttl_secs);
+
         if id != 0 {
             // A former lease with this id may have been revoked by its owner, while the leader's revocation is still in
             // flight (T4). An answer to `left` proves that the answering member was the leader.
@@ -196,6 +203,7 @@ impl<B: Backend> Api<B> {
                 return Err(Refusal::LeaseExists.into());
             }
         }
+
         loop {
             let grant = Grant { id: if id == 0 { self.lease_ids.next() } else { id }, ttl };
             match self.write(validated.caller, Op::Grant(grant)).await {
@@ -226,6 +234,7 @@ impl LeaseIds {
         let random = RandomState::new().build_hasher().finish() >> (u64::BITS - Self::RANDOM_BITS);
         // With the time in milliseconds, the sign bit stays clear until the year 2109.
         let id = ((now.as_millis() as u64) << Self::RANDOM_BITS) | random;
+
         let mut last = self.last.lock();
         *last = last.wrapping_add(1).max((id & i64::MAX as u64).cast_signed());
         *last
@@ -275,10 +284,12 @@ async fn renew_next<B: Backend>(
     if renew.is_empty() {
         return Ok(VecDeque::new());
     }
+
     // The revision is from before the renewal, so that no success seems to come after the lease's end.
     let header = api.header();
     let question = LeaseQuestion::renewal(renew, &caller.identity());
     let mut ttls = ask(&api.backend, &question, api.limits.request_timeout).await?.renewed;
+
     if let Some(denied) = ttls.iter().position(|ttl| *ttl == DENIED) {
         // Users may have been enabled since the validation. A client with a password then fetches a token.
         let is_anonymous = caller.identity() == Identity::Anonymous;
@@ -294,6 +305,7 @@ async fn renew_next<B: Backend>(
         ttls.truncate(denied);
         *failed = Some(error.into());
     }
+
     let answer = |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl };
     Ok(question.renew.into_iter().zip(ttls).map(answer).collect())
 }
@@ -311,6 +323,7 @@ async fn next_ids<B: Backend>(
     }
     let Some(first) = requests.message().await.map_err(unreadable)? else { return Ok(Vec::new()) };
     let mut ids = vec![api.validate(caller, first).await?.request.id];
+
     let member = api.member_state();
     let validate = |request: LeaseKeepAliveRequest| {
         Ok::<_, Status>(api.validator.validate(&member, caller, request)?.request.id)

@@ -19,6 +19,7 @@ impl<B: Backend> Api<B> {
         let caller = validated.caller;
         let lease = self.lease_for(caller, validated.request.lease).await.map_err(lock_status)?;
         let prefix = prefix(&validated.request.name);
+
         let Enqueued { queue_key, mut header, is_first, waiter } =
             self.enqueue(caller, &prefix, lease, Bytes::new()).await.map_err(lock_status)?;
         if !is_first {
@@ -26,6 +27,7 @@ impl<B: Backend> Api<B> {
                 self.wait_until_first(caller, &prefix, &queue_key).await.map_err(lock_status)?;
             header = reached.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         }
+
         waiter.keep_key();
         Ok(Response::new(LockResponse { header: Some(header), key: queue_key.key }))
     }

@@ -87,10 +87,12 @@ impl<B: Backend> Api<B> {
         let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
         let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
         let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
+
         let [own, first] = [1, 2].map(|at| key_in(&answer, at));
         let own = own.unwrap_or_default();
         let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
         let queue_key = QueueKey { key, created: own.create_revision };
+
         let mut waiter = Waiter::new(self, caller, written_at(&queue_key.key, own.mod_revision));
         if is_first && own.version > 1 {
             waiter.waits = None; // another call has got the lock with this lease
@@ -113,6 +115,7 @@ impl<B: Backend> Api<B> {
             keys_only: true,
             ..first(prefix)
         };
+
         loop {
             let found =
                 self.range(self.validate(caller, before.clone()).await?).await?.into_inner();
@@ -123,6 +126,7 @@ impl<B: Backend> Api<B> {
                 && change.r#type() != EventType::Delete
             {}
         }
+
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
         let (own, header) =
             first_of(self.range(self.validate(caller, own).await?).await?.into_inner());
@@ -186,6 +190,7 @@ impl<B: Backend> Drop for Waiter<B> {
     fn drop(&mut self) {
         let Some((caller, condition)) = self.waits.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+
         let (api, cleanup) = (self.api.clone(), self.cleanup.clone());
         runtime.spawn(async move {
             let _until_it_is_deleted = cleanup;

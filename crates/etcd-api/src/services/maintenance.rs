@@ -36,6 +36,7 @@ impl<B: Backend> Api<B> {
         let cluster = self.backend.cluster();
         let (revision, used) =
             self.backend.kv().with(|store| (store.revision(), quota::used_bytes(store)));
+
         let mut errors = self.backend.problems().await;
         if vitals.leader == 0 {
             errors.insert(0, Error::NoLeader.to_string());
@@ -44,6 +45,7 @@ impl<B: Backend> Api<B> {
         errors.extend(self.alarms().iter().map(|alarm| {
             format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
         }));
+
         // Clients compare the size with the quota, so the log is not part of it.
         let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
         Ok(Response::new(FullStatusResponse {
@@ -119,6 +121,7 @@ impl<B: Backend> Api<B> {
         if !is_voter {
             return Err(Error::BadTransferee.into());
         }
+
         self.backend.transfer_leader(to).await?;
         Ok(Response::new(MoveLeaderResponse { header: None })) // as in etcd
     }

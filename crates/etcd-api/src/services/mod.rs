@@ -148,6 +148,7 @@ impl<B: Backend> Api<B> {
                 member = self.member_state();
             }
         }
+
         if self.validator.authorize(&member.users.users, caller, &request).is_err()
             && member.vitals.leader != 0
             && !self.backend.is_state_current()
@@ -156,6 +157,7 @@ impl<B: Backend> Api<B> {
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.read_index()).await;
             member = self.member_state();
         }
+
         self.validator
             .validate(&member, caller, request)
             .inspect_err(|error| self.note(caller, error))

@@ -106,6 +106,7 @@ impl<B: Backend> Api<B> {
         let len = listing.remaining();
         let mut body = RangeBody::of_length(len)?;
         let memory = reserve(Some(budget), len.min(MAX_BUFFERED_BYTES)).await?;
+
         let ahead = if len <= MAX_BUFFERED_BYTES { usize::MAX } else { 1 };
         for piece in body.listing.insert(listing).take(ahead) {
             let Ok(piece) = piece else { return Ok(None) };
@@ -122,6 +123,7 @@ impl<B: Backend> Api<B> {
         if store.with(Store::level) < Level::History {
             return Ok(None);
         }
+
         let Some(mut measuring) = store.list(request)? else { return Ok(None) };
         while measuring.step() == Ok(false) {
             tokio::task::yield_now().await;

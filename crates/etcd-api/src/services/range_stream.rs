@@ -33,11 +33,13 @@ impl<B: Backend> Api<B> {
         if !validated.request.serializable {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
+
         let store = self.backend.kv();
         // At level 0 every write compacts, so a slow client would lose its revision. Clients then use `Range`.
         if store.with(Store::level) < Level::History {
             return Err(Status::unimplemented("oarlock: RangeStream needs machine level 1"));
         }
+
         // The listing outlives the memory that was reserved for the request's buffer (S6).
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&validated.request.key),
@@ -47,12 +49,14 @@ impl<B: Backend> Api<B> {
         let Some(mut measuring) = store.list(&request).map_err(Error::from)? else {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         };
+
         self.counts.reads.add_ranges(1);
         while !measuring.step().map_err(Error::from)? {
             tokio::task::yield_now().await;
         }
         let listing = measuring.finish(self.header_at(0)).map_err(Error::from)?;
         self.authorize_again(&validated)?; // the rights may have ended meanwhile (U4)
+
         let caller = validated.caller;
         let memory = reserve(caller.budget(), listing.remaining().min(MAX_BUFFERED_BYTES)).await?;
         let frames = Frames {
@@ -86,9 +90,11 @@ impl Frames {
             let Some(part) = self.parts.as_mut().and_then(Iterator::next) else { return Ok(false) };
             self.ready = part?.into();
         }
+
         let (len, mut field) = (self.ready.iter().map(Bytes::len).sum::<usize>(), Vec::new());
         encode_key(RANGE_RESPONSE, WireType::LengthDelimited, &mut field);
         encode_varint(len as u64, &mut field);
+
         let mut head = Vec::new();
         put_header(field.len() + len, &mut head)?;
         self.ready.push_front([head, field].concat().into());

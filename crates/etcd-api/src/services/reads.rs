@@ -70,6 +70,7 @@ impl<B: Backend> Api<B> {
             let has_failed = matches!(reply, Reply::Txn(txn) if !txn.succeeded);
             (reply.revision(), if has_failed { " by its failure branch" } else { "" })
         });
+
         let read = read_keys(reply, budget).await;
         read.map_err(|cause| {
             let Some((revision, branch)) = effect else { return cause };
@@ -97,6 +98,7 @@ impl<B: Backend> Api<B> {
                 }
                 read_keys(comparing.finish()?, budget).await
             };
+
             match read.await {
                 Ok((Reply::Txn(mut response), memory)) => {
                     response.header = response.header.map(|it| self.header_at(it.revision));
@@ -121,6 +123,7 @@ impl<B: Backend> Api<B> {
         let request = RangeRequest { revision: request.revision.max(0), ..request };
         let success = vec![RequestOp { request: Some(Request::RequestRange(request)) }];
         let txn = TxnRequest { success, ..Default::default() };
+
         let (mut answer, memory) = self.read_txn(&txn, budget).await?;
         match answer.responses.pop().and_then(|op| op.response) {
             Some(response_op::Response::ResponseRange(range)) => {
@@ -140,6 +143,7 @@ async fn read_keys(
         check_size(reply.bytes())?;
         tokio::task::yield_now().await;
     }
+
     let memory = reserve(budget, reply.bytes()).await?;
     while !reply.step()? {
         memory.note_progress();

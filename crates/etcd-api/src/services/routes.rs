@@ -134,15 +134,18 @@ impl<B: Backend> Api<B> {
         let services = GrpcServices(self.clone());
         let counts = Arc::clone(&self.counts);
         let max_bytes = self.limits.max_message_bytes();
+
         macro_rules! limited {
             ($server:expr) => {
                 $server.max_decoding_message_size(max_bytes)
             };
         }
+
         // tonic reads the stream of renewals itself, and keeps the buffer of its largest message.
         let leases = pb::lease_server::LeaseServer::new(services.clone())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(UNCOUNTED_REQUEST_BYTES);
+
         macro_rules! own_route {
             ($method:ident, $encode:expr) => {{
                 let api = self.clone();
@@ -155,9 +158,11 @@ impl<B: Backend> Api<B> {
                 })
             }};
         }
+
         let watches = self.clone();
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();
+
         Routes::new(limited!(pb::kv_server::KvServer::new(services.clone())))
             .add_service(leases)
             .add_service(limited!(lock::lock_server::LockServer::new(services.clone())))
@@ -191,12 +196,14 @@ async fn receive(
     if !takes_one && !path.starts_with("/grpc.health.v1.Health/") {
         return next.run(request).await;
     }
+
     // Anybody may log in, and waits for bcrypt. So a login must hold nothing that the budget counts.
     let max_bytes = match path {
         AUTHENTICATE => UNCOUNTED_REQUEST_BYTES - MESSAGE_HEADER,
         _ if path.starts_with("/etcdserverpb.Lease/") => UNCOUNTED_REQUEST_BYTES,
         _ => max_bytes,
     };
+
     let (mut head, body) = request.into_parts();
     let received =
         async { RequestMessages::new(&head.headers, body, &budget, max_bytes)?.single().await };
@@ -236,9 +243,11 @@ async fn count(
     let Some(method) = counts.method(request.uri().path()).filter(|_| is_new) else {
         return next.run(request).await;
     };
+
     method.started.fetch_add(1, Ordering::Relaxed);
     let by_version = if method.is_unary() { &counts.unary_calls } else { &counts.streams };
     by_version.add(ClientVersion::of(request.headers()).minor(), 1);
+
     let call = OpenCall::new(&counts, method, Instant::now(), None);
     let request = request.map(|body| call.request(body));
     call.response(next.run(request)).await

@@ -116,11 +116,13 @@ impl<B: Backend> Api<B> {
         if !self.visits_few(range)? {
             return Ok(None);
         }
+
         // So few keys are gathered faster than they are measured: long values are not copied.
         let reading = self.backend.kv().read(range)?;
         if !reading.is_complete() {
             return Ok(None);
         }
+
         let mut response = reading.finish();
         let bytes = if response.kvs.is_empty() { 0 } else { response.encoded_len() };
         let Ok(reservation) = reserve_small(budget, bytes) else { return Ok(None) };
@@ -140,6 +142,7 @@ impl<B: Backend> Api<B> {
                 has_range = true;
             }
         }
+
         txn.compare.len() + txn.operations() <= FEW_KEYS
             && txn.compare.iter().all(|compare| compare.range_end.is_empty())
     }
@@ -154,6 +157,7 @@ impl<B: Backend> Api<B> {
         if !self.is_small(txn) {
             return None;
         }
+
         let mut reply = self.backend.kv().compare(txn).ok()?.finish().ok()?;
         let reservation = self.complete_few(&mut reply, budget).ok()?;
         let Reply::Txn(mut response) = reply.finish() else { return None };

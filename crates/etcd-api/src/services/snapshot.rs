@@ -39,6 +39,7 @@ impl<B: Backend> Api<B> {
         let (parts, sent) = mpsc::channel(PARTS_PER_READ);
         let ended = self.stream_shutdown.ended(caller.requires_leader);
         let api = self.clone();
+
         tokio::spawn(async move {
             let error = tokio::select! {
                 biased;
@@ -78,6 +79,7 @@ impl<B: Backend> Api<B> {
             len + digest::SHA256_OUTPUT_LEN as u64,
             begun.elapsed()
         );
+
         let (mut at, mut hash) = (0, digest::Context::new(&digest::SHA256));
         while at < len {
             let (from, bytes) =
@@ -99,6 +101,7 @@ impl<B: Backend> Api<B> {
                 }
             }
         }
+
         let blob = hash.finish().as_ref().to_vec().into();
         if parts.send(Ok(SnapshotResponse { blob, ..Default::default() })).await.is_err() {
             return Ok(());

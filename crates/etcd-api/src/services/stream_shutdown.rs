@@ -45,6 +45,7 @@ impl StreamShutdown {
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         });
+
         Self {
             stopping,
             leaderless,

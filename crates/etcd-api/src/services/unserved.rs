@@ -33,13 +33,16 @@ pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
         // A browser gets a plain HTTP answer, and nothing is done: no rule for host names has been applied.
         return (StatusCode::NOT_FOUND, NO_PAGE).into_response();
     }
+
     let path = request.uri().path().to_owned();
     let version = ClientVersion::of(request.headers());
     let mut response = next.run(request).await;
+
     let learner = || Error::NotSupportedForLearner.to_string().replace(' ', "%20");
     if response.headers().get(GRPC_MESSAGE).is_some_and(|message| *message == learner()) {
         response.headers_mut().insert(GRPC_STATUS, i32::from(version.learner_code(&path)).into());
     }
+
     let unserved =
         response.headers().get("grpc-status").is_some_and(|status| status == UNIMPLEMENTED);
     if !is_grpc(response.headers()) {

@@ -57,11 +57,13 @@ impl<B: Backend> Api<B> {
             Ok(requests) => requests,
             Err(status) => return status.into_http(),
         };
+
         let load = head.extensions.remove();
         let caller = Caller::of_request(&head.headers, head.extensions);
         if let Err(error) = self.validate(&caller, StreamOf::<WatchRequest>(PhantomData)).await {
             return Status::from(error).into_http();
         }
+
         let session = Session { requests: Some(requests), load, ..self.session(&caller) };
         let memory = session.memory.clone();
         let frames = Frames { session: Some(session), ready: EncodedResponses::default() };
@@ -138,6 +140,7 @@ impl<B: Backend> Session<B> {
         if !self.has_fragments {
             self.memory.set(None);
         }
+
         let mut reserved = None;
         loop {
             // Requests come first: otherwise a client could not cancel a watch whose keys change all the time. But they
@@ -154,6 +157,7 @@ impl<B: Backend> Session<B> {
                 }
                 () = ready(()) => {}
             }
+
             let bytes = reserved.unwrap_or_else(|| self.unreserved());
             match self.next_allowed(bytes) {
                 Next::Response(response) => return Ok(self.complete(response)),
@@ -164,6 +168,7 @@ impl<B: Backend> Session<B> {
                 }
                 _ => self.memory.note_progress(),
             }
+
             let due = self.watches.next_progress().map(|due| self.begun + due);
             // Only a watch that can still send has a key: `watches()` also counts those that a compaction has ended.
             let is_finished = self.requests.is_none() && self.watches.key_bytes() == 0;
@@ -194,6 +199,7 @@ impl<B: Backend> Session<B> {
             }
             Err(error) => return Err(error),
         };
+
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if !self.share.has_room(create) => {
                 TOO_MANY_WATCHES
@@ -220,6 +226,7 @@ impl<B: Backend> Session<B> {
             if self.generation == self.api.backend.kv().users_generation() {
                 return next;
             }
+
             let ended = self.end_denied_watches();
             match &next {
                 Next::Response(it) if it.events.is_empty() || !ended.contains(&it.watch_id) => {
@@ -239,6 +246,7 @@ impl<B: Backend> Session<B> {
         if rights.as_ref().is_ok_and(Rights::is_root) {
             return Vec::new();
         }
+
         let ended = self.watches.cancel_where(|key, range_end| {
             let checked =
                 rights.clone().and_then(|it| Ok(it.check(Access::Read, key, range_end)?));
@@ -290,6 +298,7 @@ impl<B: Backend> Session<B> {
             let Next::Response(next) = self.next_allowed(SMALL_RESPONSE_BYTES) else { break };
             response = self.complete(next);
         }
+
         self.memory.note_progress();
         if is_small {
             self.reserve(encoded.len()).await?;

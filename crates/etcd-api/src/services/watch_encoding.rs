@@ -52,6 +52,7 @@ impl EncodedResponses {
         if !events.iter().flat_map(|event| [&event.kv, &event.prev_kv]).flatten().any(is_shared) {
             self.tail.reserve(MESSAGE_HEADER + len);
         }
+
         put_header(len, &mut self.tail)?;
         response.encode_raw(&mut self.tail);
         for event in events {

@@ -62,11 +62,13 @@ async fn trusted(backend: &impl Backend, replay_end: u64, election_timeout: Dura
     while backend.vitals().applied < replay_end {
         sleep(POLL).await;
     }
+
     // A member publishes its client URLs behind everything that was committed before its first start.
     let (id, cluster) = (backend.vitals().member_id, backend.cluster());
     if cluster.member(id).is_none_or(|own| own.client_urls.is_empty()) {
         return std::future::pending().await;
     }
+
     let mut last_leader = Instant::now();
     loop {
         let users = backend.kv().users();

@@ -98,6 +98,7 @@ impl Compactor {
         if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= between) {
             self.samples.push_back((now, latest));
         }
+
         let is_old = |(at, _): &(Duration, i64)| now.saturating_sub(*at) >= age;
         while self.samples.get(1).is_some_and(is_old) {
             self.samples.pop_front();
@@ -112,6 +113,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
     let (start, mut compactor) = (Instant::now(), Compactor::new(retention));
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
         let now = start.elapsed();
@@ -119,6 +121,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
         let Ok(entry) = own_command(Op::Compaction(Compaction { revision })) else { continue };
+
         match backend.propose(entry).await {
             Ok(_) => {
                 log::info!(

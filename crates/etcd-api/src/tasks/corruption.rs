@@ -26,6 +26,7 @@ pub(crate) async fn raise_alarms(
 ) {
     let mut ticks = interval(tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut done = None;
     loop {
         ticks.tick().await;
@@ -36,11 +37,13 @@ pub(crate) async fn raise_alarms(
         if !vitals.is_leader() || vitals.term != difference.term {
             continue;
         }
+
         let missing = missing(&backend, &difference);
         if missing.is_empty() {
             done = Some(difference);
             continue;
         }
+
         for alarm in missing {
             let op = Op::Alarm(AlarmChange { alarm: Some(alarm), raised: true });
             let Ok(entry) = own_command(op) else { continue };

@@ -8,6 +8,7 @@ pub(crate) async fn warn_if_full(backend: impl Backend, quota: Option<u64>) {
     while backend.vitals().applied < committed {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
+
     backend.purger().free_all().await;
     let used = backend.kv().with(quota::used_bytes);
     if let Some(quota) = quota.filter(|quota| used >= *quota) {

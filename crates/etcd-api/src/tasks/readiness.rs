@@ -25,11 +25,13 @@ async fn is_ready(backend: &impl Backend) -> bool {
     if vitals.leader == 0 || backend.read_index().await.is_err() {
         return false;
     }
+
     // Clients that list the members find this one only when its URLs are published.
     let cluster = backend.cluster();
     if cluster.member(vitals.member_id).is_none_or(|own| own.client_urls.is_empty()) {
         return false;
     }
+
     match backend.need_machine_level(Level::History as u32).await {
         Ok(()) => true,
         // A cluster that is held back serves all that it ever will, and the log names what is missing.

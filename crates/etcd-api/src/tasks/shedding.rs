@@ -32,6 +32,7 @@ pub(crate) async fn watch_fitness(
         } else {
             vitals.is_quarantined
         };
+
         if shedding.send_if_modified(|was| std::mem::replace(was, sheds) != sheds) {
             let what = if sheds {
                 "cannot follow, and sends its clients to the others"
@@ -40,6 +41,7 @@ pub(crate) async fn watch_fitness(
             };
             log::warn!(target: "oarlock_server::connections", "this member {what}");
         }
+
         sleep(if sheds || vitals.is_disk_full { ANSWER_TIMEOUT } else { TICK }).await;
     }
 }

@@ -52,6 +52,7 @@ impl Passwords {
         if password.0.len() > MAX_PASSWORD_BYTES {
             return Err(Error::PasswordTooLong);
         }
+
         let cost = self.cost;
         let hash = move || bcrypt::hash_with_result(&*password.0, cost);
         let parts = self.pool.run(Queue::Changes, hash).await?;

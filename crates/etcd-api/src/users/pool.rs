@@ -75,6 +75,7 @@ impl Pool {
             let builder = thread::Builder::new().name("oarlock-bcrypt".into());
             state.threads += usize::from(builder.spawn(move || pool.work()).is_ok());
         }
+
         let has_room = state.queues[queue as usize].len() < JOBS_PER_THREAD * state.threads;
         if has_room {
             state.queues[queue as usize].push_back(job);

@@ -59,6 +59,7 @@ impl Refusals {
             _ => return None,
         };
         let count = self.0.lock()[reason].add()?;
+
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let caller = if user.is_empty() { "a client".to_owned() } else { format!("user {user:?}") };
         let address = address.map_or_else(|| "an unknown address".to_owned(), |it| it.to_string());

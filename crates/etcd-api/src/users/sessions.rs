@@ -41,6 +41,7 @@ impl<K: Eq + Hash> Sessions<K> {
             self.sweep_at = 2 * self.sessions.len();
             self.sessions.shrink_to(self.sweep_at);
         }
+
         if self.sessions.len() >= self.limit {
             let mut times: Vec<_> = self.sessions.values().map(|session| session.expires).collect();
             let cutoff = now.max(*times.select_nth_unstable(self.limit / 8).1);

@@ -183,6 +183,7 @@ impl SimpleTokens {
         SystemRandom::new().fill(&mut random).map_err(|_| Error::Crypto("draw a token"))?;
         let token = URL_SAFE_NO_PAD.encode(random);
         let hashed = hash(token.as_bytes());
+
         let login = Change::Login { token: hashed, issued: unix_time().as_secs() };
         let entry = Entry { caller: caller.clone(), action: Action::Users(login) };
         propose(entry.encode()?).await?;
@@ -211,6 +212,7 @@ impl SignedTokens {
         if let Some(session) = self.verified.lock().get(token, now) {
             return Ok(session.identity.clone());
         }
+
         let session = self.jwt.verify(token, now)?;
         let identity = session.identity.clone();
         if token.len() <= MAX_CACHED_JWT_BYTES {

@@ -18,6 +18,7 @@ pub(super) fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refu
     if !deletes_all {
         return Ok(());
     }
+
     let after_every_put = vec![u8::MAX; longest + 1];
     for_each(&mut spelled_out, &mut |op| match op {
         Request::RequestDeleteRange(delete) if delete.range_end == [0][..] => {

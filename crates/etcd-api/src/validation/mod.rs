@@ -132,6 +132,7 @@ impl Validator {
             // The state may be from before the users were enabled (U10).
             return Err(if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut });
         }
+
         // A malformed request is reported first, as in etcd, unless it is costly to check.
         let authorized = self.authorize(&member.users.users, caller, &request);
         if self.is_large(request.operations()) {
@@ -141,6 +142,7 @@ impl Validator {
         request.check(self, member)?;
         authorized?;
         request.check_cost(&self.store)?;
+
         Ok(Validated {
             caller,
             request,
@@ -158,6 +160,7 @@ impl Validator {
         if !self.is_large(count) {
             return Ok(None);
         }
+
         let permit = self.operations.try_acquire_many(count.min(MAX_OPERATIONS) as u32);
         if permit.is_err() {
             TOO_MANY_OPERATIONS.log(format_args!(

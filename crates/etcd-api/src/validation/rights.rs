@@ -126,6 +126,7 @@ impl Validator {
         if let Some(known) = caller.identity.get() {
             return Ok(known);
         }
+
         let certified = caller.peer().and_then(|peer| peer.certificate_name());
         let identity = match (&caller.token, certified) {
             (Some(token), _) => self.access.tokens.identify(token.bytes(), users)?,

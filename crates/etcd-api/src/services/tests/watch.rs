@@ -103,7 +103,7 @@ async fn a_busy_watch_can_be_canceled() {
     writer.abort();
 }
 
-/// In a cluster with members of the first release, only the latest revision is kept.
+/// In a cluster with members of preview 1, only the latest revision is kept.
 #[tokio::test]
 async fn a_watch_from_the_past_learns_where_it_can_begin() {
     let served = Served::start(LIMITS).await;

@@ -60,6 +60,7 @@ fn rsa_needs(key: &[u8]) -> Option<&'static str> {
     let info = PrivateKeyInfoRef::try_from(key);
     let fields =
         Vec::<AnyRef<'_>>::from_der(info.map_or(key, |info| info.private_key.as_bytes())).ok()?;
+
     // A key with two primes has nine fields. A tenth lists further primes.
     match fields.len() {
         9 if !fields[2]

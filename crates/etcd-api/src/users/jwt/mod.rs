@@ -105,6 +105,7 @@ impl Jwt {
     ) -> Result<Self, JwtError> {
         let name = method.to_owned();
         let method = Method::named(method).ok_or_else(|| JwtError::Method(name.clone()))?;
+
         let unfit =
             |path: &Path, half, needs| JwtError::UnfitKey { path: path.to_owned(), half, needs };
         let pair = private_key.map(|path| {
@@ -121,6 +122,7 @@ impl Jwt {
             keys::public(method, &file)
                 .ok_or_else(|| unfit(path, "public", keys::public_needs(method, &file)))
         });
+
         let (signing, verifying) = match (pair.transpose()?, public.transpose()?) {
             (None, None) => return Err(JwtError::NoKey),
             (None, Some(public)) => (None, public),
@@ -136,6 +138,7 @@ impl Jwt {
     pub(super) fn sign(&self, caller: &Identity, now: Duration) -> Result<String, Error> {
         let Inner { method, ttl, signing, .. } = &*self.0;
         let key = signing.as_ref().ok_or(Error::VerifyOnly)?;
+
         let (username, revision) = caller.parts();
         let exp = now.saturating_add(*ttl).as_secs();
         let claims = json!({ "exp": exp, "revision": revision, "username": username });
@@ -152,10 +155,12 @@ impl Jwt {
         if alg != self.0.method || crit.is_some() {
             return Err(TokenFault::OtherMethod);
         }
+
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| TokenFault::NoJwt)?;
         if !self.0.verifying.is_signed(message.as_bytes(), &signature) {
             return Err(TokenFault::Signature);
         }
+
         // An empty name could stand for the server itself.
         let claims = decode(claims).filter(|Claims { username, .. }| !username.is_empty());
         let Claims { exp, nbf, revision, username } = claims.ok_or(TokenFault::Claims)?;
