@@ -102,7 +102,8 @@ impl EtcdApi {
             extensive_metrics,
             users,
         } = config;
-        let (tokens, refusals) = (node.published.tokens.clone(), node.metrics.refusals().clone());
+        let tokens = node.published.tokens.clone();
+        let refusals = node.metrics.refusals().clone();
         let access = UserAccess::new(users, tokens, refusals);
         let caught_up = Arc::clone(&access.caught_up);
         let is_strict = access.config.strict_check;
@@ -164,36 +165,48 @@ impl EtcdApi {
         let client_routes =
             if ports.http.ports.is_empty() { &self.routes.both } else { &self.routes.grpc };
         for thread in threads.handles() {
-            let plain = |app: &Router| Service::<CallQueue> {
-                app: app.clone(),
-                calls: None,
-                max_streams: ports.max_streams,
-                requests: self.api.requests.clone(),
-                shedding: self.node.shedding(),
-                thread: thread.clone(),
-                workers: self.workers.clone(),
-            };
-
             let (queue, batch_loop) =
                 batch::new(self.api.clone(), client_routes.clone(), self.workers.clone());
             tasks.batches.spawn_on(batch_loop, thread);
-            to_clients.push(Service { calls: Some(queue), ..plain(client_routes) });
-            to_http.push(plain(&self.routes.http));
-            to_monitors
-                .push(Service { shedding: watch::channel(false).1, ..plain(&self.monitor_routes) });
+
+            let clients = self.service(client_routes, thread, ports.max_streams);
+            to_clients.push(Service { calls: Some(queue), ..clients });
+            to_http.push(self.service(&self.routes.http, thread, ports.max_streams));
+            let monitors = self.service(&self.monitor_routes, thread, ports.max_streams);
+            to_monitors.push(Service { shedding: watch::channel(false).1, ..monitors });
         }
 
-        let (refusals, stopping) = (self.node.refused_clients(), self.stop.subscribe());
+        let refusals = self.node.refused_clients();
+        let stopping = self.stop.subscribe();
         ports.clients.serve(&to_clients, refusals, &stopping, &mut tasks.ports)?;
         ports.http.serve(&to_http, refusals, &stopping, &mut tasks.ports)?;
         ports.monitors.serve(&to_monitors, refusals, &stopping, &mut tasks.ports)?;
         Ok(tasks)
     }
 
+    /// Serves `app` on `thread`, without batches.
+    fn service(
+        &self,
+        app: &Router,
+        thread: &Handle,
+        max_streams: Option<u32>,
+    ) -> Service<CallQueue> {
+        Service {
+            app: app.clone(),
+            calls: None,
+            max_streams,
+            requests: self.api.requests.clone(),
+            shedding: self.node.shedding(),
+            thread: thread.clone(),
+            workers: self.workers.clone(),
+        }
+    }
+
     /// Resolves once this member would serve any write: it has a leader, has applied what was committed, and its
     /// cluster has the levels for leases, or cannot get them.
     pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (node, caught_up) = (self.node.clone(), Arc::clone(&self.caught_up));
+        let node = self.node.clone();
+        let caught_up = Arc::clone(&self.caught_up);
         async move {
             crate::tasks::readiness::wait(node).await;
             caught_up.wait().await;

@@ -179,13 +179,18 @@ impl<B: Backend> BatchLoop<B> {
     /// Sends the replies that have arrived, and begins the calls.
     fn drain_queue(&mut self) {
         let state = self.api.member_state();
+        self.answer_writes(&state);
+        self.begin_calls(&state);
+    }
+
+    fn answer_writes(&mut self, state: &MemberState) {
         for (number, reply) in self.queue.replies.drain() {
             let Some(PendingWrite { mut call, caller, pin, .. }) = self.writes.remove(&number)
             else {
                 continue;
             };
             match reply {
-                Ok(reply) => self.answer_write(call, reply, pin, &state),
+                Ok(reply) => self.answer_write(call, reply, pin, state),
                 // It had no effect. The service proposes it until the next leader takes it (S3).
                 Err(Error::LeaderChanged) => self.pass_on(call),
                 Err(error) => {
@@ -194,21 +199,28 @@ impl<B: Backend> BatchLoop<B> {
                 }
             }
         }
+    }
+
+    fn begin_calls(&mut self, state: &MemberState) {
         let mut calls = std::mem::take(&mut *self.queue.calls.lock());
         if calls.is_empty() {
             return;
         }
 
-        let (mut commands, mut serializable, since) = (Vec::new(), Vec::new(), Instant::now());
+        let since = Instant::now();
         self.responder.start(&mut calls, since);
         let headroom = self.api.headroom();
+
+        let mut commands = Vec::new();
+        let mut serializable = Vec::new();
         for mut call in calls {
             if let Some(deadline) = call.deadline.filter(|deadline| *deadline < self.next_check) {
                 self.next_check = self.next_check.min(deadline + DEADLINE_SLACK);
             }
 
-            let (caller, generation) = (caller_of(&call), state.users.generation);
-            match self.api.begin(&state, headroom, &caller, call.head.method, &call.body) {
+            let caller = caller_of(&call);
+            let generation = state.users.generation;
+            match self.api.begin(state, headroom, &caller, call.head.method, &call.body) {
                 Ok(Dispatch::Write { command, pin, quota }) => {
                     self.next += 1;
                     commands.push((self.next, command));
@@ -240,7 +252,7 @@ impl<B: Backend> BatchLoop<B> {
         if !commands.is_empty() {
             self.api.propose_many(commands, &self.queue.replies);
         }
-        self.read(serializable, &state);
+        self.read(serializable, state);
     }
 
     /// Answers a write that took effect. Many keys are read on a worker.
@@ -344,22 +356,44 @@ impl<B: Backend> BatchLoop<B> {
 
     /// Ends calls whose reply is overdue. The outcome of such a write is unknown.
     fn fail_overdue(&mut self, now: Instant) {
-        self.next_check = now + OVERDUE_CHECK;
-        let mut fail_if_late = |call: &mut Call, since| {
-            let error = if call.deadline.is_some_and(|deadline| deadline <= now) {
-                deadline::exceeded()
-            } else if now.duration_since(since) > self.reply_timeout {
-                Error::TimedOut.into()
-            } else {
-                let due = call.deadline.map_or(self.next_check, |it| it.max(now + DEADLINE_SLACK));
-                self.next_check = self.next_check.min(due);
-                return false;
-            };
-            self.responder.error(call, error);
-            true
+        let mut check = OverdueCheck {
+            now,
+            reply_timeout: self.reply_timeout,
+            next: now + OVERDUE_CHECK,
+            responder: &mut self.responder,
         };
-        self.writes.retain(|_, write| !fail_if_late(&mut write.call, write.since));
+        self.writes.retain(|_, write| !check.fail_if_late(&mut write.call, write.since));
         // A read may wait for two rounds, and each round may take a whole request timeout.
-        self.rounds.retain(|read| !fail_if_late(&mut read.call, read.since));
+        self.rounds.retain(|read| !check.fail_if_late(&mut read.call, read.since));
+        self.next_check = check.next;
+    }
+}
+
+/// One look at all calls that wait.
+struct OverdueCheck<'a> {
+    now: Instant,
+    reply_timeout: Duration,
+    /// When to look again, for the calls that stay.
+    next: Instant,
+    responder: &'a mut CountingResponder,
+}
+
+impl OverdueCheck<'_> {
+    /// Ends `call` if its reply is overdue, and returns whether it was.
+    fn fail_if_late(&mut self, call: &mut Call, since: Instant) -> bool {
+        if call.deadline.is_some_and(|deadline| deadline <= self.now) {
+            self.responder.error(call, deadline::exceeded());
+            return true;
+        }
+        if self.now.duration_since(since) > self.reply_timeout {
+            self.responder.error(call, Error::TimedOut);
+            return true;
+        }
+
+        if let Some(deadline) = call.deadline {
+            let due = deadline.max(self.now + DEADLINE_SLACK);
+            self.next = self.next.min(due);
+        }
+        false
     }
 }

@@ -2,10 +2,7 @@
 
 use std::io::{Read, Seek, Write};
 
-use oarlock_kv::{
-    Store,
-    backup::{Member, Origin, SaveError},
-};
+use oarlock_kv::backup::{Member, Origin, SaveError};
 use oarlock_membership::Cluster;
 use oarlock_raftnode::bootstrap::Replayed;
 
@@ -21,10 +18,10 @@ pub fn write_backup(
     file: &mut (impl Read + Write + Seek),
 ) -> Result<(u64, i64), SaveError> {
     let origin = origin(&member.cluster, member.applied_index, member.applied_term);
-    let write = |store: &Store| {
-        store.write_backup(origin, file).map(|_| (store.size().keys, store.revision()))
-    };
-    member.state.published().store.with(write)
+    member.state.published().store.with(|store| {
+        store.write_backup(origin, file)?;
+        Ok((store.size().keys, store.revision()))
+    })
 }
 
 /// What a backup at this position of the log says about its cluster.
@@ -39,6 +36,7 @@ pub(crate) fn origin(cluster: &Cluster, index: u64, term: u64) -> Origin {
     }
 
     origin.removed = cluster.removed().iter().copied().collect();
-    (origin.index, origin.term) = (index, term);
+    origin.index = index;
+    origin.term = term;
     origin
 }

@@ -44,8 +44,13 @@ impl CountingResponder {
             succeeded: 0,
             latency: counts.seconds.as_ref().map(|seconds| (seconds.local(), Vec::new())),
         });
-        let (counts, methods) = (Arc::clone(counts), methods.collect());
-        Self { responder: Responder::default(), counts, methods, received: 0, sent: 0 }
+        Self {
+            responder: Responder::default(),
+            counts: Arc::clone(counts),
+            methods: methods.collect(),
+            received: 0,
+            sent: 0,
+        }
     }
 
     /// Counts `calls` as started at `now`. This is visible at once, since a worker may end them.
@@ -101,7 +106,8 @@ impl CountingResponder {
     pub(super) fn flush(&mut self) {
         move_to(&self.counts.sent, &mut self.sent);
         for tally in &mut self.methods {
-            if let Some((seconds, arrivals)) = tally.latency.as_mut().filter(|it| !it.1.is_empty())
+            if let Some((seconds, arrivals)) = &mut tally.latency
+                && !arrivals.is_empty()
             {
                 let now = Instant::now();
                 for since in arrivals.drain(..) {

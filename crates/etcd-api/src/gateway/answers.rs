@@ -20,7 +20,8 @@ use super::{
 
 /// The body for one message. A small one is complete at once, so that its length is known.
 pub(super) fn single(message: Bytes, schema: &'static Message) -> Result<Body, Malformed> {
-    let (mut json, mut begin) = (Json::new(message, schema), String::new());
+    let mut json = Json::new(message, schema);
+    let mut begin = String::new();
     if json.write(&mut begin)? {
         return Ok(Body::from(begin));
     }

@@ -145,24 +145,7 @@ impl Gateway {
 
         let mut response = self.call(head, method.path, body).await;
         let memory = response.extensions_mut().remove::<ResponseMemory>();
-        let mut messages = Messages::new(response);
-        // The status in HTTP is known with the first message.
-        let body = match messages.next().await {
-            Some(Ok(first)) if method.streams_answers => {
-                Ok(Body::new(answers::Lines::new(first, messages, method.answer)))
-            }
-            Some(Ok(message)) => match messages.next().await {
-                None => answers::single(message, method.answer)
-                    .map_err(|error| Status::internal(error.to_string())),
-                Some(Err(status)) => Err(status),
-                Some(Ok(_)) => Err(Status::internal("oarlock: more than one answer")),
-            },
-            Some(Err(status)) => Err(status),
-            None if method.streams_answers => Ok(Body::empty()),
-            None => Err(Status::internal("oarlock: no answer")),
-        };
-
-        let mut response = match body {
+        let mut response = match answer_body(Messages::new(response), method).await {
             Ok(body) => Response::new(body),
             Err(status) => return refuse(&status),
         };
@@ -186,6 +169,27 @@ impl Gateway {
             Ok(response) => response,
         }
     }
+}
+
+/// The JSON for the `messages` that `method` answers. Waits for the first one, which decides the status in HTTP.
+async fn answer_body(
+    mut messages: Messages,
+    method: &'static schema::Method,
+) -> Result<Body, Status> {
+    let first = messages.next().await.transpose()?;
+    if method.streams_answers {
+        return Ok(match first {
+            Some(first) => Body::new(answers::Lines::new(first, messages, method.answer)),
+            None => Body::empty(),
+        });
+    }
+
+    let message = first.ok_or_else(|| Status::internal("oarlock: no answer"))?;
+    let second = messages.next().await.transpose()?;
+    if second.is_some() {
+        return Err(Status::internal("oarlock: more than one answer"));
+    }
+    answers::single(message, method.answer).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// The metadata of a gRPC request: the token, the timeout, and the headers with the prefix `grpc-metadata-`.

@@ -49,7 +49,8 @@ impl Objects {
 
     /// Frees the bytes that have arrived.
     pub(super) fn clear(&mut self) {
-        drop((self.scanned.take(), std::mem::take(&mut self.arrived)));
+        drop(self.scanned.take());
+        self.arrived = Bytes::new();
     }
 
     /// Takes the next object if it is complete. Looks at each byte once.

@@ -90,10 +90,8 @@ fn message(json: &[u8], schema: &'static Message) -> Result<Bytes, Status> {
     match read(json, schema, &mut message) {
         // A server ignores such a message, and the client would wait for ever.
         Ok(()) if message.len() == MESSAGE_HEADER && schema.is_choice() => {
-            Err(invalid(format_args!(
-                "it has none of {}",
-                schema.fields.iter().map(|field| field.name).collect::<Vec<_>>().join(", ")
-            )))
+            let names: Vec<_> = schema.fields.iter().map(|field| field.name).collect();
+            Err(invalid(format_args!("it has none of {}", names.join(", "))))
         }
         Ok(()) => Ok(frame(message)),
         Err(error) => {

@@ -69,10 +69,7 @@ impl Json {
     fn step(&mut self, out: &mut String) -> Result<bool, Malformed> {
         let Some(object) = self.open.last_mut() else { return Ok(false) };
         if self.at == object.end {
-            if object.list.is_some() {
-                out.push(']');
-            }
-            out.push_str(if object.is_empty { "{}" } else { "}" });
+            object.close(out);
             self.open.pop();
             return Ok(!self.open.is_empty());
         }
@@ -81,21 +78,7 @@ impl Json {
         let key = varint(&self.message[..end], &mut self.at)?;
         let field = u32::try_from(key >> 3).ok().and_then(|number| object.message.numbered(number));
         let field = field.ok_or(Malformed)?;
-        if object.list != Some(field.number) {
-            if object.list.take().is_some() {
-                out.push(']');
-            }
-            out.push(if object.is_empty { '{' } else { ',' });
-            // Writing to a string never fails.
-            let _ = write!(out, "\"{}\":", field.name);
-            if field.is_list {
-                out.push('[');
-                object.list = Some(field.number);
-            }
-        } else {
-            out.push(',');
-        }
-        object.is_empty = false;
+        object.begin_field(field, out);
 
         match key & 7 {
             0 => number(field, varint(&self.message[..end], &mut self.at)?, out)?,
@@ -144,6 +127,39 @@ impl Json {
         } else {
             self.value = Some(value);
         }
+    }
+}
+
+impl Object {
+    /// Writes what precedes a value of `field`: its name, or only a comma within a list.
+    fn begin_field(&mut self, field: &Field, out: &mut String) {
+        if self.list == Some(field.number) {
+            out.push(',');
+            return;
+        }
+
+        self.close_list(out);
+        out.push(if self.is_empty { '{' } else { ',' });
+        self.is_empty = false;
+
+        // Writing to a string never fails.
+        let _ = write!(out, "\"{}\":", field.name);
+        if field.is_list {
+            out.push('[');
+            self.list = Some(field.number);
+        }
+    }
+
+    fn close_list(&mut self, out: &mut String) {
+        if self.list.is_some() {
+            out.push(']');
+            self.list = None;
+        }
+    }
+
+    fn close(&mut self, out: &mut String) {
+        self.close_list(out);
+        out.push_str(if self.is_empty { "{}" } else { "}" });
     }
 }
 

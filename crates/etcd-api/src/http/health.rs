@@ -68,36 +68,51 @@ async fn health<B: Backend>(
     }
 
     let query = query.unwrap_or_default();
-    let asked = |pair: &str| query.split('&').any(|given| given == pair);
-    let alarms = quota::alarms(backend.kv(), quota, backend.vitals().member_id);
-    let mut alarms = alarms.iter().map(|alarm| alarm.alarm().as_str_name());
-    let reason = if let Some(alarm) = alarms.find(|alarm| !asked(&format!("exclude={alarm}"))) {
-        format!("ALARM {alarm}")
-    } else if backend.vitals().is_quarantined {
-        "QUARANTINED".to_owned()
-    } else if asked("serializable=true") {
-        String::new()
-    } else if backend.vitals().leader == 0 {
-        "RAFT NO LEADER".to_owned()
-    } else if !asked("exclude=NOSPACE")
+    match complaint(&backend, quota, &query).await {
+        None => json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
+        Some(reason) => json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason }),
+    }
+}
+
+/// Why `/health` fails, if it does.
+async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> Option<String> {
+    for alarm in quota::alarms(backend.kv(), quota, backend.vitals().member_id) {
+        let name = alarm.alarm().as_str_name();
+        if !has_parameter(query, "exclude", name) {
+            return Some(format!("ALARM {name}"));
+        }
+    }
+    if backend.vitals().is_quarantined {
+        return Some("QUARANTINED".to_owned());
+    }
+    if has_parameter(query, "serializable", "true") {
+        return None;
+    }
+
+    if backend.vitals().leader == 0 {
+        return Some("RAFT NO LEADER".to_owned());
+    }
+    if !has_parameter(query, "exclude", "NOSPACE")
         && backend.problems().await.contains(&Error::DiskFull.to_string())
     {
-        "DISK FULL".to_owned()
-    } else {
-        match read(&backend).await {
-            // After the read, so that a member which replays its log knows that it was added.
-            Ok(()) if backend.cluster().awaits_promotion(backend.vitals().member_id) => {
-                "AWAITING PROMOTION".to_owned()
-            }
-            Ok(()) => String::new(),
-            Err(error) => format!("RANGE ERROR:{error}"),
-        }
-    };
-    if reason.is_empty() {
-        json(StatusCode::OK, &Health { health: "true", reason })
-    } else {
-        json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
+        return Some("DISK FULL".to_owned());
     }
+    if let Err(error) = read(backend).await {
+        return Some(format!("RANGE ERROR:{error}"));
+    }
+
+    // After the read, so that a member which replays its log knows that it was added.
+    let awaits_promotion = backend.cluster().awaits_promotion(backend.vitals().member_id);
+    awaits_promotion.then(|| "AWAITING PROMOTION".to_owned())
+}
+
+/// The names and values in a query. A name alone has an empty value.
+fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
+fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+    parameters(query).any(|parameter| parameter == (name, value))
 }
 
 /// A linearizable read, which needs a majority.
@@ -113,10 +128,10 @@ async fn run<B: Backend>(
     RawQuery(query): RawQuery,
 ) -> Response {
     let query = query.unwrap_or_default();
-    let pairs = || query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let (mut report, mut is_healthy) = (String::new(), true);
+    let mut report = String::new();
+    let mut is_healthy = true;
     for check in checks {
-        if pairs().any(|pair| pair == ("exclude", check.name())) {
+        if has_parameter(&query, "exclude", check.name()) {
             continue;
         }
         match check.run(&checked).await {
@@ -128,7 +143,7 @@ async fn run<B: Backend>(
         }
     }
 
-    let is_verbose = pairs().any(|(name, _)| name == "verbose");
+    let is_verbose = parameters(&query).any(|(name, _)| name == "verbose");
     if is_healthy && !is_verbose {
         report.clear();
     }
@@ -141,9 +156,10 @@ async fn run<B: Backend>(
         report += &format!("[!]{reason}\n");
     }
 
-    let (status, body) = match is_healthy {
-        true => (StatusCode::OK, report + "ok\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, report),
+    let (status, body) = if is_healthy {
+        (StatusCode::OK, report + "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, report)
     };
     const NO_SNIFF: (HeaderName, &str) =
         (HeaderName::from_static("x-content-type-options"), "nosniff");

@@ -52,7 +52,8 @@ async fn advance_horizon(backend: &impl Backend, horizon: watch::Sender<Duration
         let begun = Instant::now();
         sleep(TICK).await;
 
-        let (now, committed) = (backend.leases().now(), backend.vitals().committed);
+        let now = backend.leases().now();
+        let committed = backend.vitals().committed;
         while leads(backend).is_some() && backend.vitals().applied < committed {
             sleep(TICK / 5).await;
         }
@@ -113,8 +114,8 @@ pub(super) fn leads(backend: &impl Backend) -> Option<u64> {
 async fn revoke(backend: &impl Backend, term: u64, mut due: Vec<(i64, Bytes)>) {
     while !due.is_empty() {
         // All are proposed before the first is waited for, so they share writes to the log.
-        let propose = |(_, entry): &(i64, Bytes)| backend.propose_in_term(term, entry.clone());
-        let outcomes: Vec<_> = due.iter().map(propose).collect();
+        let outcomes: Vec<_> =
+            due.iter().map(|(_, entry)| backend.propose_in_term(term, entry.clone())).collect();
 
         let mut refused = Vec::new();
         for ((id, entry), outcome) in due.into_iter().zip(outcomes) {

@@ -56,12 +56,16 @@ impl LeaseQuestion {
     async fn denied(&self, store: &Shared) -> BTreeSet<i64> {
         let caller = Identity::from_parts(&self.user, self.users_revision);
         let mut denied = BTreeSet::new();
-        if self.renew.is_empty() || store.users().rights(&caller).is_ok_and(|it| it.is_root()) {
+        if self.renew.is_empty()
+            || store.users().rights(&caller).is_ok_and(|rights| rights.is_root())
+        {
             return denied;
         }
 
         for id in BTreeSet::from_iter(&self.renew) {
-            denied.extend(store.check_lease(&caller, *id, Access::Write).err().map(|_| *id));
+            if store.check_lease(&caller, *id, Access::Write).is_err() {
+                denied.insert(*id);
+            }
             consume_budget().await;
         }
         denied
@@ -116,7 +120,7 @@ async fn ask_once(backend: &impl Backend, question: &LeaseQuestion) -> Result<Le
     let answer = backend.ask_leader(question.encode_to_vec().into()).await?;
     let answer = LeaseAnswer::decode(answer).unwrap_or_default();
     let is_complete =
-        (answer.renewed.len(), answer.left.len()) == (question.renew.len(), question.left.len());
+        answer.renewed.len() == question.renew.len() && answer.left.len() == question.left.len();
     if is_complete { Ok(answer) } else { Err(Error::LeaderChanged) }
 }
 
@@ -148,8 +152,9 @@ pub(crate) async fn answer_member(backend: &impl Backend, question: Bytes) -> By
 async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<LeaseAnswer, Error> {
     let leases = backend.leases();
     let denied = question.denied(backend.kv()).await;
-    leases
-        .prolong(&Vec::from_iter(question.renew.iter().copied().filter(|id| !denied.contains(id))));
+    let allowed: Vec<_> =
+        question.renew.iter().copied().filter(|id| !denied.contains(id)).collect();
+    leases.prolong(&allowed);
 
     let mut renewed = vec![None; question.renew.len()];
     loop {
@@ -167,8 +172,10 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
         }
 
         let mut ending = Vec::new();
-        for (id, renewed) in question.renew.iter().zip(&mut renewed).filter(|(_, it)| it.is_none())
-        {
+        for (id, renewed) in question.renew.iter().zip(&mut renewed) {
+            if renewed.is_some() {
+                continue;
+            }
             match leases.renew(term, *id).ok_or(Error::LeaderChanged)? {
                 RenewalResult::For(ttl) => *renewed = Some(ttl),
                 RenewalResult::Pending(outcome) => ending.push(outcome),

@@ -41,8 +41,14 @@ impl OpenCall {
         since: Instant,
         deadline: Option<Instant>,
     ) -> Self {
-        let (counts, method) = (Arc::clone(counts), Arc::clone(method));
-        Self { counts, method, since, deadline, is_abandoned: Arc::default(), code: None }
+        Self {
+            counts: Arc::clone(counts),
+            method: Arc::clone(method),
+            since,
+            deadline,
+            is_abandoned: Arc::default(),
+            code: None,
+        }
     }
 
     /// Counts the bytes of the request as they are read.
@@ -58,7 +64,8 @@ impl OpenCall {
         if self.code.is_some() {
             return response;
         }
-        let (side, framing) = (Side::Response(Some(self)), MessagePosition::default());
+        let side = Side::Response(Some(self));
+        let framing = MessagePosition::default();
         response.map(|body| Body::new(CountedBody { body, side, framing }))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use oarlock_etcd_proto::schema::METHODS;
+use oarlock_etcd_proto::schema::{METHODS, Method};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
 use tonic::Code;
 
@@ -90,6 +90,13 @@ pub(crate) struct MethodCounts {
 }
 
 impl MethodCounts {
+    fn new(path: &'static str, kind: &'static str, seconds: Option<&HistogramVec>) -> Self {
+        let (service, method) = path[1..].split_once('/').unwrap_or_default();
+        let labels = [kind, service, method];
+        let seconds = seconds.map(|seconds| seconds.with_label_values(&labels));
+        Self { path, labels, started: AtomicU64::new(0), handled: Default::default(), seconds }
+    }
+
     pub(crate) fn is_unary(&self) -> bool {
         self.labels[0] == "unary"
     }
@@ -106,32 +113,23 @@ impl ClientCounts {
         let options = HistogramOpts::new("grpc_server_handling_seconds", help);
         let seconds = HistogramVec::new(options, &LABELS).ok().filter(|_| records_latency);
 
-        let listed = METHODS.iter().map(|it| match (it.streams_requests, it.streams_answers) {
-            (false, false) => (it.path, "unary"),
-            (false, true) => (it.path, "server_stream"),
-            (true, _) => (it.path, "bidi_stream"),
-        });
-        let methods = listed.chain(OTHER_METHODS).map(|(path, kind)| {
-            let (service, method) = path[1..].split_once('/').unwrap_or_default();
-            let labels = [kind, service, method];
-            let seconds = seconds.as_ref().map(|it| it.with_label_values(&labels));
-            let (started, handled) = Default::default();
-            Arc::new(MethodCounts { path, labels, started, handled, seconds })
-        });
-        let (received, sent, reads, watch_streams, watchers, health) = Default::default();
-        let methods = methods.collect();
-        let (unary_calls, streams) = Default::default();
+        let listed = METHODS.iter().map(|method| (method.path, grpc_type(method)));
+        let methods = listed
+            .chain(OTHER_METHODS)
+            .map(|(path, kind)| Arc::new(MethodCounts::new(path, kind, seconds.as_ref())))
+            .collect();
+
         Self {
             methods,
             seconds,
-            unary_calls,
-            streams,
-            received,
-            sent,
-            reads,
-            watch_streams,
-            watchers,
-            health,
+            unary_calls: VersionCounts::default(),
+            streams: VersionCounts::default(),
+            received: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            reads: OperationCounts::default(),
+            watch_streams: AtomicU64::new(0),
+            watchers: AtomicU64::new(0),
+            health: Default::default(),
         }
     }
 
@@ -141,6 +139,15 @@ impl ClientCounts {
 
     pub(crate) fn add_health_check(&self, is_healthy: bool) {
         self.health[usize::from(is_healthy)].fetch_add(1, Relaxed);
+    }
+}
+
+/// The value of the label `grpc_type`.
+const fn grpc_type(method: &Method) -> &'static str {
+    match (method.streams_requests, method.streams_answers) {
+        (false, false) => "unary",
+        (false, true) => "server_stream",
+        (true, _) => "bidi_stream",
     }
 }
 
@@ -177,14 +184,14 @@ impl Page {
         let options = Opts::new("grpc_server_handled_total", "Calls ended or cancelled.");
         let handled = IntCounterVec::new(options, &[&LABELS[..], &["grpc_code"]].concat())?;
 
-        for it in &counts.methods {
-            let [kind, service, method] = it.labels;
-            for (code, count) in CODES.into_iter().zip(&it.handled) {
-                let series = handled.with_label_values(&[kind, service, method, code]);
+        for method in &counts.methods {
+            let [kind, service, name] = method.labels;
+            for (code, count) in CODES.into_iter().zip(&method.handled) {
+                let series = handled.with_label_values(&[kind, service, name, code]);
                 series.inc_by(count.load(Relaxed));
             }
             // Read last, so that the open calls are never fewer than none.
-            started.with_label_values(&it.labels).inc_by(it.started.load(Relaxed));
+            started.with_label_values(&method.labels).inc_by(method.started.load(Relaxed));
         }
 
         self.add(started);
@@ -218,29 +225,27 @@ impl Page {
         applied: &OperationCounts,
     ) -> prometheus::Result<()> {
         let ClientCounts { received, sent, reads, health: [unhealthy, healthy], .. } = counts;
-        let counter = |name, help, parts: &[&AtomicU64]| {
-            self.counter(name, help, parts.iter().map(|part| part.load(Relaxed)).sum())
-        };
-        let help = "Bytes of the clients' messages, compressed if they were.";
-        counter("etcd_network_client_grpc_received_bytes_total", help, &[received])?;
-        let help = "Bytes of the messages to clients.";
-        counter("etcd_network_client_grpc_sent_bytes_total", help, &[sent])?;
 
-        counter("etcd_server_health_success", "Healthy answers of /health.", &[healthy])?;
-        counter("etcd_server_health_failures", "Unhealthy answers of /health.", &[unhealthy])?;
+        let help = "Bytes of the clients' messages, compressed if they were.";
+        self.sum("etcd_network_client_grpc_received_bytes_total", help, &[received])?;
+        let help = "Bytes of the messages to clients.";
+        self.sum("etcd_network_client_grpc_sent_bytes_total", help, &[sent])?;
+
+        self.sum("etcd_server_health_success", "Healthy answers of /health.", &[healthy])?;
+        self.sum("etcd_server_health_failures", "Unhealthy answers of /health.", &[unhealthy])?;
 
         let help = "Puts applied, also within transactions.";
-        counter("etcd_mvcc_put_total", help, &[&applied.puts])?;
+        self.sum("etcd_mvcc_put_total", help, &[&applied.puts])?;
         let help = "Deletes of a key or range applied, also within transactions.";
-        counter("etcd_mvcc_delete_total", help, &[&applied.deletes])?;
+        self.sum("etcd_mvcc_delete_total", help, &[&applied.deletes])?;
         let help = "Reads of a key or range, also within transactions.";
-        counter("etcd_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
+        self.sum("etcd_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
         let help = "The same as etcd_mvcc_range_total.";
-        counter("etcd_debugging_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
+        self.sum("etcd_debugging_mvcc_range_total", help, &[&applied.ranges, &reads.ranges])?;
         let help = "Transactions applied or read, also nested ones.";
-        counter("etcd_mvcc_txn_total", help, &[&applied.txns, &reads.txns])?;
+        self.sum("etcd_mvcc_txn_total", help, &[&applied.txns, &reads.txns])?;
         let help = "Entries that took over 100 ms to apply. Single puts are not timed.";
-        counter("etcd_server_slow_apply_total", help, &[&applied.slow_applies])?;
+        self.sum("etcd_server_slow_apply_total", help, &[&applied.slow_applies])?;
 
         let help = "Open watch streams, with those of locks and elections.";
         self.gauge(
@@ -250,5 +255,10 @@ impl Page {
         )?;
         let help = "The watches on these streams.";
         self.gauge("etcd_debugging_mvcc_watcher_total", help, counts.watchers.load(Relaxed))
+    }
+
+    /// Adds a counter with the sum of `parts`.
+    fn sum(&self, name: &str, help: &str, parts: &[&AtomicU64]) -> prometheus::Result<()> {
+        self.counter(name, help, parts.iter().map(|part| part.load(Relaxed)).sum())
     }
 }

@@ -85,13 +85,20 @@ impl Metrics {
         .buckets(exponential_buckets(0.001, 2.0, 14)?);
         let fsync = Histogram::with_opts(options)?;
 
-        let (started, refused_clients) = (SystemTime::now(), RefusalCounters::default());
-        let refusals = Refusals::default();
         let help = "Times that this process has replaced its member by a new one (--self-repair).";
         let repairs = IntCounter::new("oarlock_self_repairs_total", help)?;
         let help = "1 while the directory set-aside holds the data of an earlier repair, which blocks the next one.";
         let set_aside = IntGauge::new("oarlock_set_aside_exists", help)?;
-        Ok(Self { fsync, started, quota_bytes, refused_clients, refusals, repairs, set_aside })
+
+        Ok(Self {
+            fsync,
+            started: SystemTime::now(),
+            quota_bytes,
+            refused_clients: RefusalCounters::default(),
+            refusals: Refusals::default(),
+            repairs,
+            set_aside,
+        })
     }
 
     /// Counts that the member has repaired itself.
@@ -125,7 +132,10 @@ impl Metrics {
     /// As for [`new`](Self::new).
     pub(crate) fn text(&self, reading: &Reading<'_>) -> prometheus::Result<String> {
         let registry = Registry::new();
-        self.page(reading)?.0.take().into_iter().try_for_each(|it| registry.register(it))?;
+        for metric in self.page(reading)?.0.take() {
+            registry.register(metric)?;
+        }
+
         let mut text = Vec::new();
         TextEncoder::new().encode(&registry.gather(), &mut text)?;
         Ok(node::without_twin_counters(&String::from_utf8_lossy(&text)))
@@ -253,13 +263,11 @@ impl Page {
         )?;
 
         // Without a quota there is no value that alerts could compare with.
-        quota_bytes.map_or(Ok(()), |bytes| {
-            self.gauge(
-                "etcd_server_quota_backend_bytes",
-                "The quota in bytes, if there is one.",
-                bytes,
-            )
-        })
+        if let Some(bytes) = quota_bytes {
+            let help = "The quota in bytes, if there is one.";
+            self.gauge("etcd_server_quota_backend_bytes", help, bytes)?;
+        }
+        Ok(())
     }
 }
 

@@ -31,13 +31,15 @@ const TWINS: &str = "etcd_network_snapshot_";
 /// Declares those counters as untyped. Readers add `_total` to a counter, or take it off, and would see each twice. The
 /// encoder does not know that type.
 pub(super) fn without_twin_counters(page: &str) -> String {
-    let is_twin =
-        |head: &&str| head.strip_prefix("# TYPE ").is_some_and(|name| name.starts_with(TWINS));
-    let parts = |line| match str::strip_suffix(line, "counter\n").filter(is_twin) {
-        Some(head) => [head, "untyped\n"],
-        None => [line, ""],
-    };
-    page.split_inclusive('\n').flat_map(parts).collect()
+    let mut text = String::with_capacity(page.len());
+    for line in page.split_inclusive('\n') {
+        let is_twin = line.strip_prefix("# TYPE ").is_some_and(|name| name.starts_with(TWINS));
+        match line.strip_suffix("counter\n") {
+            Some(head) if is_twin => text.extend([head, "untyped\n"]),
+            _ => text.push_str(line),
+        }
+    }
+    text
 }
 
 /// A metric whose values were read already.
@@ -57,7 +59,8 @@ impl Page {
     /// Adds the node's metrics that the page lacks, without the labels that tell nodes apart: etcd's series have none.
     pub(super) fn node(&self, node: &oarlock_raftnode::Metrics) -> prometheus::Result<()> {
         for (about, mut family) in node.desc().into_iter().zip(node.collect()) {
-            let (name, labels) = (&about.fq_name, &about.variable_labels);
+            let name = &about.fq_name;
+            let labels = &about.variable_labels;
             if self.0.borrow().iter().any(|own| own.desc()[0].fq_name == *name) {
                 continue;
             }

@@ -172,7 +172,9 @@ impl Node {
 
     async fn conditions(&self) -> Conditions {
         let is_disk_stalled = self.status().await.is_some_and(|status| status.disk_stalled);
-        let (id, vitals, cluster) = (self.0.handle.id(), self.0.handle.vitals(), self.cluster());
+        let id = self.0.handle.id();
+        let vitals = self.0.handle.vitals();
+        let cluster = self.cluster();
         let peers = cluster.members().filter(|member| member.id != id);
         Conditions {
             alarms: quota::alarms(self.kv(), self.0.metrics.quota_bytes(), id),
@@ -241,9 +243,9 @@ impl Backend for Node {
         if self.0.handle.levels().machine >= level {
             return Ok(());
         }
-        let (handle, timeout) = (self.0.handle.clone(), self.0.timeout);
-        let wait = move || handle.wait_machine_level(level, timeout);
-        match tokio::task::spawn_blocking(wait).await {
+        let handle = self.0.handle.clone();
+        let timeout = self.0.timeout;
+        match tokio::task::spawn_blocking(move || handle.wait_machine_level(level, timeout)).await {
             Ok(risen) => risen.map_err(Error::Level),
             Err(_) => Err(Error::Stopped), // the runtime ends
         }
@@ -298,7 +300,8 @@ impl Backend for Node {
         let cluster = self.cluster();
         let stuck = status.peers.iter().filter(|peer| peer.stuck_ms > 0).map(|peer| {
             let name = cluster.member(peer.id).map_or("", |member| &member.name);
-            let (id, seconds) = (peer.id, peer.stuck_ms / 1000);
+            let id = peer.id;
+            let seconds = peer.stuck_ms / 1000;
             format!("oarlock: member {name} ({id:x}) has taken no entries for {seconds} s")
         });
 
@@ -326,7 +329,8 @@ impl Backend for Node {
 /// Why this member is not connected to a peer, if either of them refused.
 fn refusal(link: &LinkStatus) -> Option<String> {
     let refused = link.refused.as_ref()?;
-    let (id, reason) = (link.id, &refused.reason);
+    let id = link.id;
+    let reason = &refused.reason;
     Some(if refused.by_peer {
         format!("oarlock: member {id:x} refuses this one: {reason}")
     } else {
@@ -338,7 +342,8 @@ impl Observed for Node {
     async fn metrics(&self) -> String {
         let conditions = self.conditions().await;
         let (used, keys, lease_count, revision, compacted) = self.0.published.store.with(|store| {
-            let (used, leases) = (quota::used_bytes(store), store.lease_count() as u64);
+            let used = quota::used_bytes(store);
+            let leases = store.lease_count() as u64;
             (used, store.size().keys, leases, store.revision(), store.compacted())
         });
 

@@ -87,8 +87,13 @@ impl Default for LeaseDeadlines {
 impl LeaseDeadlines {
     /// Measures time by `clock`.
     pub(crate) fn with_clock(clock: fn() -> Duration) -> Self {
-        let (state, counts, records, checkpoint_awaited) = Default::default();
-        Self(Arc::new(Inner { clock, state, counts, records, checkpoint_awaited }))
+        Self(Arc::new(Inner {
+            clock,
+            state: Mutex::default(),
+            counts: Counts::default(),
+            records: AtomicBool::new(false),
+            checkpoint_awaited: Notify::new(),
+        }))
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -162,7 +167,8 @@ impl LeaseDeadlines {
     /// it (T3). `None` if the term is over.
     pub(crate) fn renew(&self, term: u64, id: i64) -> Option<RenewalResult> {
         let mut state = self.0.state.lock();
-        let (lessor, now) = (state.in_term(term)?, self.now());
+        let lessor = state.in_term(term)?;
+        let now = self.now();
         lessor.prolong(id, now); // the round may have taken longer than the lease
 
         Some(match lessor.renew(id, now) {

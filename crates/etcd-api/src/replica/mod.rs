@@ -164,23 +164,30 @@ impl KvMachine {
 
         let mut applied = self.published.applied.lock();
         let digest = chain(level, applied.digest, index, data);
-        let outcome = entry.map_err(Rejection::from).and_then(|entry| {
-            let apply = || self.published.store.apply_entry(&entry, answer); // checks the caller's rights (U1)
-            let reply = self.published.counts.applying(&entry.action, apply)?;
-            match &entry.action {
-                Action::Op(op) => self.published.leases.applied(op),
-                Action::Users(Change::Login { token, issued }) => {
-                    self.published.tokens.logged_in(index, &entry.caller, *token, *issued);
-                }
-                Action::Users(change) if index > self.replay_end => {
-                    log_change(index, &entry.caller, change);
-                }
-                _ => {}
-            }
-            Ok(reply)
-        });
+        let outcome = match entry {
+            Ok(entry) => self.apply_decoded(index, &entry, answer),
+            Err(refusal) => Err(refusal.into()),
+        };
         *applied = AppliedPosition { index, digest };
         Ok(outcome)
+    }
+
+    /// Applies `entry` to the store, which checks the caller's rights (U1), and passes on what has taken effect.
+    fn apply_decoded(&self, index: u64, entry: &Entry, answer: Answer) -> CommandResult {
+        let PublishedState { store, leases, tokens, counts, .. } = &self.published;
+        let reply = counts.applying(&entry.action, || store.apply_entry(entry, answer))?;
+
+        match &entry.action {
+            Action::Op(op) => leases.applied(op),
+            Action::Users(Change::Login { token, issued }) => {
+                tokens.logged_in(index, &entry.caller, *token, *issued);
+            }
+            Action::Users(change) if index > self.replay_end => {
+                log_change(index, &entry.caller, change);
+            }
+            _ => {}
+        }
+        Ok(reply)
     }
 }
 
@@ -267,7 +274,7 @@ impl SnapshotView for View {
 
 /// A hash of the previous digest, the index and the entry. It detects mistakes, not attacks.
 ///
-/// Level 0 has the first release's FNV-1a, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
+/// Level 0 has the FNV-1a of preview 1, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
 fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
     if level >= Level::History {
         return Xxh3::oneshot(

@@ -32,18 +32,23 @@ impl Peak {
     fn sample(&mut self, live: u64, history: u64) -> u64 {
         self.samples = (self.samples + 1) % PERIOD;
         if self.samples == 0 {
-            (self.live, self.total) = ([0, self.live[0]], [0, self.total[0]]);
+            self.live = [0, self.live[0]];
+            self.total = [0, self.total[0]];
         }
-        let raise = |[current, previous]: &mut [u64; 2], size: u64| {
-            *current = size.max(*current);
-            u64::max(*current, *previous)
-        };
+
         // Unlike history, deleted keys are not expected to come back.
-        if live < raise(&mut self.live, live) / 4 * 3 {
+        let live_peak = raise(&mut self.live, live);
+        if live < live_peak / 4 * 3 {
             self.total = [0; 2];
         }
         raise(&mut self.total, live + history)
     }
+}
+
+/// Raises the peak of this period to `size`, and returns the peak of both periods.
+fn raise([current, previous]: &mut [u64; 2], size: u64) -> u64 {
+    *current = size.max(*current);
+    u64::max(*current, *previous)
 }
 
 #[cfg(test)]

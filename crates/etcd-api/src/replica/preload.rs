@@ -75,19 +75,21 @@ impl Preload {
     pub fn begin(dir: &Path) -> Option<Self> {
         let files = snapshot::Options::new().read_only(true).open(dir).ok()?;
         let newest = files.list().into_iter().max_by_key(|id| id.index)?;
-        let (id, wanted) = (SnapshotId::new(newest.index, newest.term), Arc::new(()));
+        let id = SnapshotId::new(newest.index, newest.term);
+        let wanted = Arc::new(());
         let content =
             WhileWanted(files.open_file(id.index, id.term).ok()?, Arc::downgrade(&wanted));
 
         let (store_sender, read) = mpsc::channel();
         let (loop_sender, apply_loop) = mpsc::channel::<ApplyLoop>();
-        let work = move || {
+        let thread = spawn(move || {
             drop(store_sender.send(content.read_store()));
             if let Ok(apply) = apply_loop.recv() {
                 apply();
             }
-        };
-        let thread = ApplyThread(Some((spawn(work).ok()?, loop_sender)));
+        });
+
+        let thread = ApplyThread(Some((thread.ok()?, loop_sender)));
         Some(Self { id, read: Mutex::new(read), thread, _wanted: wanted })
     }
 

@@ -46,12 +46,15 @@ pub(crate) fn put_bytes(put: &PutRequest) -> u64 {
 
 /// The bytes that a transaction needs of the quota: those of the puts in its larger branch.
 pub(crate) fn txn_bytes(txn: &TxnRequest) -> u64 {
-    let op_bytes = |op: &RequestOp| match &op.request {
+    u64::max(txn.success.iter().map(op_bytes).sum(), txn.failure.iter().map(op_bytes).sum())
+}
+
+fn op_bytes(op: &RequestOp) -> u64 {
+    match &op.request {
         Some(Request::RequestPut(put)) => put_bytes(put),
         Some(Request::RequestTxn(nested)) => txn_bytes(nested),
         _ => 0,
-    };
-    u64::max(txn.success.iter().map(op_bytes).sum(), txn.failure.iter().map(op_bytes).sum())
+    }
 }
 
 /// The bytes that writes may still add to the store. A `quota` of `None` means no limit.

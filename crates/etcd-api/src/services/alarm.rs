@@ -48,8 +48,8 @@ impl<B: Backend> Api<B> {
         let change = AlarmChange { alarm: Some(alarm), raised: action == AlarmAction::Activate };
         match self.write(validated.caller, Op::Alarm(change)).await? {
             Reply::Alarm(revision, changed) => {
-                let (header, alarms) = (self.header_at(revision), changed.into_iter().collect());
-                Ok(Response::new(AlarmResponse { header: Some(header), alarms }))
+                let header = Some(self.header_at(revision));
+                Ok(Response::new(AlarmResponse { header, alarms: changed.into_iter().collect() }))
             }
             other => Err(super::kv::mismatch(&other)),
         }

@@ -68,8 +68,9 @@ impl<B: Backend> Api<B> {
             return Err(AuthError::NotEnabled.into());
         }
         latest.rights(&Identity::from_parts(name, users.revision()))?;
-        let propose = |entry| self.backend.propose(entry);
-        self.tokens.issue(propose, &Identity::from_parts(name, latest.revision())).await
+
+        let identity = Identity::from_parts(name, latest.revision());
+        self.tokens.issue(|entry| self.backend.propose(entry), &identity).await
     }
 
     pub(super) async fn auth_enable(
@@ -93,8 +94,11 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthStatusRequest>,
     ) -> RpcResult<pb::AuthStatusResponse> {
         let users = self.confirmed_users(&validated).await?;
-        let (enabled, auth_revision) = (users.is_enabled(), users.revision());
-        Ok(Response::new(pb::AuthStatusResponse { header: self.header(), enabled, auth_revision }))
+        Ok(Response::new(pb::AuthStatusResponse {
+            header: self.header(),
+            enabled: users.is_enabled(),
+            auth_revision: users.revision(),
+        }))
     }
 
     /// Ignores `hashed_password`, as etcd does.
@@ -104,10 +108,9 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<pb::AuthUserAddResponse> {
         let pb::AuthUserAddRequest { name: user, password, options, .. } = validated.request;
         let password = Secret::from(password);
-        let password = match options.is_some_and(|options| options.no_password) {
-            true => None,
-            false => Some(self.passwords.hash(password).await?),
-        };
+        let has_password = options.is_none_or(|options| !options.no_password);
+        let password = if has_password { Some(self.passwords.hash(password).await?) } else { None };
+
         let header = self.changed(validated.caller, Change::AddUser { user, password }).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }

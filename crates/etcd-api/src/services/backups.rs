@@ -108,15 +108,13 @@ impl Backups {
         slots.retain(|slot| slot.strong_count() > 0);
         if slots.len() >= MAX_BACKUPS {
             let slots_in_use: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
-            let idle_for = slots_in_use
-                .iter()
-                .max_by_key(|slot| slot.idle_for())
-                .ok_or(BackupFailure::Busy)?;
-            if idle_for.idle_for() < IDLE_LIMIT {
+            let idlest = slots_in_use.iter().max_by_key(|slot| slot.idle_for());
+            let idlest = idlest.ok_or(BackupFailure::Busy)?;
+            if idlest.idle_for() < IDLE_LIMIT {
                 return Err(BackupFailure::Busy);
             }
-            *idle_for.0.lock() = State::GivenUp;
-            slots.retain(|slot| !std::ptr::eq(slot.as_ptr(), &raw const **idle_for));
+            *idlest.0.lock() = State::GivenUp;
+            slots.retain(|slot| !std::ptr::eq(slot.as_ptr(), Arc::as_ptr(idlest)));
         }
 
         let slot = Arc::new(BackupSlot(Mutex::new(State::Writing)));
@@ -199,20 +197,27 @@ struct Unnamed(File);
 
 impl Drop for Unnamed {
     fn drop(&mut self) {
-        let (step, pause) = FREE_STEP;
-        let len = self.0.metadata().map_or(0, |it| it.len());
-        let Some(Ok(file)) = (len > step).then(|| self.0.try_clone()) else { return };
-        let free = move || -> io::Result<()> {
-            for steps_left in (0..len / step).rev() {
-                let begun = Instant::now();
-                file.set_len(steps_left * step)?;
-                thread::sleep(begun.elapsed().max(pause));
-            }
-            Ok(())
-        };
+        let (step, _) = FREE_STEP;
+        let len = self.0.metadata().map_or(0, |metadata| metadata.len());
+        if len <= step {
+            return;
+        }
+
         // After any error the file is closed, which frees the rest.
-        drop(thread::Builder::new().name("oarlock-free".into()).spawn(free));
+        let Ok(file) = self.0.try_clone() else { return };
+        let thread = thread::Builder::new().name("oarlock-free".into());
+        drop(thread.spawn(move || free_in_steps(&file, len)));
     }
+}
+
+fn free_in_steps(file: &File, len: u64) -> io::Result<()> {
+    let (step, pause) = FREE_STEP;
+    for steps_left in (0..len / step).rev() {
+        let begun = Instant::now();
+        file.set_len(steps_left * step)?;
+        thread::sleep(begun.elapsed().max(pause));
+    }
+    Ok(())
 }
 
 /// The free space of a file system. `None` if it reports no size, as ramfs and some FUSE drivers do.

@@ -40,12 +40,8 @@ impl<B: Backend> Changes<B> {
 
             let response = self.watch.next().await?;
             if response.canceled && response.compact_revision == 0 {
-                return Err(self
-                    .watch
-                    .denial
-                    .take()
-                    .unwrap_or(Error::Refused(response.cancel_reason))
-                    .into());
+                let refused = Error::Refused(response.cancel_reason);
+                return Err(self.watch.denial.take().unwrap_or(refused).into());
             }
             if response.canceled {
                 return Ok(None);

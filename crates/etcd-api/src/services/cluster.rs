@@ -139,12 +139,12 @@ impl<B: Backend> Api<B> {
     ) -> Result<(), Error> {
         self.static_guard(&ask)?;
         let own = self.backend.vitals().member_id;
-        let since = |id| self.backend.active_since(id);
-        let healthy = |member: &Member| {
-            member.id == own
-                || since(member.id).is_some_and(|since| since.elapsed() >= HEALTHY_AFTER)
-        };
-        self.strictly(ask(&healthy), Error::Unhealthy)
+        let answer = ask(&|member| member.id == own || self.is_healthy(member.id));
+        self.strictly(answer, Error::Unhealthy)
+    }
+
+    fn is_healthy(&self, peer: u64) -> bool {
+        self.backend.active_since(peer).is_some_and(|since| since.elapsed() >= HEALTHY_AFTER)
     }
 
     /// The static part of [`guard`](Self::guard): only members that have ever started count.

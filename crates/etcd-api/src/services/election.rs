@@ -163,7 +163,9 @@ impl<B: Backend> Observer<B> {
     async fn step(&mut self) -> Result<Option<KeyValue>, Status> {
         let Some(changes) = &mut self.changes else { return self.find_leader().await };
         let Some(change) = changes.next().await? else {
-            (self.changes, self.revision) = (None, 0); // a compaction was faster
+            // A compaction was faster.
+            self.changes = None;
+            self.revision = 0;
             return Ok(None);
         };
 
@@ -182,7 +184,8 @@ impl<B: Backend> Observer<B> {
     /// Reads the leader at the revision that was reached, so that no short-lived leader is skipped.
     async fn find_leader(&mut self) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { revision: self.revision, ..first(&self.prefix) };
-        let found = match self.api.range(self.api.validate(&self.caller, request).await?).await {
+        let validated = self.api.validate(&self.caller, request).await?;
+        let found = match self.api.range(validated).await {
             Err(error) if error.code() == Code::OutOfRange && self.revision > 0 => {
                 self.revision = 0; // compacted
                 return Ok(None);

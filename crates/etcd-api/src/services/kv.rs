@@ -27,7 +27,8 @@ impl<B: Backend> Api<B> {
         &self,
         validated: Validated<'_, RangeRequest>,
     ) -> RpcResult<RangeResponse> {
-        let (request, budget) = (validated.request.clone(), validated.caller.budget());
+        let request = validated.request.clone();
+        let budget = validated.caller.budget();
         if !request.serializable {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
         }
@@ -56,7 +57,8 @@ impl<B: Backend> Api<B> {
     }
 
     pub(super) async fn txn(&self, validated: Validated<'_, TxnRequest>) -> RpcResult<TxnResponse> {
-        let (request, caller) = (&validated.request, validated.caller);
+        let request = &validated.request;
+        let caller = validated.caller;
         if !is_read_only(request) {
             let _quota = self.reserve_quota(quota::txn_bytes(request)).await?;
             return match self.write_and_read(caller, Op::Txn(validated.request)).await? {
@@ -97,10 +99,9 @@ impl<B: Backend> Api<B> {
     pub(super) fn command(&self, caller: Identity, action: Action) -> Result<Bytes, Error> {
         let command = Entry { caller, action }.encode()?;
         if command.len() > self.limits.max_request_bytes {
-            Err(Error::TooLarge)
-        } else {
-            Ok(command)
+            return Err(Error::TooLarge);
         }
+        Ok(command)
     }
 
     /// Replicates a change of users or roles, once all members read such changes.
@@ -111,7 +112,9 @@ impl<B: Backend> Api<B> {
     ) -> Result<ResponseHeader, Error> {
         let level = self.backend.need_machine_level(Level::Users as u32).await;
         level.map_err(|error| self.name_outdated(error))?;
-        Ok(self.header_at(self.replicate(caller, Action::Users(change)).await?.revision()))
+
+        let reply = self.replicate(caller, Action::Users(change)).await?;
+        Ok(self.header_at(reply.revision()))
     }
 
     /// Names the members that keep the cluster from the level of users.
@@ -119,20 +122,23 @@ impl<B: Backend> Api<B> {
         let Error::Level(level) = &error else { return error };
         let cluster = self.backend.cluster();
         let outdated = level.held_back_by.iter().map(|held| {
-            let (id, name) = (held.id, cluster.member(held.id).map_or("", |member| &member.name));
+            let id = held.id;
+            let name = cluster.member(id).map_or("", |member| &member.name);
             match held.reads {
                 Some(reads) => format!("member {name} ({id:x}) reads up to level {reads}"),
                 None => format!("member {name} ({id:x}) is not connected"),
             }
         });
-        match outdated.collect::<Vec<_>>().join(", ") {
-            outdated if outdated.is_empty() => error,
-            outdated => Error::Refused(format!(
-                "users and roles need machine level {} on every member, but {outdated}: upgrade or start it, or lift \
-                 its --max-levels",
-                level.needed.machine
-            )),
+        let outdated = outdated.collect::<Vec<_>>().join(", ");
+        if outdated.is_empty() {
+            return error;
         }
+
+        Error::Refused(format!(
+            "users and roles need machine level {} on every member, but {outdated}: upgrade or start it, or lift \
+             its --max-levels",
+            level.needed.machine
+        ))
     }
 
     async fn replicate(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
@@ -174,11 +180,11 @@ pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
 /// allows a stale state for one without reads.)
 pub(super) fn is_serializable(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).peekable();
-    let serializable = |op: &RequestOp| match &op.request {
-        Some(request_op::Request::RequestRange(range)) => range.serializable,
-        _ => false,
-    };
-    ops.peek().is_some() && ops.all(serializable)
+    ops.peek().is_some() && ops.all(is_serializable_range)
+}
+
+fn is_serializable_range(op: &RequestOp) -> bool {
+    matches!(&op.request, Some(request_op::Request::RequestRange(range)) if range.serializable)
 }
 
 /// A reply of the wrong kind. This is a bug, so the client gets an internal error.

@@ -3,7 +3,7 @@
 //! Up to 3.5 that client moves on at `UNAVAILABLE`, and only for calls that it may repeat. From 3.6 on it moves on at
 //! `FAILED_PRECONDITION`, for all calls (`isSafeRetry` in its `retry_interceptor.go`).
 
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Code;
 
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
@@ -26,11 +26,7 @@ pub(crate) struct ClientVersion(Option<(u32, u32)>);
 
 impl ClientVersion {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let parse = || {
-            let mut numbers = headers.get(&CLIENT_API_VERSION)?.to_str().ok()?.split('.');
-            Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
-        };
-        Self(parse())
+        Self(headers.get(&CLIENT_API_VERSION).and_then(major_and_minor))
     }
 
     /// The `x` of a version 3.x.
@@ -43,11 +39,17 @@ impl ClientVersion {
 
     /// The code for a call of the method at `path`.
     pub(crate) fn learner_code(self, path: &str) -> Code {
-        let is_write = || path.rsplit('/').next().is_some_and(|method| WRITES.contains(&method));
-        if self.0.map_or_else(is_write, |version| version >= (3, 6)) {
-            Code::FailedPrecondition
-        } else {
-            Code::Unavailable
-        }
+        let is_final = match self.0 {
+            Some(version) => version >= (3, 6),
+            None => path.rsplit('/').next().is_some_and(|method| WRITES.contains(&method)),
+        };
+        if is_final { Code::FailedPrecondition } else { Code::Unavailable }
     }
+}
+
+fn major_and_minor(version: &HeaderValue) -> Option<(u32, u32)> {
+    let mut numbers = version.to_str().ok()?.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+    Some((major, minor))
 }

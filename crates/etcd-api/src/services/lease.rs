@@ -137,8 +137,9 @@ impl<B: Backend> Api<B> {
     fn check_keys(&self, caller: &Caller, keys: &[Bytes]) -> Result<(), Error> {
         let known = self.validator.users();
         let rights = known.users.rights(&caller.identity());
-        let checked =
-            rights.and_then(|it| keys.iter().try_for_each(|key| it.check(Access::Read, key, b"")));
+        let checked = rights.and_then(|rights| {
+            keys.iter().try_for_each(|key| rights.check(Access::Read, key, b""))
+        });
         checked.map_err(Error::from).inspect_err(|error| self.note(caller, error))
     }
 
@@ -163,13 +164,15 @@ impl<B: Backend> Api<B> {
         id: i64,
         budget: Option<&ConnectionBudget>,
     ) -> Result<(Vec<Bytes>, ResponseMemory), Error> {
-        let (store, mut bytes) = (self.backend.kv(), 0);
+        let store = self.backend.kv();
+        let mut bytes = 0;
         for piece in store.lease_keys(id) {
             bytes += piece.iter().map(|key| key.len() + KEY_OVERHEAD).sum::<usize>();
             yield_now().await;
         }
 
-        let (mut keys, memory) = (Vec::new(), reserve(budget, bytes).await?);
+        let memory = reserve(budget, bytes).await?;
+        let mut keys = Vec::new();
         for piece in store.lease_keys(id) {
             keys.extend(piece);
             memory.note_progress();
@@ -306,8 +309,8 @@ async fn renew_next<B: Backend>(
         *failed = Some(error.into());
     }
 
-    let answer = |(id, ttl)| LeaseKeepAliveResponse { header, id, ttl };
-    Ok(question.renew.into_iter().zip(ttls).map(answer).collect())
+    let renewed = question.renew.into_iter().zip(ttls);
+    Ok(renewed.map(|(id, ttl)| LeaseKeepAliveResponse { header, id, ttl }).collect())
 }
 
 /// The leases of the next request, and of those that have arrived with it. None if the client has closed its sending
@@ -325,26 +328,29 @@ async fn next_ids<B: Backend>(
     let mut ids = vec![api.validate(caller, first).await?.request.id];
 
     let member = api.member_state();
-    let validate = |request: LeaseKeepAliveRequest| {
-        Ok::<_, Status>(api.validator.validate(&member, caller, request)?.request.id)
-    };
     while ids.len() < RENEWAL_BATCH {
-        let next = |cx: &mut std::task::Context<'_>| {
-            Poll::Ready(match Pin::new(&mut *requests).poll_next(cx) {
-                Poll::Ready(Some(next)) => Some(next),
-                Poll::Ready(None) | Poll::Pending => None,
-            })
-        };
-        match std::future::poll_fn(next).await.map(|next| validate(next.map_err(unreadable)?)) {
-            Some(Ok(id)) => ids.push(id),
-            Some(Err(error)) => {
+        let Some(request) = ready_item(requests).await else { break };
+        let validated = request.map_err(unreadable).and_then(|request| {
+            api.validator.validate(&member, caller, request).map_err(Status::from)
+        });
+        match validated {
+            Ok(validated) => ids.push(validated.request.id),
+            Err(error) => {
                 *failed = Some(error);
                 break;
             }
-            None => break,
         }
     }
     Ok(ids)
+}
+
+/// The next item of `stream`, if it has arrived already.
+async fn ready_item<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
+    std::future::poll_fn(|cx| match Pin::new(&mut *stream).poll_next(cx) {
+        Poll::Pending => Poll::Ready(None),
+        ready => ready,
+    })
+    .await
 }
 
 /// The status for a renewal that tonic has not read. Its code for a large message differs from that of other methods.

@@ -52,7 +52,9 @@ impl<B: Backend> Api<B> {
             return Ok(id);
         }
         let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_LEASE_TTL_SECS };
-        Ok(self.grant(self.validate(caller, request).await?).await?.1.id)
+        let validated = self.validate(caller, request).await?;
+        let (_, grant) = self.grant(validated).await?;
+        Ok(grant.id)
     }
 
     /// Writes the key of `lease` below `prefix`. An existing key keeps its position in the queue, and gets the `value`.
@@ -63,7 +65,9 @@ impl<B: Backend> Api<B> {
         lease: i64,
         value: Bytes,
     ) -> Result<Enqueued<B>, Status> {
-        let (api, caller, prefix) = (self.clone(), caller.clone(), prefix.clone());
+        let api = self.clone();
+        let caller = caller.clone();
+        let prefix = prefix.clone();
         let cleanup = self.stream_shutdown.cleanup();
         let write = async move {
             let _until_there_is_a_waiter = cleanup;
@@ -88,8 +92,8 @@ impl<B: Backend> Api<B> {
         let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
         let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
 
-        let [own, first] = [1, 2].map(|at| key_in(&answer, at));
-        let own = own.unwrap_or_default();
+        let own = key_in(&answer, 1).unwrap_or_default();
+        let first = key_in(&answer, 2);
         let is_first = first.is_none_or(|first| first.create_revision == own.create_revision);
         let queue_key = QueueKey { key, created: own.create_revision };
 
@@ -117,9 +121,9 @@ impl<B: Backend> Api<B> {
         };
 
         loop {
-            let found =
-                self.range(self.validate(caller, before.clone()).await?).await?.into_inner();
-            let (Some(before), header) = first_of(found) else { break };
+            let (Some(before), header) = self.read_first(caller, before.clone()).await? else {
+                break;
+            };
             let next = header.revision + 1;
             let mut changes = Changes::new(self, caller, before.key, Bytes::new(), next).await?;
             while let Some(change) = changes.next().await?
@@ -128,9 +132,19 @@ impl<B: Backend> Api<B> {
         }
 
         let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
-        let (own, header) =
-            first_of(self.range(self.validate(caller, own).await?).await?.into_inner());
+        let (own, header) = self.read_first(caller, own).await?;
         Ok(own.filter(|own| own.create_revision == queue_key.created).map(|_| header))
+    }
+
+    /// The first key of a range that `caller` reads.
+    async fn read_first(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+    ) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
+        let validated = self.validate(caller, request).await?;
+        let found = self.range(validated).await?;
+        Ok(first_of(found.into_inner()))
     }
 
     /// Deletes `queue_key`, if it is still the one that was enqueued.
@@ -191,7 +205,8 @@ impl<B: Backend> Drop for Waiter<B> {
         let Some((caller, condition)) = self.waits.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
 
-        let (api, cleanup) = (self.api.clone(), self.cleanup.clone());
+        let api = self.api.clone();
+        let cleanup = self.cleanup.clone();
         runtime.spawn(async move {
             let _until_it_is_deleted = cleanup;
             while let Err(error) = api.delete_if(&caller, condition.clone()).await {

@@ -48,6 +48,8 @@ impl<B: Backend> Api<B> {
 
         // Clients compare the size with the quota, so the log is not part of it.
         let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
+        let quota =
+            self.limits.quota_bytes.map_or(-1, |bytes| bytes.try_into().unwrap_or(i64::MAX));
         Ok(Response::new(FullStatusResponse {
             header: Some(self.header_at(revision)),
             version: API_VERSION.to_owned(),
@@ -60,10 +62,7 @@ impl<B: Backend> Api<B> {
             db_size_in_use: size,
             is_learner: cluster.member(vitals.member_id).is_some_and(|member| member.is_learner),
             storage_version: CLUSTER_VERSION.to_owned(),
-            db_size_quota: self
-                .limits
-                .quota_bytes
-                .map_or(-1, |it| it.try_into().unwrap_or(i64::MAX)),
+            db_size_quota: quota,
             downgrade_info: Some(DowngradeInfo::default()),
         }))
     }

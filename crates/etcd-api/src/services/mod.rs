@@ -106,15 +106,14 @@ impl<B: Backend> Api<B> {
     ) -> Self {
         let validator = Arc::new(Validator::new(limits, &backend, access.clone()));
         let UserAccess { passwords, tokens, refusals, .. } = access;
-        let (limits, raising, lease_ids) = (Arc::new(limits), Arc::default(), Arc::default());
         Self {
             backend,
             requests: RequestBudget::new(limits.request_budget_bytes()),
-            limits,
+            limits: Arc::new(limits),
             validator,
             quota: Arc::default(),
-            raising,
-            lease_ids,
+            raising: Arc::default(),
+            lease_ids: Arc::default(),
             stream_shutdown,
             backups,
             login_slots: Arc::default(),

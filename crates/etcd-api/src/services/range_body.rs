@@ -110,7 +110,9 @@ impl<B: Backend> Api<B> {
         let ahead = if len <= MAX_BUFFERED_BYTES { usize::MAX } else { 1 };
         for piece in body.listing.insert(listing).take(ahead) {
             let Ok(piece) = piece else { return Ok(None) };
-            body.ready.extend((!piece.is_empty()).then_some(piece));
+            if !piece.is_empty() {
+                body.ready.push_back(piece);
+            }
             tokio::task::yield_now().await;
         }
         body.listing.take_if(|listing| listing.remaining() == 0); // releases the pin
@@ -135,9 +137,8 @@ impl<B: Backend> Api<B> {
 /// The response with one message, and the memory that its handler has reserved.
 pub(super) fn unary_response(response: tonic::Response<impl Message>) -> Response {
     let (_, message, mut extensions) = response.into_parts();
-    into_http(
-        RangeBody::whole(&message).map(|body| (body, extensions.remove().unwrap_or_default())),
-    )
+    let memory = extensions.remove().unwrap_or_default();
+    into_http(RangeBody::whole(&message).map(|body| (body, memory)))
 }
 
 fn into_http(answer: Result<(RangeBody, ResponseMemory), Error>) -> Response {
@@ -188,7 +189,8 @@ impl RangeBody {
 
     /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).
     fn whole(message: &impl Message) -> Result<Self, Error> {
-        let (len, mut encoded) = (message.encoded_len(), Vec::new());
+        let len = message.encoded_len();
+        let mut encoded = Vec::new();
         put_header(len, &mut encoded)?;
         encoded.reserve_exact(len);
         message.encode_raw(&mut encoded);

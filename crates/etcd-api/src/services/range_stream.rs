@@ -91,7 +91,8 @@ impl Frames {
             self.ready = part?.into();
         }
 
-        let (len, mut field) = (self.ready.iter().map(Bytes::len).sum::<usize>(), Vec::new());
+        let len: usize = self.ready.iter().map(Bytes::len).sum();
+        let mut field = Vec::new();
         encode_key(RANGE_RESPONSE, WireType::LengthDelimited, &mut field);
         encode_varint(len as u64, &mut field);
 

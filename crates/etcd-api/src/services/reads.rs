@@ -20,10 +20,9 @@ pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
     static TOO_LARGE: LimitWarning = LimitWarning::new();
     if bytes > MAX_ANSWER_BYTES {
         TOO_LARGE.log("an answer is not sent, because it exceeds the limit of 2 GiB");
-        Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER_BYTES })
-    } else {
-        Ok(())
+        return Err(Error::AnswerTooLarge { bytes, max: MAX_ANSWER_BYTES });
     }
+    Ok(())
 }
 
 /// Waits until there is memory for an answer of `bytes`.
@@ -101,7 +100,7 @@ impl<B: Backend> Api<B> {
 
             match read.await {
                 Ok((Reply::Txn(mut response), memory)) => {
-                    response.header = response.header.map(|it| self.header_at(it.revision));
+                    response.header = response.header.map(|header| self.header_at(header.revision));
                     return Ok((response, memory));
                 }
                 Ok(_) => return Err(Error::WrongReply),

@@ -38,9 +38,11 @@ impl<T> Stream for ResponseStream<T> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(next) = &mut self.0 else { return Poll::Ready(None) };
-        let next = ready!(next.as_mut().poll(cx));
-        let (item, rest) = next.map_or((None, Self(None)), |(item, rest)| (Some(item), rest));
+        let Some((item, rest)) = ready!(next.as_mut().poll(cx)) else {
+            self.0 = None;
+            return Poll::Ready(None);
+        };
         *self = rest;
-        Poll::Ready(item)
+        Poll::Ready(Some(item))
     }
 }

@@ -192,7 +192,7 @@ async fn receive(
     next: Next,
 ) -> Response {
     let path = request.uri().path();
-    let takes_one = METHODS.iter().any(|it| it.path == path && !it.streams_requests);
+    let takes_one = METHODS.iter().any(|method| method.path == path && !method.streams_requests);
     if !takes_one && !path.starts_with("/grpc.health.v1.Health/") {
         return next.run(request).await;
     }

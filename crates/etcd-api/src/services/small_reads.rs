@@ -103,8 +103,12 @@ impl<B: Backend> Api<B> {
             return Ok(true);
         }
         let is_sorted = range.sort_order != 0 && range.limit > 0;
-        Ok(!is_sorted
-            && self.backend.kv().with(|store| store.measure(range, FEW_KEYS))?.next.is_none())
+        if is_sorted {
+            return Ok(false);
+        }
+
+        let measured = self.backend.kv().with(|store| store.measure(range, FEW_KEYS))?;
+        Ok(measured.next.is_none())
     }
 
     fn small_range(

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Instant};
 
+use bytes::Bytes;
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::backup::Origin;
 use ring::digest;
@@ -34,7 +35,8 @@ impl<B: Backend> Api<B> {
         &self,
         validated: &Validated<'_, SnapshotRequest>,
     ) -> Result<Parts, Status> {
-        let (caller, generation) = (validated.caller.clone(), validated.generation);
+        let caller = validated.caller.clone();
+        let generation = validated.generation;
         let slot = self.backups.slot()?;
         let (parts, sent) = mpsc::channel(PARTS_PER_READ);
         let ended = self.stream_shutdown.ended(caller.requires_leader);
@@ -66,12 +68,7 @@ impl<B: Backend> Api<B> {
         (caller, generation): (&Caller, u64),
     ) -> Result<(), Status> {
         let begun = Instant::now();
-        let (api, into, wanted) = (self.clone(), Arc::clone(slot), parts.clone());
-        let write = move || {
-            let is_wanted = || !wanted.is_closed();
-            api.backups.write(&into, api.backend.kv(), api.origin(), is_wanted)
-        };
-        let len = run_blocking(write).await?;
+        let len = self.write_file(slot, parts).await?;
         self.validator.authorize_again(generation, caller, &SnapshotRequest {})?;
         log::info!(
             target: "oarlock_server::api::snapshot",
@@ -80,17 +77,13 @@ impl<B: Backend> Api<B> {
             begun.elapsed()
         );
 
-        let (mut at, mut hash) = (0, digest::Context::new(&digest::SHA256));
+        let mut at = 0;
+        let mut hash = digest::Context::new(&digest::SHA256);
         while at < len {
-            let (from, bytes) =
-                (Arc::clone(slot), (len - at).min((PARTS_PER_READ * PART_BYTES) as u64));
-            let read = move || {
-                let piece = from.read(at, bytes as usize)?;
-                hash.update(&piece);
-                Ok((piece, hash))
-            };
+            let bytes = (len - at).min((PARTS_PER_READ * PART_BYTES) as u64);
             let mut piece;
-            (piece, hash) = run_blocking(read).await?;
+            (piece, hash) = read_and_hash(slot, at, bytes as usize, hash).await?;
+
             while !piece.is_empty() {
                 let blob = piece.split_to(PART_BYTES.min(piece.len()));
                 at += blob.len() as u64;
@@ -113,11 +106,42 @@ impl<B: Backend> Api<B> {
         Ok(())
     }
 
+    /// Writes the backup into `slot`, and returns its length. Gives up once nobody receives `parts`.
+    async fn write_file(
+        &self,
+        slot: &Arc<BackupSlot>,
+        parts: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+    ) -> Result<u64, Status> {
+        let api = self.clone();
+        let slot = Arc::clone(slot);
+        let parts = parts.clone();
+        run_blocking(move || {
+            api.backups.write(&slot, api.backend.kv(), api.origin(), || !parts.is_closed())
+        })
+        .await
+    }
+
     /// What the backup says about this cluster.
     fn origin(&self) -> Origin {
         let vitals = self.backend.vitals();
         offline::origin(&self.backend.cluster(), vitals.applied, vitals.term)
     }
+}
+
+/// Reads `len` bytes of the backup from `offset` on, and returns them with the `hash` that covers them too.
+async fn read_and_hash(
+    slot: &Arc<BackupSlot>,
+    offset: u64,
+    len: usize,
+    mut hash: digest::Context,
+) -> Result<(Bytes, digest::Context), Status> {
+    let slot = Arc::clone(slot);
+    run_blocking(move || {
+        let piece = slot.read(offset, len)?;
+        hash.update(&piece);
+        Ok((piece, hash))
+    })
+    .await
 }
 
 /// Runs `work`, which may wait for the disk, on tokio's blocking pool.

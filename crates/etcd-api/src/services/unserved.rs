@@ -38,8 +38,8 @@ pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
     let version = ClientVersion::of(request.headers());
     let mut response = next.run(request).await;
 
-    let learner = || Error::NotSupportedForLearner.to_string().replace(' ', "%20");
-    if response.headers().get(GRPC_MESSAGE).is_some_and(|message| *message == learner()) {
+    let message = response.headers().get(GRPC_MESSAGE);
+    if message.is_some_and(|message| *message == escaped(&Error::NotSupportedForLearner)) {
         response.headers_mut().insert(GRPC_STATUS, i32::from(version.learner_code(&path)).into());
     }
 
@@ -66,13 +66,18 @@ const INVALID_ARGUMENT: &str = "3";
 fn reword(mut response: Response) -> Response {
     let message = response.headers().get(GRPC_MESSAGE).and_then(|message| message.to_str().ok());
     if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached"))
-        && let Ok(text) = HeaderValue::try_from(Refusal::TooDeep.to_string().replace(' ', "%20"))
+        && let Ok(text) = HeaderValue::try_from(escaped(&Refusal::TooDeep))
     {
         Error::from(Refusal::TooDeep).log_limit();
         response.headers_mut().insert(GRPC_MESSAGE, text);
         response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(INVALID_ARGUMENT));
     }
     response
+}
+
+/// The text of `error` as `grpc-message` has it, if spaces are its only special characters.
+fn escaped(error: &impl ToString) -> String {
+    error.to_string().replace(' ', "%20")
 }
 
 /// Why a method is not served. The texts contain only characters that `grpc-message` allows unescaped.

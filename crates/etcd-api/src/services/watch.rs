@@ -229,7 +229,9 @@ impl<B: Backend> Session<B> {
 
             let ended = self.end_denied_watches();
             match &next {
-                Next::Response(it) if it.events.is_empty() || !ended.contains(&it.watch_id) => {
+                Next::Response(response)
+                    if response.events.is_empty() || !ended.contains(&response.watch_id) =>
+                {
                     return next;
                 }
                 _ if ended.is_empty() => return next,
@@ -249,7 +251,7 @@ impl<B: Backend> Session<B> {
 
         let ended = self.watches.cancel_where(|key, range_end| {
             let checked =
-                rights.clone().and_then(|it| Ok(it.check(Access::Read, key, range_end)?));
+                rights.clone().and_then(|rights| Ok(rights.check(Access::Read, key, range_end)?));
             Some(cancel_reason(self.denial.insert(checked.err()?)))
         });
         if let Some(denial) = self.denial.as_ref().filter(|_| !ended.is_empty()) {
@@ -261,8 +263,10 @@ impl<B: Backend> Session<B> {
 
     /// How many bytes of events may be made before they are reserved: none while the connection waits for memory.
     fn unreserved(&self) -> usize {
-        let has_memory =
-            self.caller.budget().is_none_or(|it| it.try_reserve(SMALL_RESPONSE_BYTES).is_some());
+        let has_memory = self
+            .caller
+            .budget()
+            .is_none_or(|budget| budget.try_reserve(SMALL_RESPONSE_BYTES).is_some());
         if has_memory { SMALL_RESPONSE_BYTES } else { 0 }
     }
 
@@ -287,9 +291,11 @@ impl<B: Backend> Session<B> {
 
     /// The next response as gRPC sends it. A small one takes further small ones along that are ready.
     async fn next_encoded(&mut self) -> Result<EncodedResponses, Status> {
-        let (mut response, mut encoded) = (self.next().await?, EncodedResponses::default());
+        let mut response = self.next().await?;
         let is_small = self.memory.get().is_none();
         let most = if is_small { self.unreserved() } else { 0 };
+
+        let mut encoded = EncodedResponses::default();
         loop {
             encoded.push(response)?;
             if encoded.len() >= most {

@@ -41,9 +41,14 @@ impl EncodedResponses {
 
     /// Takes the first piece. It has no spare capacity, which no budget would count.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
-        let tail =
-            || (!self.tail.is_empty()).then(|| take(&mut self.tail).into_boxed_slice().into());
-        self.pieces.pop_front().or_else(tail)
+        if self.pieces.is_empty() && !self.tail.is_empty() {
+            return Some(self.take_tail());
+        }
+        self.pieces.pop_front()
+    }
+
+    fn take_tail(&mut self) -> Bytes {
+        take(&mut self.tail).into_boxed_slice().into()
     }
 
     pub(super) fn push(&mut self, mut response: WatchResponse) -> Result<(), Error> {
@@ -76,10 +81,13 @@ impl EncodedResponses {
 
     fn put_shared(&mut self, field: u32, mut kv: KeyValue) {
         self.put_length(field, kv.encoded_len());
-        let (value, lease) = (take(&mut kv.value), take(&mut kv.lease));
+        let value = take(&mut kv.value);
+        let lease = take(&mut kv.lease);
         kv.encode_raw(&mut self.tail);
+
         self.put_length(VALUE, value.len());
-        self.pieces.extend([take(&mut self.tail).into_boxed_slice().into(), value]);
+        let before_value = self.take_tail();
+        self.pieces.extend([before_value, value]);
         KeyValue { lease, ..Default::default() }.encode_raw(&mut self.tail);
     }
 

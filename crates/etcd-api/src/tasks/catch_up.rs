@@ -64,7 +64,8 @@ async fn trusted(backend: &impl Backend, replay_end: u64, election_timeout: Dura
     }
 
     // A member publishes its client URLs behind everything that was committed before its first start.
-    let (id, cluster) = (backend.vitals().member_id, backend.cluster());
+    let id = backend.vitals().member_id;
+    let cluster = backend.cluster();
     if cluster.member(id).is_none_or(|own| own.client_urls.is_empty()) {
         return std::future::pending().await;
     }

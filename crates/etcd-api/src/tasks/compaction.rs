@@ -110,7 +110,8 @@ impl Compactor {
 /// Compacts while this member leads. Every member counts the time, so a new leader goes on where the former one
 /// stopped.
 pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
-    let (start, mut compactor) = (Instant::now(), Compactor::new(retention));
+    let start = Instant::now();
+    let mut compactor = Compactor::new(retention);
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -223,7 +224,7 @@ mod tests {
         assert_eq!(first, [(34, 1020), (51, 2040)], "the older half, though it is younger");
     }
 
-    /// A cluster of the first release may have nine tenths of its quota in keys that it overwrites all day.
+    /// A cluster of preview 1 may have nine tenths of its quota in keys that it overwrites all day.
     #[test]
     fn history_does_not_fill_what_many_live_keys_leave_of_the_quota() {
         let (quota, live_bytes) = (10_000, 9_000);

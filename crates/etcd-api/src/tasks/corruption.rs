@@ -65,12 +65,15 @@ fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> 
         [] => vec![0],
         members => members.iter().copied().filter(|id| cluster.member(*id).is_some()).collect(),
     };
-    let alarm = |member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
     backend.kv().with(|store| {
         if store.level() < Level::History {
             return Vec::new();
         }
         let raised: Vec<AlarmMember> = store.alarms().collect();
-        members.into_iter().map(alarm).filter(|alarm| !raised.contains(alarm)).collect()
+        members
+            .into_iter()
+            .map(|member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() })
+            .filter(|alarm| !raised.contains(alarm))
+            .collect()
     })
 }

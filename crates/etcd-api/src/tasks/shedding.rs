@@ -23,9 +23,11 @@ pub(crate) async fn watch_fitness(
     shedding: watch::Sender<bool>,
 ) {
     while node.end().is_none() {
-        let (vitals, own) = (node.vitals(), node.id());
+        let vitals = node.vitals();
+        let own = node.id();
         let sheds = if vitals.is_disk_full && !vitals.is_quarantined {
-            let (cluster, transport) = (node.cluster(), Arc::clone(&transport));
+            let cluster = node.cluster();
+            let transport = Arc::clone(&transport);
             spawn_blocking(move || have_fit_majority(&cluster, own, &*transport))
                 .await
                 .unwrap_or(false)
@@ -33,7 +35,8 @@ pub(crate) async fn watch_fitness(
             vitals.is_quarantined
         };
 
-        if shedding.send_if_modified(|was| std::mem::replace(was, sheds) != sheds) {
+        let has_changed = shedding.send_if_modified(|was| std::mem::replace(was, sheds) != sheds);
+        if has_changed {
             let what = if sheds {
                 "cannot follow, and sends its clients to the others"
             } else {
@@ -47,15 +50,20 @@ pub(crate) async fn watch_fitness(
 }
 
 fn have_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> bool {
-    let is_fit = |peer: &Member| {
-        let answer =
-            transport.query(peer.id, &peer.peer_urls, Fitness::QUERY, Bytes::new(), ANSWER_TIMEOUT);
-        Fitness::of(&answer) == Some(Fitness::Fit)
-    };
     let fit = thread::scope(|scope| {
-        let ask = |peer| thread::Builder::new().spawn_scoped(scope, move || is_fit(peer)).ok();
-        let asked: Vec<_> = cluster.voters().filter(|it| it.id != own).filter_map(ask).collect();
-        asked.into_iter().filter_map(|it| it.join().ok()).filter(|is_fit| *is_fit).count()
+        // All are asked before the first answer is waited for.
+        let mut asked = Vec::new();
+        for peer in cluster.voters().filter(|voter| voter.id != own) {
+            let query = thread::Builder::new().spawn_scoped(scope, move || is_fit(peer, transport));
+            asked.extend(query.ok());
+        }
+        asked.into_iter().filter_map(|query| query.join().ok()).filter(|is_fit| *is_fit).count()
     });
     fit > cluster.voters().count() / 2
+}
+
+fn is_fit(peer: &Member, transport: &dyn Transport) -> bool {
+    let answer =
+        transport.query(peer.id, &peer.peer_urls, Fitness::QUERY, Bytes::new(), ANSWER_TIMEOUT);
+    Fitness::of(&answer) == Some(Fitness::Fit)
 }

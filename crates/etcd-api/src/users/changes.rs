@@ -12,12 +12,13 @@ const FIRST_BYTE: u8 = 8 << 3 | 2;
 /// Whether `command` changes users, roles or rights. Pass this to the node's `Config::sync_commits_of`, so that no
 /// restart goes back behind such a change. It looks at one byte of other commands.
 pub fn changes_users(command: &[u8]) -> bool {
+    if command.first() != Some(&FIRST_BYTE) {
+        return false;
+    }
+
     let any_term = 0;
-    command.first() == Some(&FIRST_BYTE)
-        && !matches!(
-            Entry::decode(command.to_vec().into(), Level::Users, any_term),
-            Ok(Ok(Entry { action: Action::Users(Change::Login { .. }), .. }))
-        )
+    let decoded = Entry::decode(command.to_vec().into(), Level::Users, any_term);
+    !matches!(decoded, Ok(Ok(Entry { action: Action::Users(Change::Login { .. }), .. })))
 }
 
 /// Logs a change that has taken effect at the entry `index`.

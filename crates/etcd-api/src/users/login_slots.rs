@@ -27,8 +27,8 @@ pub(crate) struct LoginSlots {
 
 impl Default for LoginSlots {
     fn default() -> Self {
-        let lane = |_| (Semaphore::new(IN_PROGRESS), Semaphore::new(IN_POOL));
-        Self { hasher: RandomState::new(), lanes: (0..LANES).map(lane).collect() }
+        let lanes = (0..LANES).map(|_| (Semaphore::new(IN_PROGRESS), Semaphore::new(IN_POOL)));
+        Self { hasher: RandomState::new(), lanes: lanes.collect() }
     }
 }
 

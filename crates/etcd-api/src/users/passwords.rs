@@ -54,9 +54,9 @@ impl Passwords {
         }
 
         let cost = self.cost;
-        let hash = move || bcrypt::hash_with_result(&*password.0, cost);
-        let parts = self.pool.run(Queue::Changes, hash).await?;
-        let parts = parts.map_err(|_| Error::Crypto("hash the password"))?;
+        let hashing =
+            self.pool.run(Queue::Changes, move || bcrypt::hash_with_result(&*password.0, cost));
+        let parts = hashing.await?.map_err(|_| Error::Crypto("hash the password"))?;
         Ok(PasswordHash::new(parts.format_for_version(Version::TwoA).as_bytes()))
     }
 
@@ -72,15 +72,17 @@ impl Passwords {
         let hash = hash.and_then(|hash| str::from_utf8(hash.expose()).ok());
         let hash = hash.filter(|hash| hash.parse::<HashParts>().is_ok()).map(str::to_owned);
         let cost = self.cost;
-        let verify = move || match hash {
-            Some(hash) => bcrypt::verify(&*password.0, &hash).unwrap_or(false),
-            None => {
-                drop(std::hint::black_box(bcrypt::hash_with_salt(&*password.0, cost, [0; 16])));
-                false
-            }
-        };
-        self.pool.run(Queue::Logins, verify).await
+        self.pool.run(Queue::Logins, move || is_hash_of(&password, hash.as_deref(), cost)).await
     }
+}
+
+/// Without a `hash`, does the work for one of this `cost`.
+fn is_hash_of(password: &Secret, hash: Option<&str>, cost: u32) -> bool {
+    let Some(hash) = hash else {
+        drop(std::hint::black_box(bcrypt::hash_with_salt(&*password.0, cost, [0; 16])));
+        return false;
+    };
+    bcrypt::verify(&*password.0, hash).unwrap_or(false)
 }
 
 #[cfg(test)]

@@ -58,12 +58,12 @@ impl Pool {
         work: W,
     ) -> impl Future<Output = Result<T, Error>> + use<T, W> {
         let (sender, result) = oneshot::channel();
-        let job = move || {
+        let job = Box::new(move || {
             if !sender.is_closed() {
                 drop(sender.send(work()));
             }
-        };
-        self.push(queue, Box::new(job));
+        });
+        self.push(queue, job);
         async { result.await.map_err(|_| Error::TooManyRequests) }
     }
 
@@ -73,7 +73,10 @@ impl Pool {
         if state.threads < self.max_threads {
             let pool = self.clone();
             let builder = thread::Builder::new().name("oarlock-bcrypt".into());
-            state.threads += usize::from(builder.spawn(move || pool.work()).is_ok());
+            let started = builder.spawn(move || pool.work());
+            if started.is_ok() {
+                state.threads += 1;
+            }
         }
 
         let has_room = state.queues[queue as usize].len() < JOBS_PER_THREAD * state.threads;
@@ -94,7 +97,9 @@ impl Pool {
     fn next_or_retire(&self) -> Option<Job> {
         let mut state = self.state.lock();
         let job = state.queues.iter_mut().find_map(VecDeque::pop_front);
-        state.threads -= usize::from(job.is_none());
+        if job.is_none() {
+            state.threads -= 1;
+        }
         job
     }
 }

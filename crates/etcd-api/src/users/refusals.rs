@@ -62,7 +62,8 @@ impl Refusals {
 
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
         let caller = if user.is_empty() { "a client".to_owned() } else { format!("user {user:?}") };
-        let address = address.map_or_else(|| "an unknown address".to_owned(), |it| it.to_string());
+        let address =
+            address.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
         let cause = match error {
             Error::InvalidToken(fault) => format!(": {fault}"),
             Error::Auth(AuthError::OldRevision) => {
@@ -80,7 +81,8 @@ impl Tally {
     fn add(&mut self) -> Option<u64> {
         self.count += 1;
         if self.period_began.is_none_or(|began| began.elapsed() >= PERIOD) {
-            (self.period_began, self.lines) = (Some(Instant::now()), 0);
+            self.period_began = Some(Instant::now());
+            self.lines = 0;
         }
         self.lines = self.lines.saturating_add(1);
         (self.lines <= MAX_LINES).then_some(self.count)

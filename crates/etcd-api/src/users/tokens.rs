@@ -119,7 +119,8 @@ impl Tokens {
             Provider::Simple(simple) => simple.issue(propose, caller).await,
             Provider::Signed(signed) => {
                 // RSA takes milliseconds. The pool for passwords bounds the rate of these tasks.
-                let (jwt, caller) = (signed.jwt.clone(), caller.clone());
+                let jwt = signed.jwt.clone();
+                let caller = caller.clone();
                 let token = tokio::task::spawn_blocking(move || jwt.sign(&caller, unix_time()));
                 token.await.map_err(|_| Error::Stopped)?
             }

@@ -5,10 +5,11 @@ use oarlock_kv::{
     pb::{TxnRequest, request_op::Request},
 };
 
-/// Refuses a transaction that deletes a range without an upper bound, and also puts a key in it. The first release
-/// refuses it, while etcd's check treats such a range as empty.
+/// Refuses a transaction that deletes a range without an upper bound, and also puts a key in it. Preview 1 refuses it,
+/// while etcd's check treats such a range as empty.
 pub(super) fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
-    let (mut longest, mut deletes_all) = (0, false);
+    let mut longest = 0;
+    let mut deletes_all = false;
     let mut spelled_out = request.clone();
     for_each(&mut spelled_out, &mut |op| match op {
         Request::RequestPut(put) => longest = longest.max(put.key.len()),

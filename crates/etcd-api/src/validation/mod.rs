@@ -116,7 +116,8 @@ impl Validator {
             .push((std::any::type_name::<R>(), caller.peer().map(|peer| peer.address())));
 
         let needs = request.needs();
-        if member.vitals.is_quarantined && (needs.voter || needs.own_state) {
+        let needs_sound_member = needs.voter || needs.own_state;
+        if member.vitals.is_quarantined && needs_sound_member {
             return Err(Error::CannotFollow); // a member in quarantine serves nothing (M20)
         }
         if needs.voter && member.is_learner {
@@ -204,11 +205,15 @@ impl MemberState {
 
     /// Whether a request has to wait for a newer state, and is not refused anyway.
     pub(crate) fn must_wait(&self, caller: &Caller, request: &impl Rules) -> bool {
+        if self.is_replaying {
+            return true;
+        }
+
         let needs = request.needs();
         let lacks_leader =
             needs.leader_if_asked && caller.requires_leader && self.vitals.leader == 0;
-        let is_refused =
-            lacks_leader || self.vitals.is_quarantined || needs.voter && self.is_learner;
-        self.is_replaying || self.is_behind && needs.own_state && !is_refused
+        let lacks_vote = needs.voter && self.is_learner;
+        let is_refused = lacks_leader || lacks_vote || self.vitals.is_quarantined;
+        self.is_behind && needs.own_state && !is_refused
     }
 }

@@ -72,7 +72,8 @@ impl Principal<'_> {
 
     /// Whether the caller is the valid user `name`.
     pub(super) fn is(&self, name: &str) -> bool {
-        self.user().is_ok() && self.identity.as_ref().is_ok_and(|it| it.parts().0 == name)
+        self.user().is_ok()
+            && self.identity.as_ref().is_ok_and(|identity| identity.parts().0 == name)
     }
 }
 
@@ -106,7 +107,8 @@ impl Validator {
         if generation == self.store.users_generation() {
             return Ok(());
         }
-        self.authorize(&self.users().users, caller, request).inspect_err(|it| self.note(caller, it))
+        self.authorize(&self.users().users, caller, request)
+            .inspect_err(|error| self.note(caller, error))
     }
 
     /// The rights with which the watches of `caller` go on (U5).

@@ -153,7 +153,11 @@ impl Rules for pb::AuthRoleGetRequest {
     }
 
     fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
-        if caller.user().is_ok_and(|it| it.has_role(&self.role)) { Ok(()) } else { caller.root() }
+        if caller.user().is_ok_and(|user| user.has_role(&self.role)) {
+            Ok(())
+        } else {
+            caller.root()
+        }
     }
 }
 
@@ -227,11 +231,7 @@ impl Rules for pb::TxnRequest {
     }
 
     fn operations(&self) -> usize {
-        let count = |op: &pb::RequestOp| match &op.request {
-            Some(Request::RequestTxn(txn)) => 1 + txn.compare.len() + txn.operations(),
-            _ => 1,
-        };
-        self.success.iter().chain(&self.failure).map(count).sum()
+        self.success.iter().chain(&self.failure).map(operations_of).sum()
     }
 
     fn check(&self, validator: &Validator, member: &MemberState) -> Result<(), Error> {
@@ -248,6 +248,14 @@ impl Rules for pb::TxnRequest {
 
     fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
         Ok(rights::txn(&caller.user()?, self)?)
+    }
+}
+
+/// The operation itself, and the comparisons and operations that it nests.
+fn operations_of(op: &pb::RequestOp) -> usize {
+    match &op.request {
+        Some(Request::RequestTxn(txn)) => 1 + txn.compare.len() + txn.operations(),
+        _ => 1,
     }
 }
 
@@ -295,8 +303,8 @@ impl Rules for pb::MemberUpdateRequest {
 
 /// Makes etcd's check of URLs given at run time, and checks that this member can dial them.
 fn check_urls(urls: &[String], has_tls: bool) -> Result<(), Error> {
-    let is_good =
-        |url: &String| check_peer_url(url).is_ok() && (has_tls || !url.starts_with("https://"));
-    let is_dialable = check_peer_urls(0, urls).is_ok();
-    if is_dialable && urls.iter().all(is_good) { Ok(()) } else { Err(Error::BadUrls) }
+    let are_valid = urls.iter().all(|url| check_peer_url(url).is_ok());
+    let lacks_tls = !has_tls && urls.iter().any(|url| url.starts_with("https://"));
+    let is_dialable = check_peer_urls(0, urls).is_ok() && !lacks_tls;
+    if are_valid && is_dialable { Ok(()) } else { Err(Error::BadUrls) }
 }

@@ -32,9 +32,6 @@ const NOT_PEM: &str = "PEM: the file is damaged, or has another format";
 /// The requirement that a file without a fitting private key misses, for messages.
 pub(super) fn private_needs(method: Method, file: &[u8]) -> &'static str {
     let blocks = pem::parse_many(file).unwrap_or_default();
-    let is_encrypted = |block: &pem::Pem| {
-        block.tag().contains("ENCRYPTED") || block.headers().get("DEK-Info").is_some()
-    };
     match method {
         Method::Hmac(_) => "a secret that is not empty",
         _ if blocks.is_empty() => NOT_PEM,
@@ -63,10 +60,11 @@ fn rsa_needs(key: &[u8]) -> Option<&'static str> {
 
     // A key with two primes has nine fields. A tenth lists further primes.
     match fields.len() {
-        9 if !fields[2]
-            .decode_as::<u64>()
-            .is_ok_and(|exponent| RSA_EXPONENTS.contains(&exponent)) =>
-        {
+        9 => {
+            let exponent = fields[2].decode_as::<u64>();
+            if exponent.is_ok_and(|exponent| RSA_EXPONENTS.contains(&exponent)) {
+                return None;
+            }
             Some("a public exponent from 65537 to 2^33: make a new key with `openssl genrsa 2048`")
         }
         10 => Some("RSA with only two primes: make a new key with `openssl genrsa 2048`"),
@@ -88,6 +86,10 @@ pub(super) fn public_needs(method: Method, file: &[u8]) -> &'static str {
     }
 }
 
+fn is_encrypted(block: &pem::Pem) -> bool {
+    block.tag().contains("ENCRYPTED") || block.headers().get("DEK-Info").is_some()
+}
+
 fn is_public(block: &pem::Pem) -> bool {
     block.tag().contains("PUBLIC KEY") || block.tag() == "CERTIFICATE"
 }
@@ -97,10 +99,12 @@ pub(super) fn weakness(method: Method, file: &[u8]) -> Option<String> {
     let Method::Hmac(hash) = method else { return None };
     let blocks = pem::parse_many(file).unwrap_or_default();
     let needed = hash.digest_algorithm().output_len(); // RFC 7518, section 3.2
-    let fault = if !blocks.is_empty() && blocks.iter().all(is_public) || file.starts_with(b"ssh-") {
+    let is_public_pem = !blocks.is_empty() && blocks.iter().all(is_public);
+    let is_blank = !file.is_empty() && file.trim_ascii().is_empty();
+
+    let fault = if is_public_pem || file.starts_with(b"ssh-") {
         "is a public key"
-    } else if (1..needed).contains(&file.len()) || !file.is_empty() && file.trim_ascii().is_empty()
-    {
+    } else if (1..needed).contains(&file.len()) || is_blank {
         "is too short"
     } else {
         return None;
@@ -112,7 +116,10 @@ pub(super) fn weakness(method: Method, file: &[u8]) -> Option<String> {
 pub(super) fn private(method: Method, file: &[u8]) -> Option<(SigningKey, VerifyingKey)> {
     let key = match method {
         Method::Hmac(_) => bare_private(method, file),
-        _ => pem::parse_many(file).ok()?.iter().find_map(|it| bare_private(method, it.contents())),
+        _ => pem::parse_many(file)
+            .ok()?
+            .iter()
+            .find_map(|block| bare_private(method, block.contents())),
     }?;
     key.verifying_key(method).map(|verifying| (key, verifying))
 }

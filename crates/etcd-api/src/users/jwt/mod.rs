@@ -106,22 +106,9 @@ impl Jwt {
         let name = method.to_owned();
         let method = Method::named(method).ok_or_else(|| JwtError::Method(name.clone()))?;
 
-        let unfit =
-            |path: &Path, half, needs| JwtError::UnfitKey { path: path.to_owned(), half, needs };
-        let pair = private_key.map(|path| {
-            let file = read(path)?;
-            if let Some(weakness) = keys::weakness(method, &file) {
-                let path = path.display();
-                log::warn!(target: "oarlock_server::api::users", "--auth-token: the secret in {path} {weakness}");
-            }
-            keys::private(method, &file)
-                .ok_or_else(|| unfit(path, "private", keys::private_needs(method, &file)))
-        });
-        let public = public_key.filter(|_| !matches!(method, Method::Hmac(_))).map(|path| {
-            let file = read(path)?;
-            keys::public(method, &file)
-                .ok_or_else(|| unfit(path, "public", keys::public_needs(method, &file)))
-        });
+        let pair = private_key.map(|path| load_private(method, path));
+        let public_key = public_key.filter(|_| !matches!(method, Method::Hmac(_)));
+        let public = public_key.map(|path| load_public(method, path));
 
         let (signing, verifying) = match (pair.transpose()?, public.transpose()?) {
             (None, None) => return Err(JwtError::NoKey),
@@ -192,9 +179,34 @@ impl fmt::Debug for Jwt {
     }
 }
 
+/// The private key in the file at `path`, and its public half. Warns of a weak secret.
+fn load_private(method: Method, path: &Path) -> Result<(SigningKey, VerifyingKey), JwtError> {
+    let file = read(path)?;
+    if let Some(weakness) = keys::weakness(method, &file) {
+        let path = path.display();
+        log::warn!(target: "oarlock_server::api::users", "--auth-token: the secret in {path} {weakness}");
+    }
+
+    keys::private(method, &file).ok_or_else(|| JwtError::UnfitKey {
+        path: path.to_owned(),
+        half: "private",
+        needs: keys::private_needs(method, &file),
+    })
+}
+
+fn load_public(method: Method, path: &Path) -> Result<VerifyingKey, JwtError> {
+    let file = read(path)?;
+    keys::public(method, &file).ok_or_else(|| JwtError::UnfitKey {
+        path: path.to_owned(),
+        half: "public",
+        needs: keys::public_needs(method, &file),
+    })
+}
+
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, JwtError> {
-    let unreadable = |cause| JwtError::Unreadable { path: path.to_owned(), cause };
-    fs::read(path).map(Zeroizing::new).map_err(unreadable)
+    fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|cause| JwtError::Unreadable { path: path.to_owned(), cause })
 }
 
 #[cfg(test)]
