@@ -49,6 +49,7 @@ impl Counter {
             snapshots.open_file(found.index, found.term)?.read_exact(&mut content)?;
             (sum, snapshot) = (u64::from_be_bytes(content), found.index);
         }
+
         // This log has no peers, so every entry in it counts. With peers, only committed entries do.
         let mut applied = snapshot;
         while applied < log.last_index() {
@@ -58,6 +59,7 @@ impl Counter {
                 applied = entry.index;
             }
         }
+
         let term = log.hard_state().term + 1; // a new term for each start
         let state = HardState { term, vote: 1, commit: applied };
         log.wait(log.append(&Batch::hard_state(state))?)?;
@@ -72,6 +74,7 @@ impl Counter {
             .collect();
         let ticket = self.log.append(&Batch::of(&entries))?;
         self.log.wait(ticket)?; // answer the callers only after this
+
         self.sum += steps.iter().sum::<u64>();
         self.applied = self.log.last_index();
         if self.applied - self.snapshot >= SNAPSHOT_AFTER {

@@ -120,11 +120,13 @@ impl Commit {
             let system = system.map(|text| format!(": {text}")).unwrap_or_default();
             log::error!("the log refuses writes until it is opened again: {error}{system}");
         }
+
         // Under the lock, so that no caller can have checked for poison without having joined the queue.
         let waiting = self.progress.lock().queue.fail();
         for waiter in waiting {
             waiter.wake(Wake::AskAgain);
         }
+
         match &*error {
             Error::Io { op, path, source } => {
                 Error::Io { op, path: path.clone(), source: copy_io_error(source) }
@@ -171,23 +173,27 @@ impl Commit {
         if self.durable.load(Ordering::Acquire) >= lsn.bits() {
             return Ok(Vec::new());
         }
+
         let mut progress = self.progress.lock();
         loop {
             if progress.durable.lsn >= lsn {
                 return Ok(Vec::new());
             }
             self.check()?;
+
             let deadline = match progress.queue.role(Instant::now) {
                 Role::Lead => return self.poison_on_panic(|| self.lead(progress, lock, counters)),
                 Role::Follow => None,
                 Role::Watch(until) => Some(until),
             };
+
             let waiter = Waiter::new(lsn);
             progress.queue.join(waiter.clone());
             drop(progress);
             if waiter.park(deadline) == Wake::Durable {
                 return Ok(Vec::new());
             }
+
             progress = self.progress.lock();
             progress.queue.leave(&waiter);
         }
@@ -205,10 +211,12 @@ impl Commit {
         let target = progress.written;
         let dirty = std::mem::take(&mut progress.dirty);
         drop(progress);
+
         let (took, synced) = self.sync_all(&dirty);
         let in_place = || dirty.last().map_or(Ok(()), |newest| lock.check_after_sync(newest));
         let synced = synced.and_then(|()| in_place());
         counters.syncs.fetch_add(took.len() as u64, Ordering::Relaxed);
+
         let mut progress = self.progress.lock();
         match synced {
             Ok(()) => {

@@ -59,6 +59,7 @@ impl Dump {
                 }
                 opened => opened,
             };
+
             self.begun = true;
             return Some(surveyed.and_then(|surveyed| {
                 let mut bytes = vec![0; surveyed.segment.size as usize];
@@ -119,6 +120,7 @@ impl Iterator for SegmentRecords {
             }
             Err(fault) => fault,
         };
+
         let rest = bytes.get(*at as usize..).unwrap_or_default();
         // A recycled file has old bytes behind the frames; only frames count there.
         let mut behind = HeaderSearch::new(bytes, segment.key, segment.id, *at);
@@ -129,6 +131,7 @@ impl Iterator for SegmentRecords {
             let missing = missing.take()?;
             return Some(Err(Error::corrupt(missing, 0_u64, Damage::Missing)));
         }
+
         let whole = |at: &u32| read_frame(bytes, segment.key, segment.id, *at).is_ok();
         let headers = HeaderSearch::new(bytes, segment.key, segment.id, at.saturating_add(8));
         let next = headers.map(|header| header.lsn.offset()).find(whole);

@@ -170,6 +170,7 @@ impl Examination {
         if segments.is_empty() {
             return Err(Error::NotFound { dir: dir.into() });
         }
+
         let names = match snapshots.map(|dir| (dir, files.list(dir))) {
             Some((_, Err(error))) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             Some((dir, listed)) => {
@@ -210,6 +211,7 @@ impl Examination {
                     .collect(),
             }
         });
+
         let snapshots: Vec<_> =
             names.into_iter().map(|path| SnapshotReport::new(&*metered, path)).collect();
         let reaches = |report: &SnapshotReport, index| match report.state {

@@ -185,10 +185,12 @@ impl Index {
     pub(crate) fn shift(&mut self) {
         let first = self.first();
         let Some(term) = self.term(first).filter(|_| self.contains(first)) else { return };
+
         let emptied = self.runs.iter().take_while(|run| run.next() <= first).count();
         for run in self.runs.iter_mut().take(emptied + 1) {
             run.shift();
         }
+
         self.base.index = first;
         self.set_base_term(term);
         self.drop_terms();
@@ -201,6 +203,7 @@ impl Index {
             if run.segment.id >= keep || first_needed_after(run, next) > before {
                 break;
             }
+
             let Some(run) = self.runs.pop_front() else { break };
             let last = run.next() - 1;
             if let Some(term) = self.term_of_released(last) {
@@ -240,6 +243,7 @@ impl Index {
         while self.terms.get(1).is_some_and(|(next, _)| *next <= first) {
             self.terms.pop_front();
         }
+
         if self.last() < first {
             self.terms.clear();
         } else if let Some(front) = self.terms.front_mut() {

@@ -383,11 +383,13 @@ impl Wal {
         let open = inner.keep_open()?;
         let mut waiting = inner.released.lock();
         inner.check()?; // a release that held the lock before may have failed half-way
+
         let covered = inner.state.read().covered().index;
         if before > covered.saturating_add(1) {
             return Err(Error::NotCovered { before, covered });
         }
         let syncs = inner.wait(inner.commit.written().lsn)?;
+
         // The writer's lock keeps new segments from beginning, so the first segment that stays has a durable head.
         let segments = {
             let _writer = inner.writer.lock();
@@ -397,9 +399,11 @@ impl Wal {
             rewrites.forget_before(index.first());
             segments
         };
+
         let bytes = segments.iter().map(|segment| u64::from(segment.size)).sum();
         let released = Released { segments: segments.len() as u64, bytes };
         inner.counters.released.fetch_add(released.segments, Ordering::Relaxed);
+
         let limit = inner.release_limit.load(Ordering::Relaxed);
         let is_maintainer_behind = limit < u64::MAX && !waiting.is_empty();
         waiting.extend(segments);
@@ -603,6 +607,7 @@ impl Inner {
                 return self.commit.check();
             }
         }
+
         let closed = self.commit.poison_on_panic(|| self.finish_files());
         self.pool.lock.release();
         self.wakeup.notify();

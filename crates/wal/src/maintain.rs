@@ -100,6 +100,7 @@ impl Inner {
         if !self.pool.layout.sync {
             return Ok(0); // without syncs, nothing is known to be durable
         }
+
         let mut finished = 0;
         let next = || {
             let sealed = self.unfinished.lock();
@@ -120,6 +121,7 @@ impl Inner {
                 }
                 opened => opened?,
             };
+
             let wrote = self.or_poison(segment.finish(footer.as_deref(), durable))?;
             self.state.write().index.footer_written(segment.id);
             self.counters.marks.fetch_add(wrote.into(), Ordering::Relaxed);
@@ -142,6 +144,7 @@ impl Inner {
         if !self.pool.layout.sync || durable.lsn.segment() != active.id {
             return Ok(false);
         }
+
         let wrote = self.or_poison(active.write_slot(durable, closing, true))?;
         self.counters.marks.fetch_add(wrote.into(), Ordering::Relaxed);
         Ok(wrote)
@@ -194,6 +197,7 @@ impl Maintainer {
             .name("oarlock-wal".into())
             .spawn(move || run(&inner, &stopped, &thread_wakeup))
             .map_err(Error::io("start a thread for", &log.inner.pool.layout.dir))?;
+
         log.inner.release_limit.store(RELEASE_LIMIT, Ordering::Relaxed);
         Ok(Self { log: Arc::downgrade(&log.inner), stop, wakeup, thread: Some(thread) })
     }
@@ -204,6 +208,7 @@ impl Drop for Maintainer {
         if let Some(log) = self.log.upgrade() {
             log.release_limit.store(u64::MAX, Ordering::Relaxed);
         }
+
         self.stop.store(true, Ordering::Release);
         self.wakeup.notify();
         if let Some(thread) = self.thread.take() {
@@ -217,12 +222,14 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
     let mut wakeups_seen = 0;
     let mut warned = false;
     let (mut marked, mut checked) = (Instant::now(), Instant::now());
+
     while !stop.load(Ordering::Acquire) {
         let Some(wal) = log.upgrade() else { return };
         if checked.elapsed() >= CHECK_PERIOD {
             checked = Instant::now();
             let _ = wal.check_directory(); // a failure poisons the log, which the next call reports
         }
+
         // Prepare first, because an append may be waiting for a segment.
         let prepared = wal.prepare();
         let finished = wal.while_open(Inner::finish);
@@ -249,11 +256,13 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
         if must_stop(done) {
             return;
         }
+
         let woken = wakeup.wait(&mut wakeups_seen, IDLE_CHECK_PERIOD);
         let due = marked.elapsed() >= BUSY_MARK_PERIOD;
         if woken && !due {
             continue;
         }
+
         // If no segment was begun for a while, the log may be idle.
         let Some(wal) = log.upgrade() else { return };
         let now = wal.commit.durable().lsn;

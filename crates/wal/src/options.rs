@@ -178,11 +178,13 @@ impl Options {
         if self.exists(dir)? {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
+
         self.vfs.create_dir_all(dir).map_err(Error::io("create directory", dir))?;
         let lock = self.lock(dir)?;
         if self.exists(dir)? {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
+
         let random = || std::hash::RandomState::new().build_hasher().finish();
         let layout = self.layout(
             self.segment_files(Access::ReadWrite),
@@ -211,6 +213,7 @@ impl Options {
         let end = Position { lsn: end, chain, last: EntryId::default() };
         // The segment was synced completely before it got its name.
         let proven = if self.sync { end.lsn } else { Lsn::default() };
+
         self.warn_if_unsafe(dir);
         log::info!("created the log {:016x} in {}", layout.log_id, dir.display());
         Ok(Wal::assemble(Parts {
@@ -255,6 +258,7 @@ impl Options {
             return Err(Error::NotFound { dir: dir.into() });
         }
         let lock = self.lock(dir)?;
+
         let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
         let files = self.segment_files(Access::ReadWrite);
         let read = || {
@@ -266,6 +270,7 @@ impl Options {
         };
         let (mut scan, mut recovery, mut spares, mut surveyed) = read()?;
         let closed = scan.ends.last().is_some_and(|(active, _)| active.closed());
+
         for name in &recovery.temporaries {
             let path = dir.join(name);
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
@@ -294,6 +299,7 @@ impl Options {
         };
         let active = active.clone();
         let layout = self.layout(files, dir, active.key.0);
+
         // Removes segments that were prepared with a smaller segment size: even a checkpoint may not fit into them.
         let short = |ready: &Arc<Segment>| ready.size < layout.size(ready.id);
         let short = scan.ready.iter().position(short);
@@ -303,6 +309,7 @@ impl Options {
             newest.remove(&*self.vfs, dir, self.sync)?;
         }
         [&active].into_iter().chain(&scan.ready).try_for_each(|segment| segment.keep_open())?;
+
         let proven = if self.sync { scan.end.lsn } else { scan.proven };
         let pool = Pool::new(layout, lock, active.id, scan.ready);
         pool.adopt(&spares)?;

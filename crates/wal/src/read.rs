@@ -29,6 +29,7 @@ pub(crate) fn entry(index: u64, mut find: impl Find) -> Result<Entry, Error> {
     let range = index..index.saturating_add(1);
     let mut piece = find(range.clone(), &mut entry_offsets)?;
     piece.load(&mut entry_offsets).map_err(|error| explain(error, find, range))?;
+
     let (term, kind, payload) = piece.entry(entry_offsets[0], index)?;
     let mut data = piece.bytes;
     data.truncate(payload.end);
@@ -49,6 +50,7 @@ pub(crate) fn entries(
         if bytes > max_bytes && !entries.is_empty() {
             return ControlFlow::Break(());
         }
+
         if entries.len() == entries.capacity() {
             entries.reserve(CHUNK.min(head.left));
         }

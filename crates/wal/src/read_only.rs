@@ -53,6 +53,7 @@ impl ReadOnly {
                 Ok(log) => return Ok(log),
                 Err(error) => error,
             };
+
             // A writer may append, roll or release between two reads, which then contradict each other. Real damage is
             // found at the same position again.
             let position = match &error {
@@ -82,6 +83,7 @@ impl ReadOnly {
         let scan = scan(&surveyed, ScanMode::Everything)?;
         let recovery = Recovery::of(&surveyed, listing, &scan);
         let Scan { state, end, proven, ends, ready, .. } = scan;
+
         let log_id = surveyed.first().map_or(0, |one| one.segment.key.0);
         let live = ends.iter().map(|(s, end)| (s, Some(u64::from(*end))));
         let segments = live

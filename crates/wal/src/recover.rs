@@ -86,6 +86,7 @@ impl Recovery {
                  off and copied{to}; none of them is known to have been durable"
             );
         }
+
         for (segment, offset) in &self.damaged_headers {
             log::warn!(
                 "a copy of the header of {dir}/{segment}, at offset {offset}, is damaged, and another one is used: \
@@ -100,6 +101,7 @@ impl Recovery {
         for name in &self.unknown {
             log::warn!("{dir}/{} does not belong to the log, and is ignored", name.display());
         }
+
         let Self { last, rewritten, .. } = self;
         log::info!("opened the log in {dir}, which ends at {last}");
         log::debug!("synced the last {rewritten} bytes of the log in {dir} again, as a precaution");
@@ -135,6 +137,7 @@ pub(crate) fn repair(
     let torn_ids: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
     let is_torn = |segment: &Segment| torn_ids.contains(&segment.id);
     let first = ready.iter().position(|segment| is_torn(segment)).unwrap_or(ready.len());
+
     // Segments that hold pieces of the tail are removed, but only after all pieces have durable copies.
     let keep = ready.iter().rposition(|segment| is_torn(segment)).map_or(0, |last| last + 1);
     let mut reclaimable = Reclaimable { vfs, dir, ready, keep, surveyed, spares, sync };
@@ -145,10 +148,12 @@ pub(crate) fn repair(
         // The scan must not hold a removed file open, or its space is not freed.
         torn_bytes.retain(|part| reclaimable.ready.iter().all(|ready| ready.id != part.segment.id));
     }
+
     if sync {
         // This also covers a segment that was renamed to its final name just before the process died.
         vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
     }
+
     // Newest first, so that no crash leaves a hole.
     reclaimable.keep = first;
     while reclaimable.ready.len() > first {
@@ -174,6 +179,7 @@ pub(crate) fn repair(
             active = active.filter(|active| active.id != segment.id);
         }
     }
+
     // If the log was closed at its end, that mark must be cleared before anything is written behind it.
     if let Some(active) = active
         && (sync || active.closed())
@@ -237,6 +243,7 @@ impl Reclaimable<'_> {
 fn set_aside(vfs: &dyn Vfs, dir: &Path, part: &TornBytes, sync: bool) -> Result<PathBuf, Error> {
     let mut bytes = vec![0; (part.end - part.start) as usize];
     part.segment.read(&mut bytes, part.start)?;
+
     let path = dir.join(format!("{:08x}.torn-{:08x}", part.segment.id.0, part.start));
     let failed = |path: &Path, source| {
         if NoRoom::of(&source).is_some() {
@@ -272,6 +279,7 @@ fn create_copy_file(
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
             created => return created.map(|file| (file, name)),
         }
+
         let file = vfs.open(&name, Access::ReadWrite)?;
         let len = file.len()?.min(bytes.len() as u64 + 1) as usize;
         let mut existing = vec![0; len];
@@ -279,6 +287,7 @@ fn create_copy_file(
         if bytes.starts_with(&existing) {
             return Ok((file, name)); // an earlier attempt to copy the same tail was interrupted, or met a full disk
         }
+
         name = path.as_os_str().to_owned().into();
         name.as_mut_os_string().push(format!("-{tries}"));
         tries += 1;

@@ -288,6 +288,7 @@ impl Plan {
             }
             Err(error) => return Err(error),
         };
+
         let intact = intact.map(<[_]>::to_vec);
         Ok(Self { dir: dir.into(), finding, remedy, options: options.clone(), intact })
     }

@@ -61,6 +61,7 @@ pub(crate) fn scan(segments: &[Surveyed], mode: ScanMode) -> Result<Scan, Error>
         walk.segment(surveyed, later.first(), &mut window)?;
         rest = later;
     }
+
     walk.check_footers(segments)?;
     walk.search_tail(segments, &mut window)?;
     walk.verdict(segments)
@@ -101,6 +102,7 @@ impl Walk {
         let slots =
             segments.iter().flat_map(|surveyed| &surveyed.slots).filter_map(SlotState::valid);
         let marks: BTreeMap<_, _> = slots.map(|s| (s.durable.lsn, s.durable.chain)).collect();
+
         let scan = Scan {
             state: State::default(),
             end: Position::default(),
@@ -127,6 +129,7 @@ impl Walk {
             Some(next) => Head::of(&next.segment, window.head(&next.segment)?),
             None => None,
         };
+
         let mut is_skipped = false;
         if let Some(head) = head {
             self.read_frames(surveyed, window.head(&surveyed.segment)?)?;
@@ -136,6 +139,7 @@ impl Walk {
             true => (None, false),
             false => self.read_all_frames(surveyed, window)?,
         };
+
         let extends_log = self.scan.end.lsn.segment() == surveyed.segment.id;
         if extends_log {
             self.scan.ends.push((surveyed.segment.clone(), self.scan.end.lsn.offset()));
@@ -196,6 +200,7 @@ impl Walk {
                 let offset = u64::from(at);
                 Error::UnknownVersion { segment: segment.id, offset, what, found }
             })?;
+
             let contradiction =
                 || Error::corrupt(segment.id, frame.lsn.offset(), Damage::Contradiction);
             if at == FRAMES_START && oldest {
@@ -208,12 +213,14 @@ impl Walk {
             if (at == FRAMES_START) != (kind == Kind::Checkpoint) {
                 return Err(contradiction());
             }
+
             self.scan.proven = self.scan.proven.max(frame.mark);
             (at, chain) = (frame.end().offset(), frame.crc);
             batch.push((kind, frame));
             if frame.more() {
                 continue;
             }
+
             for (kind, frame) in batch.drain(..) {
                 let state = &mut self.scan.state;
                 state.replay(kind, &frame).map_err(|_| contradiction())?;
@@ -223,6 +230,7 @@ impl Walk {
                     state.index.begin_segment(segment.clone());
                 }
             }
+
             let last = self.scan.state.index.last_id();
             self.scan.end = Position { lsn: frame.end(), chain, last };
             if let Some(expected) = self.marks.remove(&frame.end()).filter(|c| *c != chain) {
@@ -245,9 +253,11 @@ impl Walk {
         if self.scan.end.lsn.segment() != segment.id {
             return Ok(false); // the segment's checkpoint does not continue the log
         }
+
         let footer = window.all(segment, trailer.table()..segment.size)?;
         let Some(terms) = trailer.terms(footer, segment.key, segment.id) else { return Ok(false) };
         let end = Lsn::new(segment.id, trailer.end);
+
         // Marks that name the end of the frames are compared with the footer. Marks inside the segment cannot be
         // compared.
         let mut named = self.marks.range(end..Lsn::new(segment.id, u32::MAX));
@@ -258,6 +268,7 @@ impl Walk {
         if !slots_agree || head.prev != trailer.chain || end < self.scan.end.lsn {
             return Ok(false);
         }
+
         state.adopt(trailer, &terms, &head.checkpoint);
         self.scan.end = Position { lsn: end, chain: trailer.chain, last };
         self.marks.retain(|lsn, _| lsn.segment() != segment.id || *lsn > end);
@@ -292,6 +303,7 @@ impl Walk {
             }
             scan.unfinished.push(sealed);
         }
+
         // A footer and a slot are written together, and a crash may keep only one of them.
         let (last, finished) = (scan.end.lsn.segment(), scan.unfinished.len());
         for (segment, _) in scan.ends.iter().filter(|(segment, _)| segment.id < last) {
@@ -311,6 +323,7 @@ impl Walk {
         let end = self.scan.end;
         let beyond = segments.iter().filter(|surveyed| surveyed.segment.id > end.lsn.segment());
         self.scan.ready = beyond.map(|surveyed| surveyed.segment.clone()).collect();
+
         let from = segments.iter().position(|surveyed| surveyed.segment.id == end.lsn.segment());
         let rest = &segments[from.unwrap_or(0)..];
         let closed = self.mode == ScanMode::Footers
@@ -318,6 +331,7 @@ impl Walk {
         if closed && self.scan.proven <= end.lsn {
             return Ok(());
         }
+
         let mut tail = TailSearch::new(self.faults.first().map_or(end.lsn, |fault| fault.at));
         for surveyed in rest {
             let segment = &surveyed.segment;
@@ -331,6 +345,7 @@ impl Walk {
             };
             tail.search(segment, range, window)?;
         }
+
         self.scan.proven = self.scan.proven.max(tail.mark);
         (self.scan.torn_bytes, self.first_after) = (tail.torn_bytes, tail.first_after);
         Ok(())
@@ -342,12 +357,14 @@ impl Walk {
         if proven > end.lsn {
             return Err(self.damage(segments));
         }
+
         // Marks at or before P that name no frame's end prove damage, unless they lie before the oldest segment.
         let start = segments.first().map_or(Lsn::default(), |first| first_frame(first.segment.id));
         if let Some((lsn, expected)) = self.marks.range(start..).next() {
             let damage = Damage::Mark { expected: *expected, found: 0 };
             return Err(Error::corrupt(lsn.segment(), lsn.offset(), damage));
         }
+
         if !self.scan.state.finish_replay() {
             let oldest = start.segment();
             let missing = SegmentId(oldest.0.saturating_sub(1).max(1));
@@ -372,6 +389,7 @@ impl Walk {
             [first, ..] => *first,
             [] => Fault { at: end.lsn, damage: Damage::Incomplete },
         };
+
         Error::Corrupt {
             segment: fault.at.segment(),
             offset: u64::from(fault.at.offset()),

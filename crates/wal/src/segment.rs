@@ -128,10 +128,12 @@ impl Segment {
     ) -> Result<(), Error> {
         let (log_id, id, size) = (self.key.0, self.id, self.size);
         let header = SegmentHeader { log_id, id, size, recycled: false };
+
         let before = self.sync_state.lock().slot;
         let counter = before.map_or(0, |slot| slot.counter) + 1;
         let before = before.map(|slot| Slot { clean: false, ..slot });
         let slot = durable.map(|durable| Slot { counter, durable, clean: false }).or(before);
+
         let _open = self.open_file()?;
         let fill = |file: &dyn File| {
             self.copy_frames(unproven, file)?;
@@ -147,6 +149,7 @@ impl Segment {
             replaces: true,
             defers_dir_sync: false,
         };
+
         target.make(|| Urgency::Offline, fill).map(drop).map_err(|error| match error {
             // A failed read of this segment is reported as such.
             Error::NotPrepared { path, source } => {
@@ -265,6 +268,7 @@ impl Segment {
         if let Some((op, source)) = &state.failure {
             return Err(self.failed(op, copy_io_error(source)));
         }
+
         let done = work(&mut state);
         if let Err(Error::Io { op, source, .. }) = &done {
             state.failure = Some((op, copy_io_error(source)));
@@ -342,6 +346,7 @@ impl Segment {
         let _open = self.open_file()?;
         let mut footer = vec![0; (self.size - trailer.table()) as usize];
         self.read(&mut footer, trailer.table())?;
+
         let end = &footer[footer.len().saturating_sub(Trailer::LEN)..];
         let is_intact = Trailer::decode(end, self.key, self.id, self.size)
             == FooterState::Valid(*trailer)
@@ -349,6 +354,7 @@ impl Segment {
         if is_used && !is_intact {
             return Err(self.changed(trailer.table()));
         }
+
         self.unless_failed(|SyncState { slot, .. }| {
             self.write(&footer, trailer.table())?;
             if let Some(newest) = &*slot {
@@ -386,6 +392,7 @@ impl Segment {
             if let Some((at, bytes)) = &footer {
                 self.write(bytes, *at)?;
             }
+
             let wrote = self.put_slot(slot, durable, false)? || footer.is_some();
             if wrote {
                 self.sync_file()?;

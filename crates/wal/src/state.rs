@@ -76,6 +76,7 @@ impl State {
             }
             (last, covered) = (install.index, install.id());
         }
+
         let (mut lowest, mut next) = (covered.index + 1, last.saturating_add(1));
         for entry in batch.entries {
             if entry.index < lowest || entry.index > next || entry.index == u64::MAX {
@@ -87,6 +88,7 @@ impl State {
             (lowest, next) = (entry.index + 1, entry.index + 1);
             last = entry.index;
         }
+
         if let Some(compact) = &batch.compact {
             let (index, lowest) = (compact.index, covered.index);
             if index < lowest || index > last {
@@ -124,6 +126,7 @@ impl State {
             self.rewrites.note(0);
             self.install(mark.clone());
         }
+
         if let Some(first) = batch.entries.first().filter(|first| first.index <= self.index.last())
         {
             self.rewrites.note(first.index);
@@ -135,6 +138,7 @@ impl State {
             }
             self.index.extend_to(end);
         }
+
         if let Some(state) = batch.hard_state {
             self.hard_state = state;
         }
@@ -245,6 +249,7 @@ impl State {
     /// unknown. Either the snapshot mark has that term, or it covers one more entry, which then becomes the base.
     pub(crate) fn finish_replay(&mut self) -> bool {
         let (base, covered) = (self.index.base(), self.covered());
+
         if base.index > covered.index {
             return false;
         }

@@ -129,6 +129,7 @@ impl SyncQueue {
         if self.syncing {
             return Role::Follow;
         }
+
         let until = self.until.filter(|_| self.waiting.len() + 1 < self.expected);
         match until {
             Some(until) if now() < until => {
@@ -175,6 +176,7 @@ impl SyncQueue {
     ) -> (Vec<Arc<Waiter>>, Option<Arc<Waiter>>) {
         self.syncing = false;
         self.expected = self.waiting.len() + 1;
+
         self.sync_time =
             if self.sync_time.is_zero() { took } else { (self.sync_time * 7 + took) / 8 };
         self.syncs = self.syncs.wrapping_add(1);
@@ -182,6 +184,7 @@ impl SyncQueue {
             self.delay = MAX_DELAY;
         }
         self.until = Some(now + self.delay.min(self.sync_time));
+
         let mut covered = Vec::new();
         self.waiting.retain(|waiter| {
             let stays = waiter.lsn > durable;

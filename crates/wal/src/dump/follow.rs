@@ -94,6 +94,7 @@ impl Follow {
             self.current = Some(surveyed);
             return Ok(news);
         }
+
         // Check for a batch before looking for the next segment: once that one has begun, this one is complete.
         let Some(next) = self.at.segment().next() else { return Ok(News::Nothing) };
         let Some(successor) = self.segment(next)? else { return Ok(News::Nothing) };
@@ -106,6 +107,7 @@ impl Follow {
             self.current = Some(successor);
             return Ok(news);
         }
+
         let Some(surveyed) = self.segment(self.at.segment())? else { return self.skip_to_oldest() };
         let Some(batch) = self.batch(&surveyed.segment)? else {
             let Fault { at, damage } = self.fault(&surveyed.segment)?;
@@ -173,6 +175,7 @@ impl Follow {
                 return Ok(Some(found));
             }
         }
+
         let left = segment.size.saturating_sub(at.offset());
         let mut len = READ_AHEAD.min(left);
         loop {
@@ -200,6 +203,7 @@ impl Follow {
         let mut at = self.at;
         let mut bytes = vec![0; segment.size.saturating_sub(at.offset()) as usize];
         segment.read(&mut bytes, at.offset())?;
+
         let mut chain = self.chain;
         loop {
             let rest = &bytes[((at.offset() - self.at.offset()) as usize).min(bytes.len())..];

@@ -119,6 +119,7 @@ impl Record {
     pub(super) fn of_segment(surveyed: &Surveyed) -> Self {
         let Surveyed { segment, slots, damaged_headers, .. } = surveyed;
         let damaged_slots = slots.iter().filter(|slot| **slot == SlotState::Damaged).count();
+
         let mut slots: Vec<_> = slots.iter().filter_map(SlotState::valid).collect();
         slots.sort_unstable_by_key(|slot| slot.counter);
         let slots = slots.iter().map(|slot| MarkSlot {
@@ -126,6 +127,7 @@ impl Record {
             durable: slot.durable.lsn,
             last: slot.durable.last,
         });
+
         Self {
             lsn: Lsn::new(segment.id, 0),
             len: u64::from(crate::format::FRAMES_START),
@@ -180,6 +182,7 @@ impl Record {
             }
             None => unknown,
         };
+
         let (len, more) = (frame.len() as u64, frame.more());
         Self { lsn: frame.lsn, len, mark: frame.mark, more, content }
     }

@@ -135,6 +135,7 @@ impl<'a> Encoder<'a> {
             left -= 1;
             left > 0
         };
+
         if let Some(metadata) = &batch.metadata {
             self.frame(Kind::Metadata, more(), 0, &[metadata]);
         }
@@ -168,9 +169,11 @@ impl<'a> Encoder<'a> {
         let (start, at) = self.begin_frame();
         let body = self.position();
         self.out.checksums.clear();
+
         for (n, entry) in entries.iter().enumerate() {
             let lsn = self.position();
             self.out.offsets.push(lsn.offset());
+
             let mut header = [0; ENTRY_HEADER];
             header[4..8].copy_from_slice(&(entry.data.len() as u32).to_le_bytes());
             header[8..].copy_from_slice(&(entry.term << 8 | u64::from(entry.kind)).to_le_bytes());
@@ -178,6 +181,7 @@ impl<'a> Encoder<'a> {
             let bytes = &mut self.out.bytes;
             let at = bytes.len();
             bytes.extend_from_slice(&header);
+
             let crc = if share && entry.data.len() >= MIN_SHARED_LEN {
                 self.out.shared.push((bytes.len(), n));
                 self.out.shared_bytes += entry.data.len();
@@ -193,10 +197,12 @@ impl<'a> Encoder<'a> {
                 // Computes the checksum right after the copy, while the bytes are in the CPU cache.
                 self.key.entry_crc(lsn, entry.index, &bytes[at + 4..])
             };
+
             let crc = crc.to_le_bytes();
             bytes[at..at + 4].copy_from_slice(&crc);
             self.out.checksums.extend_from_slice(&crc);
         }
+
         let first = entries.first().map_or(0, |e| e.index);
         let digest = self.key.crc(body, &self.out.checksums);
         self.end_frame((start, at), Kind::Entries, more, entries.len(), first, digest);
@@ -210,6 +216,7 @@ impl<'a> Encoder<'a> {
         }
         let n = self.out.bytes.len() - body;
         self.out.bytes.resize(body + padded(n), 0);
+
         let digest = self.key.crc(position, &self.out.bytes[body..]);
         self.end_frame((start, at), kind, more, n, first, digest);
     }
@@ -241,6 +248,7 @@ impl<'a> Encoder<'a> {
         header[20..24].copy_from_slice(&digest.to_le_bytes());
         header[24..32].copy_from_slice(&first.to_le_bytes());
         header[32..40].copy_from_slice(&self.mark.bits().to_le_bytes());
+
         self.prev = self.key.crc(at, &header[4..]);
         header[..4].copy_from_slice(&self.prev.to_le_bytes());
     }

@@ -67,6 +67,7 @@ impl Trailer {
         if bytes[8..12] != MAGIC || u32_at(bytes, 12) != segment.0 {
             return FooterState::Missing;
         }
+
         let base = EntryId { index: u64_at(bytes, 48), term: u64_at(bytes, 56) };
         let trailer = Self {
             size,
@@ -78,6 +79,7 @@ impl Trailer {
             reset: (u32_at(bytes, 16) & RESET != 0).then_some(base),
             crc: u32_at(bytes, 4),
         };
+
         let fits = len(trailer.n.into(), trailer.terms.into()) <= u64::from(size)
             && (FRAMES_START..=trailer.table()).contains(&trailer.end);
         let known = u32_at(bytes, 16) & !RESET == 0;
@@ -89,6 +91,7 @@ impl Trailer {
     fn encode(&self, key: ChecksumKey, segment: SegmentId) -> [u8; Self::LEN] {
         let base = self.reset.unwrap_or_default();
         let flags = if self.reset.is_some() { RESET } else { 0 };
+
         let mut out = [0; Self::LEN];
         out[8..12].copy_from_slice(&MAGIC);
         let words = [segment.0, flags, self.n, self.terms, self.end, self.chain];
@@ -100,6 +103,7 @@ impl Trailer {
         {
             field.copy_from_slice(&word.to_le_bytes());
         }
+
         out[4..8].copy_from_slice(&self.crc.to_le_bytes());
         let crc = key.crc(Lsn::new(segment, Self::offset(self.size)), &out[4..]);
         out[..4].copy_from_slice(&crc.to_le_bytes());
@@ -120,6 +124,7 @@ impl Trailer {
         if crc != self.crc {
             return None;
         }
+
         let terms = body.get(padded(self.n as usize * 4)..)?.chunks_exact(16);
         let terms: Vec<_> = terms.map(|run| (u64_at(run, 0), u64_at(run, 8))).collect();
         let ascend = terms.is_sorted_by(|(a, s), (b, t)| a < b && s != t);
@@ -177,6 +182,7 @@ impl Footer {
         size: u32,
     ) -> Option<(u32, Vec<u8>)> {
         let table = self.table(size)?;
+
         let mut out = Vec::with_capacity((size - table) as usize);
         for offset in &self.offsets {
             out.extend_from_slice(&offset.to_le_bytes());
@@ -186,6 +192,7 @@ impl Footer {
             out.extend_from_slice(&index.to_le_bytes());
             out.extend_from_slice(&term.to_le_bytes());
         }
+
         let trailer = Trailer {
             size,
             n: self.offsets.len() as u32,

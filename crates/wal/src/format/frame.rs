@@ -228,11 +228,13 @@ pub(crate) fn read_frame_header(
     let Some(header) = rest.first_chunk::<FRAME_HEADER>() else {
         return Err(fault(Damage::Bounds { found: rest.len() as u32 }));
     };
+
     let (crc, len) = (u32_at(header, 0), u32_at(header, 4));
     let expected = key.crc(lsn, &header[4..]);
     if crc != expected {
         return Err(fault(Damage::Checksum { expected, found: crc }));
     }
+
     let body = rest[FRAME_HEADER..].get(..len as usize).filter(|_| len.is_multiple_of(8));
     let body = body.ok_or(fault(Damage::Bounds { found: len }))?;
     Ok(Frame {
@@ -259,6 +261,7 @@ fn check_body(frame: &Frame<'_>, key: ChecksumKey, digest: u32) -> Result<(), Fa
         let expected = key.crc(at, frame.body);
         return if digest == expected { Ok(()) } else { Err(mismatch(at, expected, digest)) };
     }
+
     let (mut hasher, mut n, mut end) = (key.hasher(at, 0), 0, at);
     for (head, bytes) in frame.entries() {
         let index = frame.first_index.wrapping_add(n.into());
@@ -270,6 +273,7 @@ fn check_body(frame: &Frame<'_>, key: ChecksumKey, digest: u32) -> Result<(), Fa
         n += 1;
         end = head.lsn.plus(bytes.len());
     }
+
     let expected = hasher.finalize();
     if n != frame.n || end != frame.end() || n == 0 {
         Err(Fault { at: end, damage: Damage::Bounds { found: frame.n } })
@@ -293,6 +297,7 @@ pub(crate) fn read_entry(
     let head = head_at(bytes, lsn).ok_or(bounds(bytes.len() as u32))?;
     let range = ENTRY_HEADER..ENTRY_HEADER + head.len as usize;
     let covered = bytes.get(4..padded(range.end)).ok_or(bounds(head.len))?;
+
     let expected = key.entry_crc(lsn, index, covered);
     if head.crc != expected {
         return Err(Fault { at: lsn, damage: Damage::Checksum { expected, found: head.crc } });

@@ -53,11 +53,13 @@ impl SegmentHeader {
         if bytes[..8] != MAGIC || crc32fast::hash(&bytes[..60]) != u32_at(bytes, 60) {
             return Err(HeaderError::Damaged);
         }
+
         let (version, flags) = (u32_at(bytes, 8), u32_at(bytes, 12));
         if version != FORMAT_VERSION || flags & !RECYCLED != 0 {
             let unknown = if version == FORMAT_VERSION { flags } else { version };
             return Err(HeaderError::Version(unknown));
         }
+
         let header = Self {
             log_id: u64_at(bytes, 16),
             id: SegmentId(u32_at(bytes, 24)),

@@ -70,6 +70,7 @@ impl<'a> HeaderSearch<'a> {
         if mark > lsn || self.key.crc(lsn, &header[4..]) != u32_at(header, 0) {
             return None;
         }
+
         let entries_from = (header[12] == Kind::Entries as u8).then(|| u64_at(header, 24));
         let end = lsn.plus(FRAME_HEADER + u32_at(header, 4) as usize);
         Some(FoundHeader { lsn, end, mark, entries_from })

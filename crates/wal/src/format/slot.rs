@@ -74,6 +74,7 @@ impl Slot {
         if is_zero(bytes) {
             return SlotState::Empty;
         }
+
         let slot = Self {
             counter: u64_at(bytes, 8),
             durable: Position {
@@ -83,6 +84,7 @@ impl Slot {
             },
             clean: u64_at(bytes, 40) & CLEAN != 0,
         };
+
         let known = u64_at(bytes, 40) & !CLEAN == 0 && slot.offset() == at.offset();
         if known && key.crc(at, &bytes[4..]) == u32_at(bytes, 0) {
             SlotState::Valid(slot)

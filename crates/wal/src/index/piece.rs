@@ -72,6 +72,7 @@ impl Piece {
         if let Some((at, n)) = self.table {
             decode_offsets(&segment.copy(at, at + 4 * n as u32)?, &mut entry_offsets[..n]);
         }
+
         let start = entry_offsets[0];
         let is_near = |end: &&u32| (start..=start.saturating_add(MAX_COPY)).contains(end);
         let near = entry_offsets[1..=self.len].iter().take_while(is_near).count();
@@ -82,6 +83,7 @@ impl Piece {
             let header = segment.copy(start, start.saturating_add(ENTRY_HEADER as u32))?;
             (u64::from(start) + entry_len(&header)).min(segment.size.into()) as u32
         };
+
         (self.bytes, self.start, self.len) = (segment.copy(start, end)?.into(), start, near.max(1));
         Ok(())
     }

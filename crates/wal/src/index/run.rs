@@ -125,6 +125,7 @@ impl Run {
         let Offsets::Growing(offsets) = &mut self.offsets else { return None };
         let (offsets, first) = (std::mem::take(offsets), self.first_stored());
         let footer = Arc::new(Footer { end, chain, first, reset: self.reset, offsets, terms });
+
         self.end = end;
         self.offsets = Offsets::Sealed(footer.clone());
         Some(Sealed { segment: self.segment.clone(), footer: Some(footer) })
@@ -156,6 +157,7 @@ impl Run {
         let len = hi.min(self.next()).saturating_sub(lo) as usize;
         let len = len.min(entry_offsets.len().saturating_sub(1));
         let from = (self.skip + (lo - self.first)) as usize;
+
         let table = match &self.offsets {
             Offsets::Growing(offsets) => {
                 self.copy_offsets(offsets, from, &mut entry_offsets[..=len])

@@ -108,6 +108,7 @@ impl Writer {
         let mut encoder = Encoder::new(&mut self.staging, self.active.key, base, self.chain, mark);
         encode(&mut encoder);
         let (lsn, chain) = encoder.end();
+
         inner.or_poison(match self.staging.whole() {
             Some(bytes) => self.active.write(bytes, self.offset),
             None => self.active.write_pieces(&mut self.staging.pieces(entries), self.offset),
@@ -120,6 +121,7 @@ impl Writer {
         // Before readers see the batch, so that their next sync covers it (W1).
         inner.commit.wrote(&self.active, Position { lsn, chain, last });
         drop(state);
+
         let bytes = self.staging.len() as u64;
         self.staging.shrink_to(MAX_KEPT_STAGING);
         Ok((bytes, lsn))
@@ -151,10 +153,12 @@ impl Writer {
         if len > limit {
             return Err(Error::TooLarge { bytes: len, limit });
         }
+
         loop {
             if self.active.id.0 - inner.commit.durable().lsn.segment().0 >= MAX_UNSYNCED_SEGMENTS {
                 self.unreported.syncs.extend(inner.wait(inner.commit.written().lsn)?);
             }
+
             let (next, prepared) = inner.or_poison(inner.pool.take())?;
             self.active = next;
             let counters = &inner.counters;
@@ -170,6 +174,7 @@ impl Writer {
             let last = state.index.last_id();
             drop(state);
             inner.unfinished.lock().extend(sealed);
+
             (self.offset, self.counts) = (FRAMES_START, FooterCounts::default());
             self.staging.clear();
             let base = Lsn::new(self.active.id, self.offset);
@@ -179,11 +184,13 @@ impl Writer {
             encoder.checkpoint(&checkpoint);
             let (lsn, chain) = encoder.end();
             self.chain = chain;
+
             let footer = counts.least_footer_len();
             if self.staging.len() as u64 + len + footer <= self.active.capacity() {
                 self.counts = counts;
                 return Ok(());
             }
+
             // The segment is too small, as the first ones are: it gets only its checkpoint.
             let checkpoint = self.staging.whole().unwrap_or_default();
             inner.or_poison(self.active.write(checkpoint, self.offset))?;

@@ -124,6 +124,7 @@ impl Plan {
         if (&now.finding, &now.remedy) != (&self.finding, &self.remedy) {
             return Err(RepairError::Changed);
         }
+
         let touched = match &self.remedy {
             Remedy::Nothing => Vec::new(),
             Remedy::DropFront(front) => front.removed.clone(),
@@ -135,6 +136,7 @@ impl Plan {
         if weight > Weight::Nothing && !how.accept_loss {
             return Err(RepairError::Loss { weight });
         }
+
         let mut copy = None;
         if !touched.is_empty() {
             let to = self.copy_dir(how)?;
@@ -147,6 +149,7 @@ impl Plan {
             );
             copy = Some(to);
         }
+
         match &self.remedy {
             Remedy::DropFront(DropFront { removed, .. }) => {
                 removed.iter().try_for_each(|id| remove(vfs, dir, *id))?;
@@ -155,6 +158,7 @@ impl Plan {
             Remedy::Rebuild(rebuild) => replace_all(&self.options, dir, rebuild)?,
             _ => {}
         }
+
         let log = self.options.open_read_only(dir)?;
         let last = log.last_index();
         let last = EntryId { term: log.term(last)?, index: last };
@@ -175,6 +179,7 @@ impl Plan {
                 Err(error) => Err(RepairError::Log(error)),
             };
         }
+
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         for number in 1_u32.. {
             let dir = self.dir.with_file_name(format!("{name}.before-repair-{number}"));
@@ -190,6 +195,7 @@ impl Plan {
         let vfs = &**self.options.files();
         vfs.create_dir_all(to).map_err(Error::io("create directory", to))?;
         let (mut piece, mut manifest) = (vec![0; COPY_CHUNK], self.to_string());
+
         for id in segments {
             let from = self.dir.join(id.to_string());
             let source = vfs.open(&from, Access::Read).map_err(Error::io("open", &from))?;
@@ -211,6 +217,7 @@ impl Plan {
                 Ok(())
             })?;
         }
+
         write(vfs, &to.join(MANIFEST), |write| write(manifest.as_bytes(), 0))?;
         vfs.sync_dir(to).map_err(Error::io("sync", to))
     }
@@ -245,6 +252,7 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
     for id in cut.removed.iter().rev() {
         remove(&*files.vfs, dir, *id)?;
     }
+
     for (id, end) in &cut.ends {
         if cut.rewritten.contains(id) {
             let unreadable = || Error::corrupt(*id, 0_u64, Damage::Header);
@@ -259,8 +267,10 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
 /// valid end of the log, so the next plan drops the front.
 fn replace_all(options: &Options, dir: &Path, rebuild: &Rebuild) -> Result<(), RepairError> {
     rebuild.write(&Remains::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?)?;
+
     let listing = Listing { segments: vec![rebuild.segment], ..Listing::default() };
     ReadOnly::read(options, dir, &listing)?;
+
     for id in &rebuild.removed {
         remove(&**options.files(), dir, *id)?;
     }

@@ -27,10 +27,12 @@ pub(super) fn remedy(
     let Some(remains) = Remains::open(options, dir, &listing.segments)? else {
         return Ok(Remedy::None);
     };
+
     let cut = Walk::read(&remains)?.cut(&listing.segments);
     if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.weight == Weight::Nothing) {
         return Ok(Remedy::Cut(cut.clone()));
     }
+
     if let Some((from, log)) = valid_suffix(options, dir, &listing)?
         && let Some(mark) = log.snapshot()
     {
@@ -47,6 +49,7 @@ pub(super) fn remedy(
             return Ok(Remedy::None); // the damage is not replayed (G4), and a cut would cost every group
         }
     }
+
     let rebuild = rebuild::instead_of(cut.as_ref(), &remains, intact)?;
     Ok(rebuild.or(cut.map(Remedy::Cut)).unwrap_or(Remedy::None))
 }
@@ -105,12 +108,14 @@ impl Walk {
                 (walk.proven, walk.last_lost) = (durable.lsn, durable.last.index);
             }
         }
+
         let mut expected = remains.ids.first().copied();
         for (&id, salvaged) in &remains.found {
             let (start, size) = (Lsn::new(id, 0), salvaged.segment.size);
             let mut bytes = remains.read(start, size)?;
             bytes.resize(size as usize, 0);
             let damaged = salvaged.damaged || remains.has_unreadable(start);
+
             let mut from = FRAMES_START;
             if expected == Some(id) {
                 let continues = walk.frames(&salvaged.segment, &bytes, &slots);
@@ -122,6 +127,7 @@ impl Walk {
             }
             walk.search_tail(&salvaged.segment, &bytes, from);
         }
+
         walk.lost.unseen = remains.may_lack_marks(walk.end.lsn, walk.proven);
         Ok(walk)
     }
@@ -135,6 +141,7 @@ impl Walk {
             let Ok(frame) = read_frame(bytes, segment.key, segment.id, at) else {
                 return self.end.lsn.segment() == segment.id && batch.is_empty();
             };
+
             let first = at == FRAMES_START;
             let Some(kind) = frame.known().filter(|kind| first == (*kind == Kind::Checkpoint))
             else {
@@ -147,18 +154,21 @@ impl Walk {
             } else if frame.prev != chain {
                 return false;
             }
+
             self.proven = self.proven.max(frame.mark);
             (at, chain) = (frame.end().offset(), frame.crc);
             batch.push((kind, frame));
             if frame.more() {
                 continue;
             }
+
             // If a mark names another checksum for this position, these are not the frames that were durable.
             let begin = if first { Lsn::new(segment.id, 0) } else { self.end.lsn.plus(1) };
             let agrees = |(lsn, mark): (&Lsn, &u32)| (*lsn, *mark) == (frame.end(), chain);
             if !slots.range(begin..=frame.end()).all(agrees) {
                 return false;
             }
+
             if first {
                 self.state.index.begin_segment(segment.clone());
             }
@@ -177,6 +187,7 @@ impl Walk {
         if is_zero(bytes.get(from as usize..).unwrap_or_default()) {
             return;
         }
+
         let mut tries = MAX_DAMAGED_BODIES;
         let mut inside = Lsn::default();
         for header in HeaderSearch::new(bytes, segment.key, segment.id, from) {
@@ -184,11 +195,13 @@ impl Walk {
             if header.lsn < inside || tries == 0 {
                 continue;
             }
+
             let Ok(frame) = read_frame(bytes, segment.key, segment.id, header.lsn.offset()) else {
                 self.last_lost = self.last_lost.max(header.entries_from.unwrap_or(0));
                 tries -= 1;
                 continue;
             };
+
             inside = frame.end();
             self.lost.records += 1;
             self.lost.bytes += frame.len() as u64;
@@ -226,12 +239,14 @@ impl Walk {
         if !self.state.finish_replay() {
             return None;
         }
+
         let (end, last) = (self.end, self.state.index.last_id());
         let needs_rewrite = |(segment, _, damaged): &&(Arc<Segment>, u32, bool)| {
             *damaged || segment.id == last_kept || segment.slot_mark() > end.lsn
         };
         let rewritten =
             self.kept.iter().filter(needs_rewrite).map(|(segment, ..)| segment.id).collect();
+
         let hard_state = self.state.hard_state;
         let mut lost = self.lost;
         lost.proven = self.proven;
@@ -244,6 +259,7 @@ impl Walk {
         } else {
             Weight::Acknowledged
         };
+
         Some(Cut {
             at: end.lsn,
             first: self.state.index.first(),

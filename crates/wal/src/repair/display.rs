@@ -74,6 +74,7 @@ impl fmt::Display for Rebuild {
         writeln!(f, "  removed: {}", list(removed))?;
         let kept = entries(&(snapshot.index + 1..=last.index));
         writeln!(f, "  kept: what the snapshot holds, {kept}, {hard_state}")?;
+
         if *weight == Weight::Nothing {
             return writeln!(f, "  lost: nothing, if that snapshot is intact");
         }
@@ -116,6 +117,7 @@ impl fmt::Display for Lost {
         if *weight == Weight::Nothing {
             return writeln!(f, "  lost: nothing that was ever known to be durable");
         }
+
         let range = range.as_ref().map_or_else(
             || "no known entry".to_owned(),
             |range| format!("{} at least", entries(range)),
@@ -124,6 +126,7 @@ impl fmt::Display for Lost {
             f,
             "  lost: {range}; {records} records of {bytes} bytes behind the cut are readable"
         )?;
+
         if *unseen {
             writeln!(f, "  a part of the rest is unreadable, and what it held is unknown")?;
         }

@@ -74,6 +74,7 @@ pub(super) fn is_purge_mark(mark: &SnapshotMark, metadata: &[u8]) -> bool {
         let end = format!(r#","index":{index}}}"#);
         return mark.conf.starts_with(JSON_LOG_ID) && mark.conf.ends_with(end.as_bytes());
     }
+
     // MessagePack writes a small number as one byte, and any other in big-endian order after a tag.
     let Some(bytes @ [_] | [_, bytes @ ..]) = after_last(&mark.conf, b"\xa5index") else {
         return false;

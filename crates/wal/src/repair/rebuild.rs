@@ -27,6 +27,7 @@ pub(super) fn instead_of(
     let salvage = Salvage::read(remains)?;
     let newest = salvage.marked().max().unwrap_or(0);
     let in_cut = cut.and_then(|cut| cut.snapshot).map_or(0, |id| id.index);
+
     let mut choices = Vec::new();
     for mark in snapshots(&salvage, remains, intact)?.into_values().rev() {
         if in_cut >= newest.max(mark.index) {
@@ -43,6 +44,7 @@ pub(super) fn instead_of(
             break;
         }
     }
+
     // The newest snapshot is the best, unless the log never recorded it, and loses nothing with an older one.
     let best = choices.into_iter().min_by_key(|rebuild| rebuild.weight > Weight::Nothing);
     Ok(best.map(|rebuild| {
@@ -73,12 +75,14 @@ fn snapshots(
         Some(mark) if has_intact_file(&mark)? => Some(mark),
         _ => None,
     };
+
     // An adapter cannot open its log at just any mark.
     let given = intact.unwrap_or_default().iter().filter(|mark| match salvage.owner {
         Owner::RaftRs => salvage.marked().any(|index| index == mark.index),
         Owner::Openraft => salvage.metadata().is_some_and(|bytes| is_purge_mark(mark, bytes)),
         Owner::Groups | Owner::Other => true,
     });
+
     // The log's own marks come last, so that they replace others at their index.
     let all = given.chain(&named).chain(salvage.marks.values());
     let usable = all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact));
@@ -95,6 +99,7 @@ impl Rebuild {
         } else {
             Weight::Acknowledged
         };
+
         // One number stays free, so that the log is refused for as long as any old segment is left.
         let used = remains.ids.iter().copied().fold(salvage.proven.segment(), Ord::max);
         Self {
@@ -159,6 +164,7 @@ impl Rebuild {
             (end.lsn, end.chain) = encoder.end();
             file.write_all_at(staging.whole().unwrap_or_default(), at.offset().into())
         };
+
         let shares_payloads = false;
         write(&|encoder| encoder.checkpoint(&self.checkpoint()))?;
         for place in &self.entries {
@@ -166,6 +172,7 @@ impl Rebuild {
             write(&|encoder| encoder.batch(&Batch::of(&entry), shares_payloads))?;
         }
         write(&|encoder| encoder.batch(&Batch::hard_state(self.hard_state), shares_payloads))?;
+
         let slot = Slot { counter: 1, durable: end, clean: false };
         file.write_all_at(&slot.encode(remains.key, self.segment), slot.offset().into())
     }

@@ -36,6 +36,7 @@ impl<'a> Remains<'a> {
         for &id in ids {
             found.extend(Salvaged::open(&files, dir, id)?.map(|salvaged| (id, salvaged)));
         }
+
         // Segments of another log do not belong to this one, even if the oldest file is one of them.
         let mut logs: BTreeMap<u64, usize> = BTreeMap::new();
         for salvaged in found.values() {
@@ -43,6 +44,7 @@ impl<'a> Remains<'a> {
         }
         let log_id = logs.into_iter().max_by_key(|(_, segments)| *segments).map(|(id, _)| id);
         found.retain(|_, salvaged| Some(salvaged.segment.key.0) == log_id);
+
         let unreadable = RefCell::default();
         Ok(log_id.map(ChecksumKey).map(|key| Self { options, dir, ids, found, key, unreadable }))
     }
@@ -60,6 +62,7 @@ impl<'a> Remains<'a> {
             let end = file.len()?.min(end.into()).min(MAX_SEGMENT_LEN);
             let start = end.min(from.offset().into());
             let mut bytes = vec![0; (end - start) as usize];
+
             let reader =
                 BlockReader { vfs: Some(&**self.options.files()), path: &path, file: &*file };
             if let Some(last) = reader.salvage(&mut bytes, start)?.pop() {

@@ -74,6 +74,7 @@ impl Replay {
                 Record::Gap(bytes) => replay.gap(remains, bytes)?,
             }
         }
+
         let ends_early = replay.interruption.is_none() && replay.end < base.index;
         Ok((!replay.diverges && !ends_early).then(|| replay.finish(salvage.owner)))
     }
@@ -108,6 +109,7 @@ impl Replay {
             self.interrupt(self.last().index);
             return false;
         }
+
         let kept = index.saturating_sub(self.base.index) as usize;
         if let Some(last) = self.entries[..kept].last()
             && self.interruption.as_ref().is_some_and(|since| since.stable < index)
@@ -118,6 +120,7 @@ impl Replay {
                 return false;
             }
         }
+
         self.entries.truncate(kept);
         self.diverges &= index >= self.base.index;
         self.interruption = None;
@@ -163,6 +166,7 @@ impl Replay {
     fn gap(&mut self, remains: &Remains<'_>, bytes: &Range<Lsn>) -> Result<(), Error> {
         self.doubts.extend([Doubt::HardState, Doubt::Metadata, Doubt::Snapshot]);
         self.distrust_uncommitted();
+
         let found = search_entries(remains, bytes, self.last().index.saturating_add(1), 0)?;
         for place in &found {
             self.entry(*place);
@@ -178,6 +182,7 @@ impl Replay {
             self.distrust_uncommitted();
             self.end_at(index, None);
         }
+
         // The owner needs the metadata that it had at the snapshot. But that of openraft holds a commit index.
         if index == self.base.index
             && self.marked < index
@@ -186,6 +191,7 @@ impl Replay {
         {
             since.metadata = self.metadata.clone();
         }
+
         self.marked = self.marked.max(index);
         self.doubts.remove(&Doubt::Snapshot);
     }
@@ -196,6 +202,7 @@ impl Replay {
         if self.marked != self.base.index {
             self.doubts.insert(Doubt::Snapshot);
         }
+
         if let Some(since) = self.interruption.take() {
             self.doubts.insert(Doubt::Entries);
             if self.entries.first().is_some_and(|first| first.id.term < self.base.term) {
@@ -211,6 +218,7 @@ impl Replay {
                 self.metadata = without_confs_after(&self.metadata, known);
             }
         }
+
         let term = self.last().term;
         if owner == Owner::Openraft {
             self.doubts.remove(&Doubt::HardState); // it writes none

@@ -82,6 +82,7 @@ impl Salvage {
         for &id in remains.ids {
             salvage.segment(remains, id, &slots)?;
         }
+
         let end = salvage.drop_torn_tail();
         if newest.lsn == end {
             salvage.ends_with(newest.last);
@@ -115,6 +116,7 @@ impl Salvage {
         slots: &BTreeMap<Lsn, u32>,
     ) -> Result<(), Error> {
         let (bytes, key) = (remains.read(Lsn::new(id, 0), u32::MAX)?, remains.key);
+
         let mut at = FRAMES_START;
         while !is_zero(bytes.get(at as usize..).unwrap_or_default())
             && let Some(header) = HeaderSearch::new(&bytes, key, id, at).next()
@@ -128,10 +130,12 @@ impl Salvage {
                 let (what, found) = frame.unknown();
                 Error::UnknownVersion { segment: id, offset: at.into(), what, found }
             })?;
+
             if self.chain != Some(frame.prev) {
                 let sealed = self.sealed.filter(|(_, chain)| *chain == frame.prev);
                 self.gap_until(sealed.map_or(frame.lsn, |(end, _)| end));
             }
+
             let is_intact = read_frame(&bytes, key, id, at).is_ok();
             if !is_intact {
                 self.faults.push(self.batch_end);
@@ -142,6 +146,7 @@ impl Salvage {
             }
             at = frame.end().offset();
         }
+
         let size = bytes.len() as u32;
         let trailer = &bytes[Trailer::offset(size) as usize..];
         if let FooterState::Valid(trailer) = Trailer::decode(trailer, key, id, size) {
@@ -186,6 +191,7 @@ impl Salvage {
                 self.add_mark(index, intact.and_then(Frame::snapshot), kind);
             }
         }
+
         (self.end, self.chain) = (frame.end(), Some(frame.crc));
         if !frame.more() {
             self.batch_end = (self.end, self.records.len());
@@ -247,6 +253,7 @@ pub(super) fn search_entries(
                 place.id.index.checked_add(1)?,
             )
         };
+
         if let Some(first) = offsets(&bytes, preceding).find_map(|at| entry_at(at, index)) {
             return Ok(std::iter::successors(Some(first), next).collect());
         }
@@ -262,6 +269,7 @@ fn offsets(bytes: &[u8], preceding: u64) -> impl Iterator<Item = usize> {
     };
     let expected = (0..preceding).try_fold(0, |at, _| Some(at + len_at(at)? as usize));
     let fitting = (0..bytes.len()).step_by(8).filter_map(move |at| Some((at, len_at(at)?)));
+
     let mut budget = SEARCH_EFFORT * bytes.len() as u64;
     expected.into_iter().chain(fitting.map_while(move |(at, len)| {
         budget = budget.checked_sub(len)?;

@@ -48,6 +48,7 @@ impl TailSearch {
     ) -> Result<(), Error> {
         let (start, last) = (range.start, Lsn::new(segment.id, range.end));
         let (mut at, mut end, mut later_frames) = (start, start, Vec::new());
+
         loop {
             let bytes = window.piece(segment, at..range.end)?;
             let piece_end = at + bytes.len() as u32;
@@ -67,11 +68,13 @@ impl TailSearch {
                     }
                 }
             }
+
             if piece_end >= range.end {
                 break;
             }
             at = piece_end - OVERLAP;
         }
+
         for header in later_frames {
             if self.first_after.is_none() {
                 let frame =
@@ -79,6 +82,7 @@ impl TailSearch {
                 self.first_after = header.first_entry(frame, segment.key);
             }
         }
+
         if end > start {
             self.torn_bytes.push(TornBytes { segment: segment.clone(), start, end });
         }

@@ -80,6 +80,7 @@ impl Files {
             // A bad block makes its whole folio raise SIGBUS.
             self.has_maps.store(false, Ordering::Relaxed);
         }
+
         match outcome {
             Ok(Outcome::Whole | Outcome::Retried) => Ok(()),
             Ok(Outcome::Unreadable(block)) => {
@@ -111,6 +112,7 @@ impl Files {
             log::debug!("the log gives up its maps, and reads with pread for a while: {error}");
             return Ok(None);
         }
+
         if error.kind() != io::ErrorKind::Unsupported {
             return Err(error);
         }
@@ -127,6 +129,7 @@ impl Queue {
         let mut closed = Vec::new(); // dropped after the lock, because unmapping takes time
         let mut queue = self.0.lock();
         queue.retain(|slot| slot.strong_count() > 0);
+
         let mut excess = (queue.len() + 1).saturating_sub(limit);
         queue.retain(|slot| {
             let Some(slot) = slot.upgrade().filter(|_| excess > 0) else { return true };
@@ -185,6 +188,7 @@ impl SegmentFile {
         if let Some(handle) = &*self.slot.read() {
             return Ok(handle.file.clone());
         }
+
         // Closing comes first, so that a process without free descriptors gets one.
         self.files.reopened.make_room(MAX_REOPENED);
         let file: Arc<dyn File> = self.files.vfs.open(&self.path, self.files.access)?.into();

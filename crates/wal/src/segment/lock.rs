@@ -54,6 +54,7 @@ impl DirLock {
         if now.duration_since(*checked) < CHECK_PERIOD {
             return Ok(());
         }
+
         *checked = now;
         match synced.lost_name() {
             Some(path) => Err(Error::Displaced { path: path.into() }),

@@ -75,6 +75,7 @@ impl Target<'_> {
             if end == size {
                 return Ok(());
             }
+
             match urgency() {
                 Urgency::Unwanted => return Err(io::ErrorKind::Interrupted.into()),
                 Urgency::Awaited => return file.allocate(end, size - end),
@@ -113,6 +114,7 @@ impl Target<'_> {
                 return Ok(None);
             }
         };
+
         let make = || {
             let mut head = vec![0; FRAMES_START as usize];
             for offset in HEADER_COPIES {
@@ -146,6 +148,7 @@ impl Target<'_> {
             if replaces { vfs.rename(from, &path) } else { vfs.rename_new(from, &path) }?;
             Ok(Some(file))
         });
+
         let file = match made {
             Ok(Some(file)) => file,
             Ok(None) => {
@@ -161,6 +164,7 @@ impl Target<'_> {
                 });
             }
         };
+
         if sync && !defers_dir_sync {
             // A failure here concerns the names of the log's segments, so it is an `Error::Io`.
             vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;

@@ -185,6 +185,7 @@ impl Pool {
     pub(crate) fn retire(&self, mut segment: Arc<Segment>) -> Result<(), Error> {
         let vfs = &*self.layout.files.vfs;
         self.lock.check()?;
+
         let wanted =
             segment.size == self.layout.segment_size && self.spares.lock().len() < MAX_SPARES;
         // If this is the last reference, no new reader can appear.
@@ -195,6 +196,7 @@ impl Pool {
                 segment.remove_lazily(vfs)?;
                 Retired::Removed
             };
+
         *self.unsynced_retirement.lock() = Some(retired);
         self.sync_retirement().map(drop)
     }
@@ -210,6 +212,7 @@ impl Pool {
             }
             synced => synced?,
         }
+
         if let Retired::Spare(spare) = retired {
             self.spares.lock().push(spare);
         }
@@ -222,6 +225,7 @@ impl Pool {
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
         }
+
         let mut next = self.urgently(|| self.next.lock()); // waits for a preparation that is under way
         if let Some(segment) = self.ready.lock().pop_front() {
             return Ok((segment, true));
@@ -238,6 +242,7 @@ impl Pool {
                 self.is_disk_full.store(false, Ordering::Relaxed);
                 return Ok(made);
             }
+
             let made_now = self.make(&mut next, || self.urgency());
             if made_now.as_ref().is_err_and(|error| matches!(error, Error::NotPrepared { .. }))
                 && self.urgency() == Urgency::Unwanted
@@ -247,6 +252,7 @@ impl Pool {
             let segment = made_now.inspect_err(|error| {
                 self.is_disk_full.store(error.is_shortage(), Ordering::Relaxed);
             })?;
+
             self.ready.lock().push_back(segment);
             made += 1;
             MutexGuard::unlock_fair(next); // gives the lock to an append that waits for this segment
@@ -285,6 +291,7 @@ impl Pool {
     ) -> Result<Arc<Segment>, Error> {
         let id = next.ok_or(Error::Exhausted)?;
         self.lock.check()?;
+
         let unsynced = self.unsynced_segment.lock().take();
         let segment = if let Some(segment) = unsynced {
             segment
@@ -293,6 +300,7 @@ impl Pool {
         } else {
             self.layout.make(id, &[], urgency)?
         };
+
         if let Err(error) = self.layout.sync_dir() {
             *self.unsynced_segment.lock() = error.is_shortage().then_some(segment);
             return Err(error);
@@ -310,6 +318,7 @@ impl Pool {
         if target.header.size != self.layout.segment_size {
             return Ok(None);
         }
+
         while let Some(spare) = self.next_spare() {
             let recycled = target.recycle(&spare, &urgency);
             if matches!(&recycled, Err(Error::NotPrepared { source, .. }) if is_out_of_descriptors(source))

@@ -36,12 +36,14 @@ impl Salvaged {
         let available = len.min(head.len() as u64) as usize;
         let reader = BlockReader { vfs: Some(&*files.vfs), path: &path, file: &*file };
         reader.salvage(&mut head[..available], 0).map_err(Error::io("read", &path))?;
+
         let copies = HEADER_COPIES.map(|at| SegmentHeader::decode(&head[at as usize..]).ok());
         let mut valid = copies.iter().flatten();
         let Some(header) = valid.next().copied() else { return Ok(None) };
         if header.id != id || valid.any(|other| *other != header) {
             return Ok(None);
         }
+
         let key = ChecksumKey(header.log_id);
         let slots =
             SLOT_OFFSETS.map(|at| Slot::decode(&head[at as usize..], key, Lsn::new(id, at)));
@@ -49,6 +51,7 @@ impl Salvaged {
         let damaged = len != u64::from(header.size)
             || slots_lost == slots.len()
             || copies.iter().any(Option::is_none);
+
         let slots: Vec<_> = slots.iter().filter_map(SlotState::valid).collect();
         let newest = slots.iter().max_by_key(|slot| slot.counter).copied();
         let segment = Arc::new(Segment::new(files, header, path, file, newest));

@@ -39,6 +39,7 @@ impl Listing {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             listed => listed.map_err(Error::io("list", dir))?,
         };
+
         let mut listing = Self::default();
         for name in names {
             let text = name.to_str().unwrap_or_default();
@@ -55,6 +56,7 @@ impl Listing {
                 listing.unknown.push(name);
             }
         }
+
         listing.segments.sort_unstable();
         listing.unknown.sort_unstable();
         Ok(Some(listing))
@@ -139,14 +141,17 @@ pub(crate) fn open(files: &Arc<Files>, dir: &Path, id: SegmentId) -> Result<Surv
     if header.id != id {
         return Err(Error::corrupt(id, 24_u64, Damage::Renamed { found: header.id }));
     }
+
     let key = ChecksumKey(header.log_id);
     let slots = SLOT_OFFSETS.map(|at| Slot::decode(&head[at as usize..], key, Lsn::new(id, at)));
     if slots == [SlotState::Damaged; 2] {
         return Err(Error::corrupt(id, SLOT_OFFSETS[0], Damage::MarkSlots));
     }
+
     let newest = slots.iter().filter_map(SlotState::valid).max_by_key(|slot| slot.counter);
     let segment = Segment::new(files, header, path, file, newest);
     segment.check_length()?;
+
     let mut end = [0; Trailer::LEN];
     segment.read(&mut end, Trailer::offset(segment.size))?;
     let footer = Trailer::decode(&end, key, id, segment.size);

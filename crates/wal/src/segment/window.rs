@@ -56,6 +56,7 @@ impl Window {
                 Err(fault) if matches!(fault.damage, Damage::Bounds { .. }) => frame_len(rest),
                 Err(_) => 0,
             };
+
             let wanted =
                 range.start..(range.start + at as u32).saturating_add(needed).min(range.end);
             if wanted.len() <= self.len {

@@ -44,6 +44,7 @@ pub(super) fn parse_header(bytes: &[u8; HEADER]) -> Result<(SnapshotId, Checksum
     if u32_at(bytes, 8) != VERSION {
         return Err(BadHeader::Version(u32_at(bytes, 8)));
     }
+
     let id = SnapshotId { index: u64_at(bytes, 16), term: u64_at(bytes, 24) };
     let (expected, key) = header(id);
     // A matching checksum with another chunk size, or with something in place of the zeros, is no header of version 1.

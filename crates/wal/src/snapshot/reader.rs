@@ -53,6 +53,7 @@ impl SnapshotReader {
         let Some(end) = len.checked_sub(FOOTER as u64).filter(|end| *end >= HEADER as u64) else {
             return Err(corrupt(0, Damage::Length { found: len }));
         };
+
         let mut header = [0; HEADER];
         let blocks = BlockReader { vfs: Some(vfs), path, file: &*file };
         read(blocks, &mut header, 0)?;
@@ -61,6 +62,7 @@ impl SnapshotReader {
             BadHeader::Checksum => corrupt(0, Damage::Header),
             BadHeader::Version(version) => Error::UnknownVersion { path: path.to_owned(), version },
         })?;
+
         let mut footer = [0; FOOTER];
         read(blocks, &mut footer, end)?;
         let (content, crc) =
@@ -68,6 +70,7 @@ impl SnapshotReader {
         if format::file_len(content) != Some(len) {
             return Err(corrupt(end, Damage::Length { found: len }));
         }
+
         Ok(Self {
             file,
             path: path.to_owned(),
@@ -91,6 +94,7 @@ impl SnapshotReader {
             }
             error => error,
         })?;
+
         let found = reader.description.id;
         if found != pin.id() {
             return Err(Error::Corrupt {
@@ -163,6 +167,7 @@ impl SnapshotReader {
         if len == 0 {
             return Ok(Some(Bytes::new())); // at the end of the content there may be no chunk
         }
+
         let (start, mut chunk) = (offset - within as u64, Vec::new());
         self.read_chunk(format::chunk_position(start), self.description.len - start, &mut chunk)?;
         Ok(Some(Bytes::copy_from_slice(&chunk[CHUNK_HEAD + within..][..len])))
@@ -179,6 +184,7 @@ impl SnapshotReader {
         let len = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
         chunk.resize(CHUNK_HEAD + len, 0);
         read(BlockReader { vfs: None, path: &self.path, file: &*self.file }, chunk, offset)?;
+
         let (head, data) = chunk.split_at(CHUNK_HEAD);
         let mut data_crc = crc32fast::Hasher::new();
         data_crc.update(data);
@@ -209,11 +215,13 @@ impl SnapshotReader {
         self.consumed = 0;
         let data_crc = self.read_chunk(self.offset, self.left, &mut chunk)?;
         let len = chunk.len() - CHUNK_HEAD;
+
         let mut crc = self.crc.clone();
         crc.combine(&data_crc);
         if self.left == len as u64 {
             self.check_content_crc(&crc)?;
         }
+
         self.crc = crc;
         self.offset += chunk.len() as u64;
         self.left -= len as u64;

@@ -74,6 +74,7 @@ impl Options {
         if !read_only {
             vfs.create_dir_all(&dir).map_err(Error::io("create", &dir))?;
         }
+
         let mut state = Catalog::default();
         let mut unknown = Vec::new();
         let names = match vfs.list(&dir) {
@@ -103,6 +104,7 @@ impl Options {
                 }
             }
         }
+
         let directory =
             SnapshotDir { vfs, sync, read_only, dir, unknown, state: Mutex::new(state) };
         if !read_only {
@@ -272,6 +274,7 @@ impl SnapshotStore {
             busy.extend(&old);
             old
         };
+
         let mut result = Ok(());
         let mut removed = 0;
         for &id in &old {
@@ -290,6 +293,7 @@ impl SnapshotStore {
                 }
             }
         }
+
         if removed > 0 {
             self.directory.sync_dir()?;
         }

@@ -64,6 +64,7 @@ impl SnapshotWriter {
             file => file,
         }
         .map_err(Error::io("create", &temporary))?;
+
         let (header, key) = format::header(claim.id());
         let mut writer = Self {
             file: Some(file),
@@ -121,11 +122,13 @@ impl SnapshotWriter {
     /// writer replaces such a skipped snapshot.
     pub fn commit(mut self) -> Result<SnapshotFile, Error> {
         self.claim.check()?;
+
         self.write_chunk()?;
         let crc = self.crc.clone().finalize();
         let footer = self.key.footer(self.offset, self.len, crc);
         self.append(&footer)?;
         self.sync()?;
+
         self.claim.supersede_skipped()?;
         self.claim.rename(&self.temporary)?;
         self.file = None; // nothing is left to clean up from here on
@@ -158,16 +161,19 @@ impl SnapshotWriter {
         if data.is_empty() {
             return Ok(());
         }
+
         let mut data_crc = crc32fast::Hasher::new();
         data_crc.update(data);
         self.crc.combine(&data_crc);
         let head = self.key.chunk_head(self.offset, data.len(), data_crc.finalize());
+
         let mut chunk = std::mem::take(&mut self.chunk);
         chunk[..CHUNK_HEAD].copy_from_slice(&head);
         let (written, len) = (self.append(&chunk), chunk.len() as u64);
         chunk.truncate(CHUNK_HEAD);
         self.chunk = chunk;
         written?;
+
         if let Some(mut pacer) = self.pacer.take() {
             self.with_file("sync", |file| pacer.wrote(len, || file.timed_sync()))?;
             self.pacer = Some(pacer);

@@ -42,6 +42,7 @@ impl Anchor {
         if !is_denied(&fs::metadata(name)) {
             return None;
         }
+
         let relative: PathBuf = iter::once(".").chain(iter::repeat_n("..", levels)).collect();
         // Another thread may have changed the working directory meanwhile.
         Self::open(&relative).ok().filter(|anchor| anchor.name == name)
@@ -73,6 +74,7 @@ fn detour(path: &Path) -> Option<io::Result<PathBuf>> {
         }
         has_moved = true;
     }
+
     let Some(anchor) = Anchor::above(path) else {
         return has_moved.then(|| Err(io::ErrorKind::NotFound.into()));
     };

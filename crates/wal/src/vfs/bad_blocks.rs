@@ -123,6 +123,7 @@ impl BlockReader<'_> {
         if let Some(is_reliable) = try_witness(self.file, Some(suspect - suspect % BLOCK)) {
             return is_reliable;
         }
+
         let Some((vfs, dir)) = self.vfs.zip(self.path.parent()) else { return false };
         let paths = vfs.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name));
         paths
@@ -144,6 +145,7 @@ fn try_witness(file: &dyn File, except: Option<u64>) -> Option<bool> {
         let mut block = vec![0; BLOCK.min(len - at) as usize];
         file.read_uncached_at(&mut block, *at).is_ok() && block.iter().any(|byte| *byte != 0)
     };
+
     let offsets = std::iter::successors(Some(0_u64), |at| Some(at.checked_mul(2)?.max(BLOCK)));
     let witness =
         offsets.take_while(|at| *at < len).filter(|at| Some(*at) != except).find(has_data)?;

@@ -22,6 +22,7 @@ pub(super) fn read_exact_at(file: &fs::File, buf: &mut [u8], offset: u64) -> io:
     let mut memory = vec![1_u8; len + ALIGN];
     let padding = memory.as_ptr().addr().wrapping_neg() % ALIGN;
     let blocks = &mut memory[padding..][..len];
+
     let read = loop {
         match direct.read_at(blocks, offset - skipped as u64) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

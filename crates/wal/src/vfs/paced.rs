@@ -81,6 +81,7 @@ impl Removed {
             }
             thread::sleep(PAUSE);
         }
+
         let mut len = self.file.metadata()?.len();
         while len > 0 {
             len = len.saturating_sub(STEP);
@@ -108,6 +109,7 @@ impl Vfs for PacedVfs {
         let is_unfinished = path.extension() == Some("tmp".as_ref());
         let file =
             is_large.then(|| reach(path, |path| fs::OpenOptions::new().write(true).open(path)));
+
         RealVfs.remove(path)?;
         if let (Some(Ok(file)), Some(dir)) = (file, path.parent()) {
             // No opening reads an unfinished file, so its directory is not synced after the removal.

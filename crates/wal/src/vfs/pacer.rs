@@ -70,11 +70,13 @@ impl SyncPacer {
         if self.unsynced < if is_probe { MIN_PIECE } else { self.piece } {
             return Ok(());
         }
+
         let took = sync()?;
         if is_probe {
             self.probes.rotate_right(1);
             self.probes[0] = took;
         }
+
         let fitting =
             std::mem::take(&mut self.unsynced) as f64 * self.allowed().div_duration_f64(took);
         // A probe is mostly fixed cost, so it does not show that the pieces are too large.

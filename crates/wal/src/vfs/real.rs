@@ -49,6 +49,7 @@ impl Vfs for RealVfs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|d| !is_dir(or_current_dir(d))).collect();
+
         // A process may have died after it created the deepest existing directory and before it synced the name. If the
         // parent is not readable, another user created that directory, and it is not new.
         let present = dir.ancestors().nth(missing.len());
@@ -58,6 +59,7 @@ impl Vfs for RealVfs {
                 done => done?,
             }
         }
+
         for made in missing.into_iter().rev() {
             match reach(made, |made| fs::DirBuilder::new().mode(0o700).create(made)) {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists && is_dir(made) => {}
@@ -116,6 +118,7 @@ impl Vfs for RealVfs {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = reach(path, |path| options.open(path))?;
+
         match file.try_lock() {
             // `is_locked` holds the lock for microseconds, which must not keep a server from starting.
             Err(fs::TryLockError::WouldBlock) => {
@@ -124,6 +127,7 @@ impl Vfs for RealVfs {
             }
             locked => locked?,
         }
+
         // Write the id only after taking the lock, for processes that are refused later. Overwrite before truncating,
         // so that no new block is needed. A full disk is no reason to refuse the lock.
         let lock = RealLock { file, path: path.to_owned(), process: std::process::id() };
@@ -218,6 +222,7 @@ impl RealFile {
             // Without file locks, `is_viewed` is always true, and nothing is overwritten.
             Err(fs::TryLockError::Error(_)) => return Ok(true),
         }
+
         let Some(path) = &self.unlocked else { return Ok(true) };
         let same = has_name(&self.file, path);
         if same.as_ref().is_ok_and(|same| *same) {
@@ -271,10 +276,12 @@ impl File for RealFile {
         }
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
+
         let first = || self.first.get().filter(|map| end <= map.len() && !self.truncated());
         if let Some(map) = first() {
             return Ok(map.slice(start..end));
         }
+
         let mut map = self.map.lock();
         if map.len() < end {
             let size = self.len()?;
