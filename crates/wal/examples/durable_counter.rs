@@ -40,14 +40,16 @@ impl Counter {
         let maintainer = Maintainer::spawn(&log)?;
         let snapshots = SnapshotStore::open(dir.join("snap"))?;
 
-        let (mut sum, mut snapshot) = (0, 0);
+        let mut sum = 0;
+        let mut snapshot = 0;
         if let Some(mark) = log.snapshot() {
-            let has_mark = |index, term| (index, term) == (mark.index, mark.term);
-            let found =
-                snapshots.newest(has_mark)?.ok_or("the log's snapshot is gone or damaged")?;
+            let newest =
+                snapshots.newest(|index, term| index == mark.index && term == mark.term)?;
+            let found = newest.ok_or("the log's snapshot is gone or damaged")?;
             let mut content = [0; 8];
             snapshots.open_file(found.index, found.term)?.read_exact(&mut content)?;
-            (sum, snapshot) = (u64::from_be_bytes(content), found.index);
+            sum = u64::from_be_bytes(content);
+            snapshot = found.index;
         }
 
         // This log has no peers, so every entry in it counts. With peers, only committed entries do.
@@ -84,7 +86,9 @@ impl Counter {
     }
 
     fn compact(&mut self) -> Result<(), Box<dyn Error>> {
-        let (index, term) = (self.applied, self.log.term(self.applied)?);
+        let index = self.applied;
+        let term = self.log.term(index)?;
+
         let mut file = self.snapshots.create(index, term)?;
         file.write_all(&self.sum.to_be_bytes())?;
         file.commit()?; // 1. the whole file is durable,

@@ -116,9 +116,9 @@ impl Commit {
         let error = Arc::new(error);
         let first = self.poisoned.get_or_init(|| Arc::clone(&error));
         if Arc::ptr_eq(first, &error) {
-            let system = std::error::Error::source(&*error).map(ToString::to_string);
-            let system = system.map(|text| format!(": {text}")).unwrap_or_default();
-            log::error!("the log refuses writes until it is opened again: {error}{system}");
+            let cause = std::error::Error::source(&*error);
+            let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+            log::error!("the log refuses writes until it is opened again: {error}{cause}");
         }
 
         // Under the lock, so that no caller can have checked for poison without having joined the queue.
@@ -213,34 +213,33 @@ impl Commit {
         drop(progress);
 
         let (took, synced) = self.sync_all(&dirty);
-        let in_place = || dirty.last().map_or(Ok(()), |newest| lock.check_after_sync(newest));
-        let synced = synced.and_then(|()| in_place());
+        let synced = synced.and_then(|()| match dirty.last() {
+            Some(newest) => lock.check_after_sync(newest),
+            None => Ok(()),
+        });
         counters.syncs.fetch_add(took.len() as u64, Ordering::Relaxed);
 
         let mut progress = self.progress.lock();
-        match synced {
-            Ok(()) => {
-                progress.durable = target;
-                self.durable.store(target.lsn.bits(), Ordering::Release);
-                if self.sync {
-                    self.mark.store(target.lsn.bits(), Ordering::Release);
-                }
-                let (covered, next) =
-                    progress.queue.end(target.lsn, took.iter().sum(), Instant::now());
-                drop(progress);
-                for waiter in covered {
-                    waiter.wake(Wake::Durable);
-                }
-                if let Some(waiter) = next {
-                    waiter.wake(Wake::AskAgain);
-                }
-                Ok(took)
-            }
-            Err(error) => {
-                drop(progress);
-                Err(self.poison(error))
-            }
+        if let Err(error) = synced {
+            drop(progress);
+            return Err(self.poison(error));
         }
+
+        progress.durable = target;
+        self.durable.store(target.lsn.bits(), Ordering::Release);
+        if self.sync {
+            self.mark.store(target.lsn.bits(), Ordering::Release);
+        }
+        let (covered, next) = progress.queue.end(target.lsn, took.iter().sum(), Instant::now());
+        drop(progress);
+
+        for waiter in covered {
+            waiter.wake(Wake::Durable);
+        }
+        if let Some(waiter) = next {
+            waiter.wake(Wake::AskAgain);
+        }
+        Ok(took)
     }
 
     /// Syncs the oldest segment first, so that the durable part is a prefix of the log. Returns how long each sync

@@ -9,7 +9,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 
 use crate::format::{FRAMES_START, Fault, FooterState, HeaderSearch, Trailer, is_zero, read_frame};
-use crate::segment::{Files, Listing, Segment, open};
+use crate::segment::{Files, Listing, Segment, Surveyed, open};
 use crate::{Damage, Error, SegmentId};
 
 mod follow;
@@ -39,9 +39,11 @@ pub struct Dump {
 
 impl Dump {
     pub(crate) fn open(files: Arc<Files>, dir: &Path) -> Result<Self, Error> {
-        let listing =
-            Listing::read(&*files.vfs, dir)?.filter(|listing| !listing.segments.is_empty());
-        let segments = listing.ok_or_else(|| Error::NotFound { dir: dir.into() })?.segments;
+        let segments = Listing::read(&*files.vfs, dir)?.unwrap_or_default().segments;
+        if segments.is_empty() {
+            return Err(Error::NotFound { dir: dir.into() });
+        }
+
         let segments = segments.into_iter().peekable();
         Ok(Self { files, dir: dir.into(), segments, current: None, begun: false })
     }
@@ -61,26 +63,34 @@ impl Dump {
             };
 
             self.begun = true;
-            return Some(surveyed.and_then(|surveyed| {
-                let mut bytes = vec![0; surveyed.segment.size as usize];
-                surveyed.segment.read(&mut bytes, 0)?;
-                let missing =
-                    id.next().filter(|next| self.segments.peek().is_some_and(|id| id != next));
-                let footer = match surveyed.footer {
-                    FooterState::Valid(trailer) => Some(trailer),
-                    _ => None,
-                };
-                bytes.truncate(footer.map_or(bytes.len(), |trailer| trailer.table() as usize));
-                self.current = Some(SegmentRecords {
-                    segment: surveyed.segment.clone(),
-                    bytes: bytes.into(),
-                    at: FRAMES_START,
-                    footer,
-                    missing,
-                });
-                Ok(Record::of_segment(&surveyed))
-            }));
+            return Some(surveyed.and_then(|surveyed| self.begin_segment(&surveyed)));
         }
+    }
+
+    /// Reads a segment, whose records come next. Returns the record of its header.
+    fn begin_segment(&mut self, surveyed: &Surveyed) -> Result<Record, Error> {
+        let segment = &surveyed.segment;
+        let mut bytes = vec![0; segment.size as usize];
+        segment.read(&mut bytes, 0)?;
+
+        let footer = match surveyed.footer {
+            FooterState::Valid(trailer) => Some(trailer),
+            _ => None,
+        };
+        if let Some(trailer) = &footer {
+            bytes.truncate(trailer.table() as usize);
+        }
+
+        let next_listed = self.segments.peek();
+        let missing = segment.id.next().filter(|next| next_listed.is_some_and(|id| id != next));
+        self.current = Some(SegmentRecords {
+            segment: segment.clone(),
+            bytes: bytes.into(),
+            at: FRAMES_START,
+            footer,
+            missing,
+        });
+        Ok(Record::of_segment(surveyed))
     }
 }
 
@@ -124,7 +134,8 @@ impl Iterator for SegmentRecords {
         let rest = bytes.get(*at as usize..).unwrap_or_default();
         // A recycled file has old bytes behind the frames; only frames count there.
         let mut behind = HeaderSearch::new(bytes, segment.key, segment.id, *at);
-        if is_zero(rest) || segment.recycled && behind.next().is_none() {
+        let has_ended = is_zero(rest) || (segment.recycled && behind.next().is_none());
+        if has_ended {
             if let Some(trailer) = footer.take() {
                 return Some(Ok(Record::of_footer(segment, &trailer)));
             }
@@ -132,9 +143,11 @@ impl Iterator for SegmentRecords {
             return Some(Err(Error::corrupt(missing, 0_u64, Damage::Missing)));
         }
 
-        let whole = |at: &u32| read_frame(bytes, segment.key, segment.id, *at).is_ok();
+        // The dump goes on at the next frame that reads back.
         let headers = HeaderSearch::new(bytes, segment.key, segment.id, at.saturating_add(8));
-        let next = headers.map(|header| header.lsn.offset()).find(whole);
+        let next = headers
+            .map(|header| header.lsn.offset())
+            .find(|offset| read_frame(bytes, segment.key, segment.id, *offset).is_ok());
         *at = next.unwrap_or(segment.size);
         Some(Err(Error::corrupt(segment.id, position.offset(), damage)))
     }

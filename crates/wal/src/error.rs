@@ -1,7 +1,7 @@
 //! What can go wrong, who caused it, and what to do next.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::io::Errno;
@@ -331,6 +331,15 @@ impl Error {
     pub(crate) fn io(op: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { op, path, source }
+    }
+
+    /// The error for a failed write of a copy: [`Self::NoSpace`] if room is lacking, otherwise [`Self::Io`].
+    pub(crate) fn of_copy(path: &Path, source: io::Error) -> Self {
+        if NoRoom::of(&source).is_some() {
+            Self::NoSpace { path: path.into(), source }
+        } else {
+            Self::io("write", path)(source)
+        }
     }
 
     /// Damage that is certain without a mark that proves it.

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::segment::{LOCK, Listing};
 use crate::snapshot::{self, SnapshotReader};
 use crate::vfs::{Access, Vfs};
-use crate::{EntryId, Error, HardState, Lsn, Options, SegmentId};
+use crate::{EntryId, Error, HardState, Lsn, Options, ReadOnly, SegmentId};
 
 mod metered;
 use metered::MeteredVfs;
@@ -154,9 +154,9 @@ impl Examination {
     /// Whether nothing is damaged or missing. A torn tail does not count as damage.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        let damaged =
-            |report: &SnapshotReport| matches!(report.state, SnapshotState::Damaged { .. });
-        self.log.is_ok() && !self.snapshot_missing && !self.snapshots.iter().any(damaged)
+        self.log.is_ok()
+            && !self.snapshot_missing
+            && !self.snapshots.iter().any(SnapshotReport::is_damaged)
     }
 
     fn new(
@@ -171,58 +171,51 @@ impl Examination {
             return Err(Error::NotFound { dir: dir.into() });
         }
 
-        let names = match snapshots.map(|dir| (dir, files.list(dir))) {
-            Some((_, Err(error))) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            Some((dir, listed)) => {
-                let mut names = listed.map_err(Error::io("list", dir))?;
-                names.sort_unstable();
-                names.into_iter().map(|name| dir.join(name)).collect()
-            }
+        let names = match snapshots {
+            Some(dir) => sorted_paths(&**files, dir)?,
             None => Vec::new(),
         };
         let log_files = segments.iter().map(|id| dir.join(id.to_string()));
         let total = log_files.chain(names.iter().cloned()).map(|path| len(&**files, &path)).sum();
         let metered: Arc<dyn Vfs> = Arc::new(MeteredVfs::new(files.clone(), total, progress));
 
-        let log = options.clone().vfs(metered.clone()).open_read_only(dir).map(|log| {
-            let recovery = log.recovery();
-            let end = match &recovery.torn {
-                None => End::Whole,
-                // Asked for as late as possible: a server that starts at this moment must not find the lock taken.
-                Some(_) if files.is_locked(&dir.join(LOCK)).unwrap_or(false) => {
-                    End::BeingWritten { at: log.end() }
-                }
-                Some(torn) => End::Torn { at: log.end(), bytes: torn.bytes },
-            };
-            LogReport {
-                entries: log.first_index()..=log.last_index(),
-                last: recovery.last,
-                hard_state: log.hard_state(),
-                snapshot: log.snapshot().map(|mark| mark.id()),
-                segments: log.segments().len(),
-                bytes: log.segments().iter().map(|segment| segment.bytes).sum(),
-                proven: log.proven(),
-                end,
-                damaged_headers: recovery.damaged_headers.clone(),
-                unknown: recovery
-                    .unknown
-                    .iter()
-                    .map(|name| name.to_string_lossy().into())
-                    .collect(),
-            }
-        });
-
+        let log = options.clone().vfs(metered.clone()).open_read_only(dir);
+        let log = log.map(|log| LogReport::new(&**files, dir, &log));
         let snapshots: Vec<_> =
             names.into_iter().map(|path| SnapshotReport::new(&*metered, path)).collect();
-        let reaches = |report: &SnapshotReport, index| match report.state {
-            SnapshotState::Whole { covers } => covers.index >= index,
-            _ => false,
-        };
+
         let snapshot_missing = log.as_ref().is_ok_and(|log| {
             let before = log.entries.start().saturating_sub(1);
-            before > 0 && !snapshots.iter().any(|report| reaches(report, before))
+            before > 0 && !snapshots.iter().any(|report| report.covers(before))
         });
         Ok(Self { log, snapshots, snapshot_missing })
+    }
+}
+
+impl LogReport {
+    fn new(vfs: &dyn Vfs, dir: &Path, log: &ReadOnly) -> Self {
+        let recovery = log.recovery();
+        let end = match &recovery.torn {
+            None => End::Whole,
+            // Asked for as late as possible: a server that starts at this moment must not find the lock taken.
+            Some(_) if vfs.is_locked(&dir.join(LOCK)).unwrap_or(false) => {
+                End::BeingWritten { at: log.end() }
+            }
+            Some(torn) => End::Torn { at: log.end(), bytes: torn.bytes },
+        };
+
+        Self {
+            entries: log.first_index()..=log.last_index(),
+            last: recovery.last,
+            hard_state: log.hard_state(),
+            snapshot: log.snapshot().map(|mark| mark.id()),
+            segments: log.segments().len(),
+            bytes: log.segments().iter().map(|segment| segment.bytes).sum(),
+            proven: log.proven(),
+            end,
+            damaged_headers: recovery.damaged_headers.clone(),
+            unknown: recovery.unknown.iter().map(|name| name.to_string_lossy().into()).collect(),
+        }
     }
 }
 
@@ -241,6 +234,25 @@ impl SnapshotReport {
         };
         Self { path, bytes, state }
     }
+
+    fn is_damaged(&self) -> bool {
+        matches!(self.state, SnapshotState::Damaged { .. })
+    }
+
+    /// Whether this is a whole snapshot that includes the entry `index`.
+    fn covers(&self, index: u64) -> bool {
+        matches!(self.state, SnapshotState::Whole { covers } if covers.index >= index)
+    }
+}
+
+/// The paths of the files in `dir`. A missing directory counts as empty.
+fn sorted_paths(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let mut names = match vfs.list(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed.map_err(Error::io("list", dir))?,
+    };
+    names.sort_unstable();
+    Ok(names.into_iter().map(|name| dir.join(name)).collect())
 }
 
 /// The length of a file, or 0 if it cannot be read. Only reports use the value.

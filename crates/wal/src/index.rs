@@ -63,8 +63,12 @@ impl Index {
         if index == self.base.index {
             return Some(self.base.term);
         }
+        if !self.contains(index) {
+            return None;
+        }
+
         let after = self.terms.partition_point(|(first, _)| *first <= index);
-        self.contains(index).then(|| self.terms.get(after.checked_sub(1)?).map(|t| t.1)).flatten()
+        self.terms.get(after.checked_sub(1)?).map(|(_, term)| *term)
     }
 
     /// Entries are added to `segment` from here on.
@@ -164,7 +168,7 @@ impl Index {
     }
 
     fn push_term(&mut self, index: u64, term: u64) {
-        if self.terms.back().is_none_or(|(_, t)| *t != term) {
+        if self.terms.back().is_none_or(|(_, newest)| *newest != term) {
             self.terms.push_back((index, term));
         }
     }
@@ -217,7 +221,8 @@ impl Index {
 
     /// The index to [`release`](Self::release) in order to free at least `bytes` of files, or as much as may be freed.
     pub(crate) fn release_point(&self, bytes: u64) -> u64 {
-        let (mut before, mut gone) = (0, 0);
+        let mut before = 0;
+        let mut gone = 0;
         for (run, next) in self.runs.iter().zip(self.runs.iter().skip(1)) {
             if gone >= bytes {
                 break;
@@ -229,12 +234,12 @@ impl Index {
     }
 
     fn term_of_released(&self, index: u64) -> Option<u64> {
-        let after = self.terms.partition_point(|(first, _)| *first <= index);
         if index == self.base.index {
-            Some(self.base.term)
-        } else {
-            self.terms.get(after.checked_sub(1)?).map(|t| t.1)
+            return Some(self.base.term);
         }
+
+        let after = self.terms.partition_point(|(first, _)| *first <= index);
+        self.terms.get(after.checked_sub(1)?).map(|(_, term)| *term)
     }
 
     /// Removes the terms of entries before the first.

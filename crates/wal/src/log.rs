@@ -312,17 +312,18 @@ impl Wal {
     /// [`Error::OutOfRange`] if the log lacks any entry of the range, [`Error::Corrupt`], [`Error::Io`];
     /// [`Error::Overwritten`] if the entries were replaced during each of several attempts.
     pub fn entries(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
-        let read = || {
-            self.inner.state.read().check_range(&range)?;
-            read::entries(range.clone(), max_bytes, self.inner.finder(self.may_map))
-        };
         for _ in 1..READ_ATTEMPTS {
-            match read() {
+            match self.try_entries(&range, max_bytes) {
                 Err(Error::Overwritten { .. }) => {}
                 done => return done,
             }
         }
-        read()
+        self.try_entries(&range, max_bytes)
+    }
+
+    fn try_entries(&self, range: &Range<u64>, max_bytes: u64) -> Result<Vec<Entry>, Error> {
+        self.inner.state.read().check_range(range)?;
+        read::entries(range.clone(), max_bytes, self.inner.finder(self.may_map))
     }
 
     /// Calls `visit` for the entries of `range`, in order and checked as by [`entries`](Self::entries), until it
@@ -558,16 +559,19 @@ impl Inner {
         mut bytes: u64,
     ) -> Result<(), Error> {
         self.commit.check()?; // after a failure, an older segment may have stayed
-        while self.or_poison(self.pool.sync_retirement())?
-            && bytes > 0
-            && let Some(segment) = released.pop_front()
-        {
+
+        loop {
+            let is_synced = self.or_poison(self.pool.sync_retirement())?;
+            if !is_synced || bytes == 0 {
+                return Ok(());
+            }
+            let Some(segment) = released.pop_front() else { return Ok(()) };
+
             self.unfinished.lock().retain(|sealed| sealed.segment.id != segment.id);
             bytes = bytes.saturating_sub(segment.size.into());
             // Durably, one by one: if a crash kept an older segment and lost this one, the hole would look like damage.
             self.or_poison(self.pool.retire(segment))?;
         }
-        Ok(())
     }
 
     pub(crate) fn space_left(&self) -> u64 {

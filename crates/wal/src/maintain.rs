@@ -13,7 +13,7 @@ use crate::index::Sealed;
 use crate::log::Inner;
 use crate::log::wakeup::Wakeup;
 use crate::segment::{CHECK_PERIOD, Segment};
-use crate::{Error, Lsn, Wal};
+use crate::{Error, Lsn, SegmentId, Wal};
 
 impl Wal {
     /// Prepares segments until two are ready, so that appends need not create one. It recycles released segments, or
@@ -79,7 +79,8 @@ impl Inner {
     /// Removes the next files that a long release has left. It does not wait for a release that is under way.
     fn continue_release(&self) -> Result<(), Error> {
         self.while_open(|log| {
-            log.released.try_lock().map_or(Ok(()), |mut it| log.retire(&mut it, RELEASE_STEP))
+            let Some(mut released) = log.released.try_lock() else { return Ok(()) };
+            log.retire(&mut released, RELEASE_STEP)
         })
     }
 
@@ -102,13 +103,9 @@ impl Inner {
         }
 
         let mut finished = 0;
-        let next = || {
-            let sealed = self.unfinished.lock();
-            sealed.first().filter(|sealed| sealed.segment.id < durable.lsn.segment()).cloned()
-        };
         // The list is not locked during a sync, because a roll adds to it. Segments go in order, each synced before the
         // next.
-        while let Some(Sealed { segment, footer }) = next() {
+        while let Some(Sealed { segment, footer }) = self.oldest_unfinished(durable.lsn.segment()) {
             let opened = segment.open_file();
             self.or_poison(self.pool.lock.check())?; // an old segment may just have been opened by its name
             let _open = match opened {
@@ -129,6 +126,12 @@ impl Inner {
             self.unfinished.lock().retain(|other| other.segment.id != segment.id);
         }
         Ok(finished)
+    }
+
+    /// The oldest unfinished segment, if it is older than `before`.
+    fn oldest_unfinished(&self, before: SegmentId) -> Option<Sealed> {
+        let unfinished = self.unfinished.lock();
+        unfinished.first().filter(|sealed| sealed.segment.id < before).cloned()
     }
 
     fn is_released(&self, segment: &Segment) -> bool {
@@ -191,8 +194,10 @@ impl Maintainer {
     pub fn spawn(log: &Wal) -> Result<Self, Error> {
         let stop = Arc::new(AtomicBool::new(false));
         let wakeup = log.inner.wakeup.clone();
-        let (inner, stopped, thread_wakeup) =
-            (Arc::downgrade(&log.inner), stop.clone(), wakeup.clone());
+
+        let inner = Arc::downgrade(&log.inner);
+        let stopped = stop.clone();
+        let thread_wakeup = wakeup.clone();
         let thread = std::thread::Builder::new()
             .name("oarlock-wal".into())
             .spawn(move || run(&inner, &stopped, &thread_wakeup))
@@ -221,7 +226,8 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
     let mut last_durable = Lsn::default();
     let mut wakeups_seen = 0;
     let mut warned = false;
-    let (mut marked, mut checked) = (Instant::now(), Instant::now());
+    let mut marked = Instant::now();
+    let mut checked = Instant::now();
 
     while !stop.load(Ordering::Acquire) {
         let Some(wal) = log.upgrade() else { return };
@@ -230,28 +236,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
             let _ = wal.check_directory(); // a failure poisons the log, which the next call reports
         }
 
-        // Prepare first, because an append may be waiting for a segment.
-        let prepared = wal.prepare();
-        let finished = wal.while_open(Inner::finish);
-        let done = match prepared.and(finished) {
-            Err(error @ (Error::NoSpace { .. } | Error::NotPrepared { .. })) => {
-                if !warned {
-                    let space = wal.space_left();
-                    let cause = std::error::Error::source(&error).map(ToString::to_string);
-                    let cause = cause.unwrap_or_default();
-                    log::warn!(
-                        "{error}: {cause}; trying again; the log has room for {space} bytes until then"
-                    );
-                }
-                warned = true;
-                Ok(())
-            }
-            done => {
-                warned = false;
-                done.map(drop)
-            }
-        };
-        let done = done.and_then(|()| wal.continue_release());
+        let done = do_chores(&wal, &mut warned);
         drop(wal);
         if must_stop(done) {
             return;
@@ -266,8 +251,10 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
         // If no segment was begun for a while, the log may be idle.
         let Some(wal) = log.upgrade() else { return };
         let now = wal.commit.durable().lsn;
+        let has_advanced = now != last_durable;
+        last_durable = now;
         // A slow sync does not make the log idle: the next sync would have to wait for the mark's.
-        let idle = now == std::mem::replace(&mut last_durable, now) && !wal.commit.is_busy();
+        let idle = !has_advanced && !wal.commit.is_busy();
         if idle || due {
             if must_stop(wal.idle()) {
                 return;
@@ -275,6 +262,33 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
             marked = Instant::now();
         }
     }
+}
+
+/// Prepares, finishes and retires segments. A failed preparation is no error, and only the first in a row is logged.
+fn do_chores(wal: &Inner, warned: &mut bool) -> Result<(), Error> {
+    // Prepare first, because an append may be waiting for a segment.
+    let prepared = wal.prepare();
+    let finished = wal.while_open(Inner::finish);
+    match prepared.and(finished) {
+        Err(error @ (Error::NoSpace { .. } | Error::NotPrepared { .. })) => {
+            if !*warned {
+                warn_unprepared(wal, &error);
+            }
+            *warned = true;
+        }
+        done => {
+            *warned = false;
+            done?;
+        }
+    }
+
+    wal.continue_release()
+}
+
+fn warn_unprepared(wal: &Inner, error: &Error) {
+    let space = wal.space_left();
+    let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
+    log::warn!("{error}: {cause}; trying again; the log has room for {space} bytes until then");
 }
 
 /// Whether the log is closed or poisoned.

@@ -1,5 +1,6 @@
 //! How to create, open and inspect a log.
 
+use std::ffi::OsString;
 use std::hash::{BuildHasher, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use std::sync::Arc;
 use crate::format::{BLOCK, Checkpoint, ChecksumKey, Encoder, Position, Staging, first_frame};
 use crate::log::Parts;
 use crate::recover::{Recovery, repair, resync_newest_footer};
-use crate::scan::{ScanMode, scan};
-use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment, survey};
+use crate::scan::{Scan, ScanMode, scan};
+use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment, Surveyed, survey};
 use crate::vfs::{Access, RealVfs, Vfs};
 use crate::{Dump, EntryId, Error, Follow, HardState, Lsn, Observer, ReadOnly, SegmentId, Wal};
 
@@ -185,14 +186,11 @@ impl Options {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
 
-        let random = || std::hash::RandomState::new().build_hasher().finish();
-        let layout = self.layout(
-            self.segment_files(Access::ReadWrite),
-            dir,
-            self.log_id.unwrap_or_else(random),
-        );
+        let files = self.segment_files(Access::ReadWrite);
+        let layout = self.layout(files, dir, self.log_id.unwrap_or_else(random_log_id));
         let first = SegmentId(1);
-        let (bytes, limit) = (metadata.len() as u64, u64::from(layout.size(first) / 4));
+        let bytes = metadata.len() as u64;
+        let limit = u64::from(layout.size(first) / 4);
         if bytes > limit {
             return Err(Error::TooLarge { bytes, limit });
         }
@@ -259,16 +257,8 @@ impl Options {
         }
         let lock = self.lock(dir)?;
 
-        let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
         let files = self.segment_files(Access::ReadWrite);
-        let read = || {
-            let listing = Listing::read(&*self.vfs, dir)?.unwrap_or_default();
-            let surveyed = survey(&files, dir, &listing.segments)?;
-            let scan = scan(&surveyed, mode)?;
-            let recovery = Recovery::of(&surveyed, &listing, &scan);
-            Ok((scan, recovery, listing.spares, surveyed))
-        };
-        let (mut scan, mut recovery, mut spares, mut surveyed) = read()?;
+        let (mut scan, mut recovery, mut spares, mut surveyed) = self.read_log(&files, dir)?;
         let closed = scan.ends.last().is_some_and(|(active, _)| active.closed());
 
         for name in &recovery.temporaries {
@@ -285,7 +275,7 @@ impl Options {
             &mut recovery,
         )?;
         if repaired {
-            (scan, _, _, surveyed) = read()?;
+            (scan, _, _, surveyed) = self.read_log(&files, dir)?;
         }
         if self.sync && !closed {
             resync_newest_footer(&surveyed, &scan)?;
@@ -300,15 +290,11 @@ impl Options {
         let active = active.clone();
         let layout = self.layout(files, dir, active.key.0);
 
-        // Removes segments that were prepared with a smaller segment size: even a checkpoint may not fit into them.
-        let short = |ready: &Arc<Segment>| ready.size < layout.size(ready.id);
-        let short = scan.ready.iter().position(short);
-        while scan.ready.len() > short.unwrap_or(MAX_READY).min(MAX_READY)
-            && let Some(newest) = scan.ready.pop()
-        {
-            newest.remove(&*self.vfs, dir, self.sync)?;
+        self.remove_unwanted(&mut scan.ready, &layout)?;
+        active.keep_open()?;
+        for segment in &scan.ready {
+            segment.keep_open()?;
         }
-        [&active].into_iter().chain(&scan.ready).try_for_each(|segment| segment.keep_open())?;
 
         let proven = if self.sync { scan.end.lsn } else { scan.proven };
         let pool = Pool::new(layout, lock, active.id, scan.ready);
@@ -323,6 +309,33 @@ impl Options {
             recovery,
             observer: self.observer.clone(),
         }))
+    }
+
+    /// Lists, surveys and scans the segments in `dir`, and changes nothing. The names are those of the spare files.
+    fn read_log(
+        &self,
+        files: &Arc<Files>,
+        dir: &Path,
+    ) -> Result<(Scan, Recovery, Vec<OsString>, Vec<Surveyed>), Error> {
+        let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
+        let listing = Listing::read(&*self.vfs, dir)?.unwrap_or_default();
+        let surveyed = survey(files, dir, &listing.segments)?;
+        let scan = scan(&surveyed, mode)?;
+        let recovery = Recovery::of(&surveyed, &listing, &scan);
+        Ok((scan, recovery, listing.spares, surveyed))
+    }
+
+    /// Removes the prepared segments beyond `MAX_READY`, and those from the first one on that was prepared with a
+    /// smaller segment size: even a checkpoint may not fit into it.
+    fn remove_unwanted(&self, ready: &mut Vec<Arc<Segment>>, layout: &Layout) -> Result<(), Error> {
+        let first_short = ready.iter().position(|segment| segment.size < layout.size(segment.id));
+        let keep = first_short.unwrap_or(MAX_READY).min(MAX_READY);
+        while ready.len() > keep
+            && let Some(newest) = ready.pop()
+        {
+            newest.remove(&*self.vfs, &layout.dir, self.sync)?;
+        }
+        Ok(())
     }
 
     /// Opens the log in `dir` for reading, after checking every byte of it. It takes no lock, writes nothing and
@@ -392,4 +405,8 @@ impl Options {
             );
         }
     }
+}
+
+fn random_log_id() -> u64 {
+    std::hash::RandomState::new().build_hasher().finish()
 }

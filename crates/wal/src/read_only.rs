@@ -72,9 +72,11 @@ impl ReadOnly {
     }
 
     fn try_open(options: &Options, dir: &Path) -> Result<Self, Error> {
-        let listing =
-            Listing::read(&**options.files(), dir)?.filter(|listing| !listing.segments.is_empty());
-        Self::read(options, dir, &listing.ok_or_else(|| Error::NotFound { dir: dir.into() })?)
+        let listing = Listing::read(&**options.files(), dir)?.unwrap_or_default();
+        if listing.segments.is_empty() {
+            return Err(Error::NotFound { dir: dir.into() });
+        }
+        Self::read(options, dir, &listing)
     }
 
     /// Reads the log that consists of the segments in `listing`.
@@ -85,12 +87,13 @@ impl ReadOnly {
         let Scan { state, end, proven, ends, ready, .. } = scan;
 
         let log_id = surveyed.first().map_or(0, |one| one.segment.key.0);
-        let live = ends.iter().map(|(s, end)| (s, Some(u64::from(*end))));
+        let live = ends.iter().map(|(segment, end)| (segment, Some(u64::from(*end))));
+        let prepared = ready.iter().map(|segment| (segment, None));
         let segments = live
-            .chain(ready.iter().map(|s| (s, None)))
-            .map(|(s, end)| {
-                let footer = state.index.footer_len(s.id);
-                SegmentReport { segment: s.id, bytes: s.size.into(), end, footer }
+            .chain(prepared)
+            .map(|(segment, end)| {
+                let footer = state.index.footer_len(segment.id);
+                SegmentReport { segment: segment.id, bytes: segment.size.into(), end, footer }
             })
             .collect();
         Ok(Self { state, recovery, log_id, end: end.lsn, proven, segments })

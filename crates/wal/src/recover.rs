@@ -19,7 +19,7 @@ use crate::format::{FRAMES_START, FooterState};
 use crate::scan::{Scan, TornBytes};
 use crate::segment::{Listing, Segment, Surveyed};
 use crate::vfs::{Access, File, Vfs};
-use crate::{EntryId, Error, NoRoom, SegmentId};
+use crate::{EntryId, Error, SegmentId};
 
 /// What opening the log found, and what it repaired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Recovery {
         if let Some(torn) = &self.torn {
             let TornTail { segment, offset, bytes, set_aside } = torn;
             let to =
-                set_aside.first().map(|it| format!(" to {}", it.display())).unwrap_or_default();
+                set_aside.first().map(|path| format!(" to {}", path.display())).unwrap_or_default();
             log::warn!(
                 "a crash tore the end of the log in {dir}: {bytes} bytes from {segment}, offset {offset} were cut \
                  off and copied{to}; none of them is known to have been durable"
@@ -209,12 +209,14 @@ impl Reclaimable<'_> {
         mut attempt: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
         loop {
-            match attempt() {
-                Err(error @ Error::NoSpace { .. }) if !self.remove_one_file()? => {
-                    return Err(error);
-                }
-                Err(Error::NoSpace { .. }) => {}
-                done => return done,
+            let result = attempt();
+            if !matches!(result, Err(Error::NoSpace { .. })) {
+                return result;
+            }
+
+            let has_made_room = self.remove_one_file()?;
+            if !has_made_room {
+                return result;
             }
         }
     }
@@ -245,24 +247,16 @@ fn set_aside(vfs: &dyn Vfs, dir: &Path, part: &TornBytes, sync: bool) -> Result<
     part.segment.read(&mut bytes, part.start)?;
 
     let path = dir.join(format!("{:08x}.torn-{:08x}", part.segment.id.0, part.start));
-    let failed = |path: &Path, source| {
-        if NoRoom::of(&source).is_some() {
-            Error::NoSpace { path: path.into(), source }
-        } else {
-            Error::io("write", path)(source)
-        }
-    };
     let (file, path) =
-        create_copy_file(vfs, &path, &bytes).map_err(|source| failed(&path, source))?;
+        create_copy_file(vfs, &path, &bytes).map_err(|source| Error::of_copy(&path, source))?;
+
     let kept = file.write_all_at(&bytes, 0);
     let kept = kept.and_then(|()| if sync { file.sync_all() } else { Ok(()) });
-    match kept {
-        Ok(()) => Ok(path),
-        Err(source) => {
-            let _ = vfs.remove(&path); // a partial copy; the original is still there
-            Err(failed(&path, source))
-        }
+    if let Err(source) = kept {
+        let _ = vfs.remove(&path); // a partial copy; the original is still there
+        return Err(Error::of_copy(&path, source));
     }
+    Ok(path)
 }
 
 /// Creates a file with this name, or with a number added to it. A copy from an earlier recovery is overwritten only if

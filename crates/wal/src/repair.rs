@@ -275,9 +275,8 @@ impl Options {
 impl Plan {
     fn new(options: &Options, dir: &Path, intact: Option<&[SnapshotMark]>) -> Result<Self, Error> {
         let (finding, remedy) = match options.open_read_only(dir) {
-            Ok(log) => match &log.recovery().torn {
+            Ok(log) => match log.recovery().torn {
                 Some(TornTail { segment, offset, bytes, .. }) => {
-                    let (segment, offset, bytes) = (*segment, *offset, *bytes);
                     (Finding::Torn { segment, offset, bytes }, Remedy::Nothing)
                 }
                 None => (Finding::Whole, Remedy::Nothing),

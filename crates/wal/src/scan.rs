@@ -101,7 +101,8 @@ impl Walk {
     fn new(segments: &[Surveyed], mode: ScanMode) -> Self {
         let slots =
             segments.iter().flat_map(|surveyed| &surveyed.slots).filter_map(SlotState::valid);
-        let marks: BTreeMap<_, _> = slots.map(|s| (s.durable.lsn, s.durable.chain)).collect();
+        let marks: BTreeMap<_, _> =
+            slots.map(|slot| (slot.durable.lsn, slot.durable.chain)).collect();
 
         let scan = Scan {
             state: State::default(),
@@ -113,8 +114,15 @@ impl Walk {
             ready: Vec::new(),
             torn_bytes: Vec::new(),
         };
-        let (sealed, faults) = (Vec::new(), Vec::new());
-        Self { scan, mode, marks, sealed, faults, may_continue: true, first_after: None }
+        Self {
+            scan,
+            mode,
+            marks,
+            sealed: Vec::new(),
+            faults: Vec::new(),
+            may_continue: true,
+            first_after: None,
+        }
     }
 
     fn segment(
@@ -123,9 +131,9 @@ impl Walk {
         next: Option<&Surveyed>,
         window: &mut Window,
     ) -> Result<(), Error> {
-        let footer =
+        let may_skip =
             self.mode == ScanMode::Footers && matches!(surveyed.footer, FooterState::Valid(_));
-        let head = match next.filter(|_| footer) {
+        let head = match next.filter(|_| may_skip) {
             Some(next) => Head::of(&next.segment, window.head(&next.segment)?),
             None => None,
         };
@@ -135,10 +143,8 @@ impl Walk {
             self.read_frames(surveyed, window.head(&surveyed.segment)?)?;
             is_skipped = self.skip_by_footer(surveyed, window, &head)?;
         }
-        let (fault, inside_batch) = match is_skipped {
-            true => (None, false),
-            false => self.read_all_frames(surveyed, window)?,
-        };
+        let (fault, inside_batch) =
+            if is_skipped { (None, false) } else { self.read_all_frames(surveyed, window)? };
 
         let extends_log = self.scan.end.lsn.segment() == surveyed.segment.id;
         if extends_log {
@@ -183,7 +189,8 @@ impl Walk {
         let segment = &surveyed.segment;
         let oldest = self.scan.ends.is_empty();
         let start = self.next_offset(segment);
-        let (mut at, mut chain) = (start, self.scan.end.chain);
+        let mut at = start;
+        let mut chain = self.scan.end.chain;
         let mut batch: Vec<(Kind, Frame<'_>)> = Vec::new();
         loop {
             let rest = &bytes[(at - start) as usize..];
@@ -195,49 +202,56 @@ impl Walk {
                 }
                 Err(fault) => return Ok((Some(fault), !batch.is_empty())),
             };
-            let kind = frame.known().ok_or_else(|| {
-                let (what, found) = frame.unknown();
-                let offset = u64::from(at);
-                Error::UnknownVersion { segment: segment.id, offset, what, found }
-            })?;
+            let kind = frame.require_known()?;
 
-            let contradiction =
-                || Error::corrupt(segment.id, frame.lsn.offset(), Damage::Contradiction);
             if at == FRAMES_START && oldest {
                 let checkpoint = frame.checkpoint().filter(|_| kind == Kind::Checkpoint);
-                self.scan.state.begin(&checkpoint.ok_or_else(contradiction)?);
+                self.scan.state.begin(&checkpoint.ok_or_else(|| contradiction(&frame))?);
             } else if frame.prev != chain {
                 let damage = Damage::Chain { expected: chain, found: frame.prev };
                 return Ok((Some(Fault { at: frame.lsn, damage }), !batch.is_empty()));
             }
             if (at == FRAMES_START) != (kind == Kind::Checkpoint) {
-                return Err(contradiction());
+                return Err(contradiction(&frame));
             }
 
             self.scan.proven = self.scan.proven.max(frame.mark);
-            (at, chain) = (frame.end().offset(), frame.crc);
+            at = frame.end().offset();
+            chain = frame.crc;
             batch.push((kind, frame));
-            if frame.more() {
-                continue;
-            }
-
-            for (kind, frame) in batch.drain(..) {
-                let state = &mut self.scan.state;
-                state.replay(kind, &frame).map_err(|_| contradiction())?;
-                if kind == Kind::Checkpoint {
-                    let Position { lsn, chain, .. } = self.scan.end;
-                    self.sealed.extend(state.index.seal_segment(lsn.offset(), chain));
-                    state.index.begin_segment(segment.clone());
-                }
-            }
-
-            let last = self.scan.state.index.last_id();
-            self.scan.end = Position { lsn: frame.end(), chain, last };
-            if let Some(expected) = self.marks.remove(&frame.end()).filter(|c| *c != chain) {
-                let damage = Damage::Mark { expected, found: chain };
-                return Err(Error::corrupt(segment.id, frame.lsn.offset(), damage));
+            if !frame.more() {
+                self.replay_batch(segment, &batch, &frame)?;
+                batch.clear();
             }
         }
+    }
+
+    /// Extends the log by a complete batch, whose last frame is `closing`.
+    fn replay_batch(
+        &mut self,
+        segment: &Arc<Segment>,
+        batch: &[(Kind, Frame<'_>)],
+        closing: &Frame<'_>,
+    ) -> Result<(), Error> {
+        let state = &mut self.scan.state;
+        for (kind, frame) in batch {
+            state.replay(*kind, frame).map_err(|_| contradiction(closing))?;
+            if *kind == Kind::Checkpoint {
+                let Position { lsn, chain, .. } = self.scan.end;
+                self.sealed.extend(state.index.seal_segment(lsn.offset(), chain));
+                state.index.begin_segment(segment.clone());
+            }
+        }
+
+        let chain = closing.crc;
+        self.scan.end = Position { lsn: closing.end(), chain, last: state.index.last_id() };
+
+        let marked = self.marks.remove(&closing.end());
+        if let Some(expected) = marked.filter(|marked| *marked != chain) {
+            let damage = Damage::Mark { expected, found: chain };
+            return Err(Error::corrupt(segment.id, closing.lsn.offset(), damage));
+        }
+        Ok(())
     }
 
     /// Skips the frames of a segment: its footer has their effect on the index, and the `head` of the next segment has
@@ -248,7 +262,8 @@ impl Walk {
         window: &mut Window,
         head: &Head,
     ) -> Result<bool, Error> {
-        let (segment, state) = (&surveyed.segment, &mut self.scan.state);
+        let segment = &surveyed.segment;
+        let state = &mut self.scan.state;
         let FooterState::Valid(trailer) = &surveyed.footer else { return Ok(false) };
         if self.scan.end.lsn.segment() != segment.id {
             return Ok(false); // the segment's checkpoint does not continue the log
@@ -262,10 +277,9 @@ impl Walk {
         // compared.
         let mut named = self.marks.range(end..Lsn::new(segment.id, u32::MAX));
         let slots_agree = named.all(|(lsn, chain)| (*lsn, *chain) == (end, trailer.chain));
-        let last = trailer.last(state.index.last_id(), &terms);
-        let fits = |last| last == head.checkpoint.last();
-        let Some(last) = last.filter(|last| fits(*last)) else { return Ok(false) };
-        if !slots_agree || head.prev != trailer.chain || end < self.scan.end.lsn {
+        let Some(last) = trailer.last(state.index.last_id(), &terms) else { return Ok(false) };
+        let next_continues = last == head.checkpoint.last() && head.prev == trailer.chain;
+        if !slots_agree || !next_continues || end < self.scan.end.lsn {
             return Ok(false);
         }
 
@@ -292,12 +306,10 @@ impl Walk {
                     scan.state.index.footer_written(segment.id);
                     continue;
                 }
+
                 // Each footer is synced before the next one is written, so a crash can tear only the last one.
-                let later = segments.iter().filter(|surveyed| surveyed.segment.id > segment.id);
-                if later
-                    .map(|surveyed| surveyed.footer)
-                    .any(|footer| footer != FooterState::Missing)
-                {
+                let mut later = segments.iter().filter(|surveyed| surveyed.segment.id > segment.id);
+                if later.any(|surveyed| surveyed.footer != FooterState::Missing) {
                     scan.damaged_footers.push(segment.id);
                 }
             }
@@ -305,7 +317,8 @@ impl Walk {
         }
 
         // A footer and a slot are written together, and a crash may keep only one of them.
-        let (last, finished) = (scan.end.lsn.segment(), scan.unfinished.len());
+        let last = scan.end.lsn.segment();
+        let finished = scan.unfinished.len();
         for (segment, _) in scan.ends.iter().filter(|(segment, _)| segment.id < last) {
             let known =
                 scan.unfinished[..finished].iter().any(|sealed| sealed.segment.id == segment.id);
@@ -338,8 +351,10 @@ impl Walk {
             let range = match &surveyed.footer {
                 _ if segment.id > end.lsn.segment() => FRAMES_START..segment.size,
                 // The next segment is lost; skip the footer of this one.
-                FooterState::Valid(t) if (t.end, t.chain) == (end.lsn.offset(), end.chain) => {
-                    t.end..t.table()
+                FooterState::Valid(trailer)
+                    if trailer.end == end.lsn.offset() && trailer.chain == end.chain =>
+                {
+                    trailer.end..trailer.table()
                 }
                 _ => end.lsn.offset()..segment.size,
             };
@@ -347,13 +362,14 @@ impl Walk {
         }
 
         self.scan.proven = self.scan.proven.max(tail.mark);
-        (self.scan.torn_bytes, self.first_after) = (tail.torn_bytes, tail.first_after);
+        self.scan.torn_bytes = tail.torn_bytes;
+        self.first_after = tail.first_after;
         Ok(())
     }
 
     /// Decides between damage, which is an error, and a log that is whole or has a torn tail.
     fn verdict(mut self, segments: &[Surveyed]) -> Result<Scan, Error> {
-        let (end, proven) = (self.scan.end, self.scan.proven);
+        let Scan { end, proven, .. } = self.scan;
         if proven > end.lsn {
             return Err(self.damage(segments));
         }
@@ -375,7 +391,7 @@ impl Walk {
 
     /// Durable bytes do not read back: the error names their position.
     fn damage(&self, segments: &[Surveyed]) -> Error {
-        let (end, proven) = (self.scan.end, self.scan.proven);
+        let Scan { end, proven, .. } = self.scan;
         let last_segment = segments.last().map_or(SegmentId(0), |surveyed| surveyed.segment.id);
         // If the segment ends in zeros and the proof is in a later one, that later segment fails to continue the log.
         let ended = self.scan.torn_bytes.iter().all(|part| part.segment.id != end.lsn.segment());
@@ -399,4 +415,8 @@ impl Walk {
             proven,
         }
     }
+}
+
+fn contradiction(frame: &Frame<'_>) -> Error {
+    Error::corrupt(frame.lsn.segment(), frame.lsn.offset(), Damage::Contradiction)
 }

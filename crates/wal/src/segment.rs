@@ -126,8 +126,8 @@ impl Segment {
         durable: Option<Position>,
         sync: bool,
     ) -> Result<(), Error> {
-        let (log_id, id, size) = (self.key.0, self.id, self.size);
-        let header = SegmentHeader { log_id, id, size, recycled: false };
+        let header =
+            SegmentHeader { log_id: self.key.0, id: self.id, size: self.size, recycled: false };
 
         let before = self.sync_state.lock().slot;
         let counter = before.map_or(0, |slot| slot.counter) + 1;
@@ -135,12 +135,6 @@ impl Segment {
         let slot = durable.map(|durable| Slot { counter, durable, clean: false }).or(before);
 
         let _open = self.open_file()?;
-        let fill = |file: &dyn File| {
-            self.copy_frames(unproven, file)?;
-            slot.map_or(Ok(()), |slot| {
-                file.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
-            })
-        };
         let target = Target {
             files: &self.file.files,
             dir,
@@ -150,7 +144,8 @@ impl Segment {
             defers_dir_sync: false,
         };
 
-        target.make(|| Urgency::Offline, fill).map(drop).map_err(|error| match error {
+        let made = target.make(|| Urgency::Offline, |file| self.fill_copy(file, unproven, slot));
+        made.map(drop).map_err(|error| match error {
             // A failed read of this segment is reported as such.
             Error::NotPrepared { path, source } => {
                 source.downcast().unwrap_or_else(|source| Error::NotPrepared { path, source })
@@ -159,14 +154,23 @@ impl Segment {
         })
     }
 
+    /// Writes this segment's frames, and then `slot`, to the file that replaces it.
+    fn fill_copy(&self, to: &dyn File, unproven: Range<u32>, slot: Option<Slot>) -> io::Result<()> {
+        self.copy_frames(unproven, to)?;
+        let Some(slot) = slot else { return Ok(()) };
+        to.write_all_at(&slot.encode(self.key, self.id), u64::from(slot.offset()))
+    }
+
     /// Copies the frames up to the end of `unproven`, and checks those in that range. After a failed sync they may have
     /// been only in the page cache, which may have dropped them since the scan (W15).
     fn copy_frames(&self, unproven: Range<u32>, to: &dyn File) -> io::Result<()> {
-        let (mut window, mut at) = (Window::default(), FRAMES_START);
+        let mut window = Window::default();
+        let mut at = FRAMES_START;
         while at < unproven.end {
-            let bytes = match at < unproven.start {
-                true => window.piece(self, at..unproven.start),
-                false => window.batches(self, at..unproven.end).and_then(|it| self.intact(it, at)),
+            let bytes = if at < unproven.start {
+                window.piece(self, at..unproven.start)
+            } else {
+                window.batches(self, at..unproven.end).and_then(|bytes| self.intact(bytes, at))
             };
             for piece in bytes.map_err(io::Error::other)?.chunks(ZEROS.len()) {
                 to.write_all_at(piece, at.into())?;
@@ -178,7 +182,8 @@ impl Segment {
 
     /// The intact frames with which `bytes`, read at `offset`, begin. There must be one.
     fn intact<'a>(&self, bytes: &'a [u8], offset: u32) -> Result<&'a [u8], Error> {
-        let (start, mut len) = (Lsn::new(self.id, offset), 0);
+        let start = Lsn::new(self.id, offset);
+        let mut len = 0;
         while let Ok(frame) = read_frame_from(&bytes[len..], self.key, start.plus(len)) {
             len += frame.len();
         }
@@ -321,7 +326,9 @@ impl Segment {
                 self.rewrite_slot(newest)?;
                 self.sync_file()?;
             }
-            if self.put_slot(slot, durable, false)? && sync {
+
+            let wrote = self.put_slot(slot, durable, false)?;
+            if wrote && sync {
                 self.sync_file()?;
             }
             Ok(())
@@ -348,8 +355,8 @@ impl Segment {
         self.read(&mut footer, trailer.table())?;
 
         let end = &footer[footer.len().saturating_sub(Trailer::LEN)..];
-        let is_intact = Trailer::decode(end, self.key, self.id, self.size)
-            == FooterState::Valid(*trailer)
+        let found = Trailer::decode(end, self.key, self.id, self.size);
+        let is_intact = found == FooterState::Valid(*trailer)
             && trailer.terms(&footer, self.key, self.id).is_some();
         if is_used && !is_intact {
             return Err(self.changed(trailer.table()));
@@ -393,7 +400,8 @@ impl Segment {
                 self.write(bytes, *at)?;
             }
 
-            let wrote = self.put_slot(slot, durable, false)? || footer.is_some();
+            let wrote_slot = self.put_slot(slot, durable, false)?;
+            let wrote = wrote_slot || footer.is_some();
             if wrote {
                 self.sync_file()?;
             }

@@ -51,7 +51,8 @@ impl State {
 
     /// Checks that every entry of `range` exists.
     pub(crate) fn check_range(&self, range: &Range<u64>) -> Result<(), Error> {
-        let (first, beyond) = (self.index.first(), self.index.last() + 1);
+        let first = self.index.first();
+        let beyond = self.index.last() + 1;
         if range.start < first {
             Err(self.out_of_range(range.start))
         } else if range.end > beyond || range.start > beyond {
@@ -71,13 +72,18 @@ impl State {
         let mut covered = self.covered();
         if let Some(install) = &batch.install {
             if install.index < covered.index || install.index == u64::MAX {
-                let (index, lowest, highest) = (install.index, covered.index, u64::MAX - 1);
-                return Err(Error::MarkOutOfRange { index, lowest, highest });
+                return Err(Error::MarkOutOfRange {
+                    index: install.index,
+                    lowest: covered.index,
+                    highest: u64::MAX - 1,
+                });
             }
-            (last, covered) = (install.index, install.id());
+            last = install.index;
+            covered = install.id();
         }
 
-        let (mut lowest, mut next) = (covered.index + 1, last.saturating_add(1));
+        let mut lowest = covered.index + 1;
+        let mut next = last.saturating_add(1);
         for entry in batch.entries {
             if entry.index < lowest || entry.index > next || entry.index == u64::MAX {
                 return Err(Error::Gap { index: entry.index, lowest, next });
@@ -85,29 +91,35 @@ impl State {
             if entry.term >= MAX_TERM {
                 return Err(Error::TermTooLarge { index: entry.index, term: entry.term });
             }
-            (lowest, next) = (entry.index + 1, entry.index + 1);
+            lowest = entry.index + 1;
+            next = entry.index + 1;
             last = entry.index;
         }
 
-        if let Some(compact) = &batch.compact {
-            let (index, lowest) = (compact.index, covered.index);
-            if index < lowest || index > last {
-                return Err(Error::MarkOutOfRange { index, lowest, highest: last });
-            }
-            let given = compact.term;
-            let held = match batch.entries.first() {
-                Some(first) if first.index <= index => {
-                    batch.entries.get((index - first.index) as usize).map(|entry| entry.term)
-                }
-                _ if index == covered.index => Some(covered.term),
-                _ if batch.install.is_some() => None,
-                _ => self.term(index).ok(),
-            };
-            if let Some(held) = held.filter(|held| *held != given && index > 0) {
-                return Err(Error::MarkTerm { index, given, held });
-            }
+        let Some(compact) = &batch.compact else { return Ok(()) };
+        let index = compact.index;
+        if index < covered.index || index > last {
+            return Err(Error::MarkOutOfRange { index, lowest: covered.index, highest: last });
+        }
+
+        let given = compact.term;
+        let held = self.term_after(batch, covered, index);
+        if let Some(held) = held.filter(|held| *held != given && index > 0) {
+            return Err(Error::MarkTerm { index, given, held });
         }
         Ok(())
+    }
+
+    /// The term at `index` once `batch` is applied. `covered` is the snapshot's end, after any install of the batch.
+    fn term_after(&self, batch: &Batch<'_>, covered: EntryId, index: u64) -> Option<u64> {
+        match batch.entries.first() {
+            Some(first) if first.index <= index => {
+                batch.entries.get((index - first.index) as usize).map(|entry| entry.term)
+            }
+            _ if index == covered.index => Some(covered.term),
+            _ if batch.install.is_some() => None,
+            _ => self.term(index).ok(),
+        }
     }
 
     /// Whether `batch` removes entries before it appends its own.
@@ -153,8 +165,10 @@ impl State {
         if index <= covered {
             return Err(Error::Covered { index, lowest: covered + 1 });
         }
-        let kept = || Ok(EntryId::new(index - 1, self.term(index - 1)?));
-        (index <= self.index.last()).then(kept).transpose()
+        if index > self.index.last() {
+            return Ok(None);
+        }
+        Ok(Some(EntryId::new(index - 1, self.term(index - 1)?)))
     }
 
     /// Applies a truncation that was written.
@@ -190,31 +204,41 @@ impl State {
                 }
             }
             Kind::Metadata => self.metadata = frame.metadata(),
-            Kind::Entries => {
-                let last = self.index.last();
-                if frame.first_index == 0 || frame.first_index > last.saturating_add(1) {
-                    return Err(Contradiction);
-                }
-                self.index.truncate(frame.first_index);
-                for (head, _) in frame.entries() {
-                    self.index.push(head.lsn.offset(), head.term);
-                }
-                self.index.extend_to(frame.end().offset());
-            }
+            Kind::Entries => self.replay_entries(frame)?,
             Kind::HardState => self.hard_state = frame.hard_state().ok_or(Contradiction)?,
             Kind::Truncate => self.replay_truncation(frame.last_kept().ok_or(Contradiction)?)?,
             Kind::Install | Kind::Compact => {
                 let mark = frame.snapshot().ok_or(Contradiction)?;
-                let beyond = kind == Kind::Compact && mark.index > self.index.last();
-                if mark.index < self.covered().index || beyond || mark.index == u64::MAX {
-                    return Err(Contradiction);
-                }
-                if kind == Kind::Install {
-                    self.install(mark);
-                } else {
-                    self.mark = Some(mark);
-                }
+                self.replay_mark(kind, mark)?;
             }
+        }
+        Ok(())
+    }
+
+    fn replay_entries(&mut self, frame: &Frame<'_>) -> Result<(), Contradiction> {
+        let last = self.index.last();
+        if frame.first_index == 0 || frame.first_index > last.saturating_add(1) {
+            return Err(Contradiction);
+        }
+
+        self.index.truncate(frame.first_index);
+        for (head, _) in frame.entries() {
+            self.index.push(head.lsn.offset(), head.term);
+        }
+        self.index.extend_to(frame.end().offset());
+        Ok(())
+    }
+
+    fn replay_mark(&mut self, kind: Kind, mark: SnapshotMark) -> Result<(), Contradiction> {
+        let beyond = kind == Kind::Compact && mark.index > self.index.last();
+        if mark.index < self.covered().index || beyond || mark.index == u64::MAX {
+            return Err(Contradiction);
+        }
+
+        if kind == Kind::Install {
+            self.install(mark);
+        } else {
+            self.mark = Some(mark);
         }
         Ok(())
     }
@@ -248,11 +272,12 @@ impl State {
     /// If the first entry of the oldest segment overwrote one of a released segment, the term of the entry before it is
     /// unknown. Either the snapshot mark has that term, or it covers one more entry, which then becomes the base.
     pub(crate) fn finish_replay(&mut self) -> bool {
-        let (base, covered) = (self.index.base(), self.covered());
-
+        let base = self.index.base();
+        let covered = self.covered();
         if base.index > covered.index {
             return false;
         }
+
         if self.index.lacks_base_term() {
             if base.index == covered.index {
                 self.index.set_base_term(covered.term);

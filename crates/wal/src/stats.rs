@@ -83,17 +83,16 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub(crate) fn snapshot(&self) -> Stats {
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
-            appends: get(&self.appends),
-            entries: get(&self.entries),
-            bytes: get(&self.bytes),
-            syncs: get(&self.syncs),
-            rolls: get(&self.rolls),
-            foreground_rolls: get(&self.foreground_rolls),
+            appends: self.appends.load(Ordering::Relaxed),
+            entries: self.entries.load(Ordering::Relaxed),
+            bytes: self.bytes.load(Ordering::Relaxed),
+            syncs: self.syncs.load(Ordering::Relaxed),
+            rolls: self.rolls.load(Ordering::Relaxed),
+            foreground_rolls: self.foreground_rolls.load(Ordering::Relaxed),
             recycled: 0,
-            marks: get(&self.marks),
-            released: get(&self.released),
+            marks: self.marks.load(Ordering::Relaxed),
+            released: self.released.load(Ordering::Relaxed),
             segments: 0,
             spares: 0,
             index_bytes: 0,

@@ -130,17 +130,16 @@ impl SyncQueue {
             return Role::Follow;
         }
 
-        let until = self.until.filter(|_| self.waiting.len() + 1 < self.expected);
-        match until {
-            Some(until) if now() < until => {
-                if std::mem::replace(&mut self.has_watcher, true) {
-                    Role::Follow
-                } else {
-                    Role::Watch(until)
-                }
-            }
-            _ => Role::Lead,
+        let expects_more = self.waiting.len() + 1 < self.expected;
+        let Some(until) = self.until.filter(|until| expects_more && now() < *until) else {
+            return Role::Lead;
+        };
+
+        if self.has_watcher {
+            return Role::Follow;
         }
+        self.has_watcher = true;
+        Role::Watch(until)
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -163,7 +162,8 @@ impl SyncQueue {
         } else {
             self.delay /= 2;
         }
-        (self.syncing, self.has_watcher) = (true, false);
+        self.syncing = true;
+        self.has_watcher = false;
     }
 
     /// The sync has succeeded up to `durable`. Returns the callers that it covered, and one of the others, which has to
@@ -198,7 +198,8 @@ impl SyncQueue {
 
     /// The sync has failed: every caller has to ask again.
     pub(super) fn fail(&mut self) -> Vec<Arc<Waiter>> {
-        (self.syncing, self.has_watcher) = (false, false);
+        self.syncing = false;
+        self.has_watcher = false;
         std::mem::take(&mut self.waiting)
     }
 

@@ -86,13 +86,7 @@ impl Follow {
             },
         };
         if let Some(batch) = self.batch(&surveyed.segment)? {
-            let news = if self.header_shown {
-                self.show_batch(batch)
-            } else {
-                self.show_header(&surveyed)
-            };
-            self.current = Some(surveyed);
-            return Ok(news);
+            return Ok(self.show_header_or_batch(surveyed, batch));
         }
 
         // Check for a batch before looking for the next segment: once that one has begun, this one is complete.
@@ -102,7 +96,8 @@ impl Follow {
             return Ok(News::Nothing); // the segment is prepared and holds no frame
         };
         if self.chain == Some(first.prev) {
-            (self.at, self.header_shown) = (first_frame(next), false);
+            self.at = first_frame(next);
+            self.header_shown = false;
             let news = self.show_header(&successor);
             self.current = Some(successor);
             return Ok(news);
@@ -113,10 +108,15 @@ impl Follow {
             let Fault { at, damage } = self.fault(&surveyed.segment)?;
             return Err(Error::corrupt(at.segment(), at.offset(), damage));
         };
+        Ok(self.show_header_or_batch(surveyed, batch))
+    }
+
+    /// Shows the segment's header first, and `batch` if that was done. The next poll continues in this segment.
+    fn show_header_or_batch(&mut self, surveyed: Surveyed, batch: Vec<LinkedRecord>) -> News {
         let news =
             if self.header_shown { self.show_batch(batch) } else { self.show_header(&surveyed) };
         self.current = Some(surveyed);
-        Ok(news)
+        news
     }
 
     fn show_header(&mut self, surveyed: &Surveyed) -> News {
@@ -126,18 +126,23 @@ impl Follow {
 
     fn show_batch(&mut self, batch: Vec<LinkedRecord>) -> News {
         if let Some(last) = batch.last() {
-            (self.at, self.chain) = (last.end, Some(last.crc));
+            self.at = last.end;
+            self.chain = Some(last.crc);
         }
         News::Batch(batch.into_iter().map(|found| found.record).collect())
     }
 
     /// The segment being read is gone: continues with the oldest one.
     fn skip_to_oldest(&mut self) -> Result<News, Error> {
-        let (from, to) = (self.at, first_frame(oldest(&*self.files.vfs, &self.dir)?));
+        let from = self.at;
+        let to = first_frame(oldest(&*self.files.vfs, &self.dir)?);
         if to < from {
             return Err(Error::corrupt(from.segment(), 0_u64, Damage::Missing));
         }
-        (self.at, self.chain, self.header_shown) = (to, None, false);
+
+        self.at = to;
+        self.chain = None;
+        self.header_shown = false;
         Ok(News::Missed { from, to })
     }
 
@@ -151,13 +156,17 @@ impl Follow {
 
     /// The batch that begins at `at`, if it is complete.
     fn batch(&mut self, segment: &Segment) -> Result<Option<Vec<LinkedRecord>>, Error> {
-        let (mut batch, mut at, mut chain) = (Vec::new(), self.at, self.chain);
+        let mut batch = Vec::new();
+        let mut at = self.at;
+        let mut chain = self.chain;
         loop {
-            let found = self.frame(segment, at)?;
-            let Some(found) = found.filter(|f| chain.is_none_or(|chain| chain == f.prev)) else {
+            let Some(found) = self.frame(segment, at)? else { return Ok(None) };
+            if chain.is_some_and(|chain| chain != found.prev) {
                 return Ok(None);
-            };
-            (at, chain) = (found.end, Some(found.crc));
+            }
+
+            at = found.end;
+            chain = Some(found.crc);
             let more = found.record.more;
             batch.push(found);
             if !more {
@@ -168,9 +177,10 @@ impl Follow {
 
     /// The frame at `at`, if it is complete.
     fn frame(&mut self, segment: &Segment, at: Lsn) -> Result<Option<LinkedRecord>, Error> {
-        let ahead = at.bits().checked_sub(self.read_ahead.0.bits());
-        if let Some(ahead) = ahead.filter(|ahead| *ahead < self.read_ahead.1.len() as u64) {
-            let rest = self.read_ahead.1.slice(ahead as usize..);
+        let (start, buffered) = &self.read_ahead;
+        let ahead = at.bits().checked_sub(start.bits());
+        if let Some(ahead) = ahead.filter(|ahead| *ahead < buffered.len() as u64) {
+            let rest = buffered.slice(ahead as usize..);
             if let Ok(found) = LinkedRecord::read(&rest, segment, at) {
                 return Ok(Some(found));
             }
@@ -206,17 +216,18 @@ impl Follow {
 
         let mut chain = self.chain;
         loop {
-            let rest = &bytes[((at.offset() - self.at.offset()) as usize).min(bytes.len())..];
-            match read_frame_from(rest, segment.key, at) {
-                Ok(frame) => {
-                    if let Some(expected) = chain.filter(|chain| *chain != frame.prev) {
-                        let damage = Damage::Chain { expected, found: frame.prev };
-                        return Ok(Fault { at, damage });
-                    }
-                    (at, chain) = (frame.end(), Some(frame.crc));
-                }
+            let passed = (at.offset() - self.at.offset()) as usize;
+            let rest = &bytes[passed.min(bytes.len())..];
+            let frame = match read_frame_from(rest, segment.key, at) {
+                Ok(frame) => frame,
                 Err(fault) => return Ok(fault),
+            };
+            if let Some(expected) = chain.filter(|chain| *chain != frame.prev) {
+                let damage = Damage::Chain { expected, found: frame.prev };
+                return Ok(Fault { at, damage });
             }
+            at = frame.end();
+            chain = Some(frame.crc);
         }
     }
 }

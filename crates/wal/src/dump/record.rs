@@ -159,12 +159,14 @@ impl Record {
     pub(super) fn of_frame(frame: &Frame<'_>, bytes: &Bytes) -> Self {
         let unknown = Content::Unknown { kind: frame.kind };
         let content = match frame.known() {
-            Some(Kind::Checkpoint) => frame.checkpoint().map_or(unknown, |c| Content::Checkpoint {
-                metadata: c.metadata.clone(),
-                hard_state: c.hard_state(),
-                last: c.last(),
-                snapshot: c.mark(),
-            }),
+            Some(Kind::Checkpoint) => {
+                frame.checkpoint().map_or(unknown, |checkpoint| Content::Checkpoint {
+                    metadata: checkpoint.metadata.clone(),
+                    hard_state: checkpoint.hard_state(),
+                    last: checkpoint.last(),
+                    snapshot: checkpoint.mark(),
+                })
+            }
             Some(Kind::Metadata) => Content::Metadata { metadata: frame.metadata() },
             Some(Kind::Entries) => {
                 let entries = frame.entries().zip(frame.first_index..);
@@ -183,8 +185,13 @@ impl Record {
             None => unknown,
         };
 
-        let (len, more) = (frame.len() as u64, frame.more());
-        Self { lsn: frame.lsn, len, mark: frame.mark, more, content }
+        Self {
+            lsn: frame.lsn,
+            len: frame.len() as u64,
+            mark: frame.mark,
+            more: frame.more(),
+            content,
+        }
     }
 }
 
@@ -192,7 +199,8 @@ impl Record {
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { lsn, len, mark, more, content } = self;
-        write!(f, "{lsn} {len:>6} B  durable {mark}{}  {content}", if *more { " +" } else { "  " })
+        let more = if *more { " +" } else { "  " };
+        write!(f, "{lsn} {len:>6} B  durable {mark}{more}  {content}")
     }
 }
 
@@ -215,21 +223,13 @@ impl fmt::Display for Content {
             Self::Checkpoint { metadata, hard_state, last, snapshot } => {
                 let len = metadata.len();
                 write!(f, "checkpoint: {hard_state}, last {last}, {len} B of metadata")?;
-                snapshot.as_ref().map_or(Ok(()), |mark| write!(f, ", snapshot at {}", mark.id()))
+                if let Some(mark) = snapshot {
+                    write!(f, ", snapshot at {}", mark.id())?;
+                }
+                Ok(())
             }
             Self::Metadata { metadata } => write!(f, "metadata: {} B", metadata.len()),
-            Self::Entries { entries } => {
-                let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-                match (entries.first(), entries.last()) {
-                    (
-                        Some(Entry { index: a, term: s, .. }),
-                        Some(Entry { index: b, term: t, .. }),
-                    ) => {
-                        write!(f, "entries {a}..={b}, terms {s}..={t}, {bytes} B")
-                    }
-                    _ => f.write_str("no entries"),
-                }
-            }
+            Self::Entries { entries } => describe_entries(f, entries),
             Self::HardState(hard_state) => write!(f, "hard state: {hard_state}"),
             Self::Compact(mark) => {
                 write!(f, "compact: {}, {} B of conf", mark.id(), mark.conf.len())
@@ -239,12 +239,28 @@ impl fmt::Display for Content {
             }
             Self::Footer { entries, first, installed, end } => {
                 write!(f, "footer: {entries} entries from {first}, frames up to {end}")?;
-                installed.as_ref().map_or(Ok(()), |id| write!(f, ", installed {id}"))
+                if let Some(id) = installed {
+                    write!(f, ", installed {id}")?;
+                }
+                Ok(())
             }
             Self::Truncate { last } => write!(f, "truncate: after {last}"),
             Self::Unknown { kind } => write!(f, "unknown record of kind {kind}"),
         }
     }
+}
+
+fn describe_entries(f: &mut fmt::Formatter<'_>, entries: &[Entry]) -> fmt::Result {
+    let Some((first, last)) = entries.first().zip(entries.last()) else {
+        return f.write_str("no entries");
+    };
+
+    let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+    write!(
+        f,
+        "entries {}..={}, terms {}..={}, {bytes} B",
+        first.index, last.index, first.term, last.term
+    )
 }
 
 fn hex_number<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {

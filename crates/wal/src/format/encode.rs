@@ -10,16 +10,30 @@ use crate::{Batch, Entry, EntryId, HardState, Lsn, SnapshotMark};
 
 /// Bytes that a batch takes.
 pub(crate) fn batch_len(batch: &Batch<'_>) -> u64 {
-    let body = |len: usize| (FRAME_HEADER + padded(len)) as u64;
-    let mark =
-        |mark: &Option<SnapshotMark>| mark.as_ref().map_or(0, |m| body(MARK_ID_LEN + m.conf.len()));
-    let entries: u64 =
-        batch.entries.iter().map(|e| (ENTRY_HEADER + padded(e.data.len())) as u64).sum();
-    batch.metadata.as_ref().map_or(0, |m| body(m.len()))
-        + mark(&batch.install)
-        + if batch.entries.is_empty() { 0 } else { FRAME_HEADER as u64 + entries }
-        + batch.hard_state.map_or(0, |_| body(HARD_STATE_LEN))
-        + mark(&batch.compact)
+    let metadata = batch.metadata.as_ref().map_or(0, |metadata| len_with_body(metadata.len()));
+    let install = batch.install.as_ref().map_or(0, mark_len);
+    let entries = entries_len(batch.entries);
+    let hard_state = batch.hard_state.map_or(0, |_| len_with_body(HARD_STATE_LEN));
+    let compact = batch.compact.as_ref().map_or(0, mark_len);
+    metadata + install + entries + hard_state + compact
+}
+
+/// The length of a frame whose body has `body` bytes before its padding.
+fn len_with_body(body: usize) -> u64 {
+    (FRAME_HEADER + padded(body)) as u64
+}
+
+fn mark_len(mark: &SnapshotMark) -> u64 {
+    len_with_body(MARK_ID_LEN + mark.conf.len())
+}
+
+fn entries_len(entries: &[Entry]) -> u64 {
+    if entries.is_empty() {
+        return 0;
+    }
+    let body: u64 =
+        entries.iter().map(|entry| (ENTRY_HEADER + padded(entry.data.len())) as u64).sum();
+    FRAME_HEADER as u64 + body
 }
 
 /// Bytes that a truncation takes.
@@ -27,7 +41,7 @@ pub(crate) const TRUNCATION_LEN: u64 = (FRAME_HEADER + MARK_ID_LEN) as u64;
 
 /// Bytes that a checkpoint takes.
 pub(crate) fn checkpoint_len(checkpoint: &Checkpoint) -> u64 {
-    (FRAME_HEADER + padded(checkpoint.encoded_len())) as u64
+    len_with_body(checkpoint.encoded_len())
 }
 
 /// Payloads of this length or more are *shared*: written from the caller's memory, because a copy costs more than two
@@ -203,14 +217,15 @@ impl<'a> Encoder<'a> {
             self.out.checksums.extend_from_slice(&crc);
         }
 
-        let first = entries.first().map_or(0, |e| e.index);
+        let first = entries.first().map_or(0, |entry| entry.index);
         let digest = self.key.crc(body, &self.out.checksums);
         self.end_frame((start, at), Kind::Entries, more, entries.len(), first, digest);
     }
 
     fn frame(&mut self, kind: Kind, more: bool, first: u64, parts: &[&[u8]]) {
         let (start, at) = self.begin_frame();
-        let (body, position) = (self.out.bytes.len(), self.position());
+        let body = self.out.bytes.len();
+        let position = self.position();
         for part in parts {
             self.out.bytes.extend_from_slice(part);
         }
@@ -223,7 +238,8 @@ impl<'a> Encoder<'a> {
 
     /// Reserves the header of a frame that begins here. Returns its offset in the buffer and its position in the log.
     fn begin_frame(&mut self) -> (usize, Lsn) {
-        let (start, at) = (self.out.bytes.len(), self.position());
+        let start = self.out.bytes.len();
+        let at = self.position();
         self.out.bytes.extend_from_slice(&[0; FRAME_HEADER]);
         (start, at)
     }

@@ -82,10 +82,10 @@ impl Trailer {
 
         let fits = len(trailer.n.into(), trailer.terms.into()) <= u64::from(size)
             && (FRAMES_START..=trailer.table()).contains(&trailer.end);
-        let known = u32_at(bytes, 16) & !RESET == 0;
+        let is_known = u32_at(bytes, 16) & !RESET == 0;
         let at = Lsn::new(segment, Self::offset(size));
-        let checked = || key.crc(at, &bytes[4..]) == u32_at(bytes, 0);
-        if known && fits && checked() { FooterState::Valid(trailer) } else { FooterState::Damaged }
+        let is_valid = is_known && fits && key.crc(at, &bytes[4..]) == u32_at(bytes, 0);
+        if is_valid { FooterState::Valid(trailer) } else { FooterState::Damaged }
     }
 
     fn encode(&self, key: ChecksumKey, segment: SegmentId) -> [u8; Self::LEN] {
@@ -118,7 +118,8 @@ impl Trailer {
         key: ChecksumKey,
         segment: SegmentId,
     ) -> Option<Vec<(u64, u64)>> {
-        let (table, trailer) = (self.table(), Self::offset(self.size));
+        let table = self.table();
+        let trailer = Self::offset(self.size);
         let body = bytes.get(..trailer.checked_sub(table)? as usize)?;
         let crc = key.crc(Lsn::new(segment, table), body);
         if crc != self.crc {
@@ -127,14 +128,17 @@ impl Trailer {
 
         let terms = body.get(padded(self.n as usize * 4)..)?.chunks_exact(16);
         let terms: Vec<_> = terms.map(|run| (u64_at(run, 0), u64_at(run, 8))).collect();
-        let ascend = terms.is_sorted_by(|(a, s), (b, t)| a < b && s != t);
-        let (begin, last) = (terms.first().map(|run| run.0), terms.last().map(|run| run.0));
-        let cover = match (self.n, begin, last) {
-            (0, None, None) => true,
-            (n, Some(first), Some(last)) => first == self.first && last - first < u64::from(n),
-            _ => false,
+
+        let is_ascending = terms.is_sorted_by(|(index, term), (next_index, next_term)| {
+            index < next_index && term != next_term
+        });
+        let covers_entries = match terms.first().zip(terms.last()) {
+            None => self.n == 0,
+            Some(((first, _), (last, _))) => {
+                *first == self.first && last - first < u64::from(self.n)
+            }
         };
-        (ascend && cover).then_some(terms)
+        (is_ascending && covers_entries).then_some(terms)
     }
 
     /// The last entry of the log when the segment was sealed, given that it was `before` when the segment began. `None`

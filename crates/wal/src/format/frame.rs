@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Checkpoint, ChecksumKey, FRAMES_START, padded, u32_at, u64_at};
-use crate::{Damage, EntryId, HardState, Lsn, SegmentId, SnapshotMark};
+use crate::{Damage, EntryId, Error, HardState, Lsn, SegmentId, SnapshotMark};
 
 /// Bytes in front of a frame's body.
 pub(crate) const FRAME_HEADER: usize = 40;
@@ -76,6 +76,16 @@ pub(crate) struct Fault {
     pub(crate) damage: Damage,
 }
 
+impl Fault {
+    fn bounds(at: Lsn, found: u32) -> Self {
+        Self { at, damage: Damage::Bounds { found } }
+    }
+
+    fn checksum(at: Lsn, expected: u32, found: u32) -> Self {
+        Self { at, damage: Damage::Checksum { expected, found } }
+    }
+}
+
 impl<'a> Frame<'a> {
     pub(crate) fn more(&self) -> bool {
         self.flags & MORE != 0
@@ -84,6 +94,15 @@ impl<'a> Frame<'a> {
     /// The kind, or `None` if this version does not know it or one of the flags.
     pub(crate) fn known(&self) -> Option<Kind> {
         Kind::new(self.kind).filter(|_| self.flags & !MORE == 0)
+    }
+
+    /// As [`Self::known`], but an unknown kind or flag is an [`Error::UnknownVersion`].
+    pub(crate) fn require_known(&self) -> Result<Kind, Error> {
+        self.known().ok_or_else(|| {
+            let (what, found) = self.unknown();
+            let offset = self.lsn.offset().into();
+            Error::UnknownVersion { segment: self.lsn.segment(), offset, what, found }
+        })
     }
 
     /// The kind or the flags that this version does not know.
@@ -224,19 +243,19 @@ pub(crate) fn read_frame_header(
     key: ChecksumKey,
     lsn: Lsn,
 ) -> Result<Frame<'_>, Fault> {
-    let fault = |damage| Fault { at: lsn, damage };
     let Some(header) = rest.first_chunk::<FRAME_HEADER>() else {
-        return Err(fault(Damage::Bounds { found: rest.len() as u32 }));
+        return Err(Fault::bounds(lsn, rest.len() as u32));
     };
 
-    let (crc, len) = (u32_at(header, 0), u32_at(header, 4));
+    let crc = u32_at(header, 0);
+    let len = u32_at(header, 4);
     let expected = key.crc(lsn, &header[4..]);
     if crc != expected {
-        return Err(fault(Damage::Checksum { expected, found: crc }));
+        return Err(Fault::checksum(lsn, expected, crc));
     }
 
     let body = rest[FRAME_HEADER..].get(..len as usize).filter(|_| len.is_multiple_of(8));
-    let body = body.ok_or(fault(Damage::Bounds { found: len }))?;
+    let body = body.ok_or(Fault::bounds(lsn, len))?;
     Ok(Frame {
         lsn,
         crc,
@@ -253,35 +272,39 @@ pub(crate) fn read_frame_header(
 /// Checks a frame's body against the digest in its header: the checksum of the body, or of the entries' checksums.
 fn check_body(frame: &Frame<'_>, key: ChecksumKey, digest: u32) -> Result<(), Fault> {
     let at = frame.lsn.plus(FRAME_HEADER);
-    let mismatch = |at, expected, found| Fault { at, damage: Damage::Checksum { expected, found } };
-    if frame.kind != Kind::Entries as u8 {
+    let expected = if frame.kind == Kind::Entries as u8 {
+        check_entries(frame, key)?
+    } else {
         if padded(frame.n as usize) != frame.body.len() {
-            return Err(Fault { at: frame.lsn, damage: Damage::Bounds { found: frame.n } });
+            return Err(Fault::bounds(frame.lsn, frame.n));
         }
-        let expected = key.crc(at, frame.body);
-        return if digest == expected { Ok(()) } else { Err(mismatch(at, expected, digest)) };
-    }
+        key.crc(at, frame.body)
+    };
 
-    let (mut hasher, mut n, mut end) = (key.hasher(at, 0), 0, at);
+    if digest == expected { Ok(()) } else { Err(Fault::checksum(at, expected, digest)) }
+}
+
+/// Checks each entry, and that the entries fill the body. Returns the digest of their checksums.
+fn check_entries(frame: &Frame<'_>, key: ChecksumKey) -> Result<u32, Fault> {
+    let start = frame.lsn.plus(FRAME_HEADER);
+    let mut hasher = key.hasher(start, 0);
+    let mut count = 0;
+    let mut end = start;
     for (head, bytes) in frame.entries() {
-        let index = frame.first_index.wrapping_add(n.into());
+        let index = frame.first_index.wrapping_add(count.into());
         let expected = key.entry_crc(head.lsn, index, &bytes[4..]);
         if head.crc != expected {
-            return Err(mismatch(head.lsn, expected, head.crc));
+            return Err(Fault::checksum(head.lsn, expected, head.crc));
         }
         hasher.update(&bytes[..4]);
-        n += 1;
+        count += 1;
         end = head.lsn.plus(bytes.len());
     }
 
-    let expected = hasher.finalize();
-    if n != frame.n || end != frame.end() || n == 0 {
-        Err(Fault { at: end, damage: Damage::Bounds { found: frame.n } })
-    } else if digest != expected {
-        Err(mismatch(at, expected, digest))
-    } else {
-        Ok(())
+    if count != frame.n || end != frame.end() || count == 0 {
+        return Err(Fault::bounds(end, frame.n));
     }
+    Ok(hasher.finalize())
 }
 
 /// Decodes and checks entry `index`, whose header at `lsn` is the beginning of `bytes`. Returns its term, its kind, and
@@ -293,14 +316,13 @@ pub(crate) fn read_entry(
     lsn: Lsn,
     index: u64,
 ) -> Result<(u64, u8, std::ops::Range<usize>), Fault> {
-    let bounds = |found| Fault { at: lsn, damage: Damage::Bounds { found } };
-    let head = head_at(bytes, lsn).ok_or(bounds(bytes.len() as u32))?;
+    let head = head_at(bytes, lsn).ok_or(Fault::bounds(lsn, bytes.len() as u32))?;
     let range = ENTRY_HEADER..ENTRY_HEADER + head.len as usize;
-    let covered = bytes.get(4..padded(range.end)).ok_or(bounds(head.len))?;
+    let covered = bytes.get(4..padded(range.end)).ok_or(Fault::bounds(lsn, head.len))?;
 
     let expected = key.entry_crc(lsn, index, covered);
     if head.crc != expected {
-        return Err(Fault { at: lsn, damage: Damage::Checksum { expected, found: head.crc } });
+        return Err(Fault::checksum(lsn, expected, head.crc));
     }
     Ok((head.term, head.kind, range))
 }

@@ -54,10 +54,13 @@ impl SegmentHeader {
             return Err(HeaderError::Damaged);
         }
 
-        let (version, flags) = (u32_at(bytes, 8), u32_at(bytes, 12));
-        if version != FORMAT_VERSION || flags & !RECYCLED != 0 {
-            let unknown = if version == FORMAT_VERSION { flags } else { version };
-            return Err(HeaderError::Version(unknown));
+        let version = u32_at(bytes, 8);
+        if version != FORMAT_VERSION {
+            return Err(HeaderError::Version(version));
+        }
+        let flags = u32_at(bytes, 12);
+        if flags & !RECYCLED != 0 {
+            return Err(HeaderError::Version(flags));
         }
 
         let header = Self {

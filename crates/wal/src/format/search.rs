@@ -50,12 +50,8 @@ impl<'a> HeaderSearch<'a> {
     /// Goes to the next offset that may hold a header: in every version, the kind is not zero and the reserved field is
     /// zero. This check skips most offsets, both in zeros and in the old contents of a recycled file.
     fn advance(&mut self) -> Option<usize> {
-        let words = self.bytes.get(self.at + 8..)?.chunks_exact(8);
-        let plausible = |word: &[u8]| {
-            let word = u64_at(word, 0);
-            word >> 48 == 0 && word >> 32 & 0xff != 0
-        };
-        let at = self.at + 8 * words.map(plausible).position(|yes| yes)?;
+        let mut words = self.bytes.get(self.at + 8..)?.chunks_exact(8);
+        let at = self.at + 8 * words.position(|word| is_plausible(u64_at(word, 0)))?;
         self.at = at + 8;
         Some(at)
     }
@@ -75,6 +71,11 @@ impl<'a> HeaderSearch<'a> {
         let end = lsn.plus(FRAME_HEADER + u32_at(header, 4) as usize);
         Some(FoundHeader { lsn, end, mark, entries_from })
     }
+}
+
+/// Whether `word` can be the second one of a frame header: its kind is not zero, and its last two bytes are.
+fn is_plausible(word: u64) -> bool {
+    word >> 48 == 0 && (word >> 32) & 0xff != 0
 }
 
 impl Iterator for HeaderSearch<'_> {

@@ -74,8 +74,9 @@ impl Piece {
         }
 
         let start = entry_offsets[0];
-        let is_near = |end: &&u32| (start..=start.saturating_add(MAX_COPY)).contains(end);
-        let near = entry_offsets[1..=self.len].iter().take_while(is_near).count();
+        let within_reach = start..=start.saturating_add(MAX_COPY);
+        let ends = entry_offsets[1..=self.len].iter();
+        let near = ends.take_while(|end| within_reach.contains(end)).count();
         let end = if near > 0 {
             entry_offsets[near]
         } else {
@@ -84,7 +85,9 @@ impl Piece {
             (u64::from(start) + entry_len(&header)).min(segment.size.into()) as u32
         };
 
-        (self.bytes, self.start, self.len) = (segment.copy(start, end)?.into(), start, near.max(1));
+        self.bytes = segment.copy(start, end)?.into();
+        self.start = start;
+        self.len = near.max(1);
         Ok(())
     }
 

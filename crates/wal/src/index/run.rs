@@ -58,7 +58,8 @@ impl Run {
 
     /// Removes all entries; the next one in the log is `next`.
     pub(super) fn clear(&mut self, next: u64) {
-        (self.first, self.skip) = (next, 0);
+        self.first = next;
+        self.skip = 0;
         self.set_len(0);
     }
 
@@ -123,7 +124,8 @@ impl Run {
     /// entries. `None` if it was sealed before.
     pub(super) fn seal(&mut self, end: u32, chain: u32, terms: Vec<(u64, u64)>) -> Option<Sealed> {
         let Offsets::Growing(offsets) = &mut self.offsets else { return None };
-        let (offsets, first) = (std::mem::take(offsets), self.first_stored());
+        let offsets = std::mem::take(offsets);
+        let first = self.first_stored();
         let footer = Arc::new(Footer { end, chain, first, reset: self.reset, offsets, terms });
 
         self.end = end;
@@ -143,7 +145,9 @@ impl Run {
     /// Takes all entries from a footer that was checked. The caller has removed the entries that it overwrites.
     pub(super) fn adopt(&mut self, trailer: &Trailer) {
         self.offsets = Offsets::Table { at: trailer.table() };
-        (self.len, self.end, self.reset) = (trailer.n.into(), trailer.end, trailer.reset);
+        self.len = trailer.n.into();
+        self.end = trailer.end;
+        self.reset = trailer.reset;
     }
 
     /// The entries of `lo..hi`, at most `entry_offsets.len() - 1` of them. The run must contain `lo`.
@@ -167,7 +171,8 @@ impl Run {
             }
             Offsets::Table { at } => {
                 entry_offsets[len] = self.end;
-                Some((at + 4 * from as u32, len + usize::from(lo + (len as u64) < self.next())))
+                let has_successor = lo + (len as u64) < self.next();
+                Some((at + 4 * from as u32, len + usize::from(has_successor)))
             }
         };
         Piece::new(&self.segment, lo, &entry_offsets[..=len], table, may_map)

@@ -67,10 +67,14 @@ impl Writer {
         let len = batch_len(batch);
         self.check_metadata_size(inner, batch)?;
         self.reserve(inner, len, batch)?;
-        let encode = |encoder: &mut Encoder<'_>| encoder.batch(batch, len >= MIN_VECTORED_LEN);
-        self.write(inner, batch.entries, encode, |state, offsets, end| {
-            state.apply(batch, offsets, end);
-        })
+
+        let shares_payloads = len >= MIN_VECTORED_LEN;
+        self.write(
+            inner,
+            batch.entries,
+            |encoder| encoder.batch(batch, shares_payloads),
+            |state, offsets, end| state.apply(batch, offsets, end),
+        )
     }
 
     /// As [`append`](Self::append), for the removal of the entries after `last`.
@@ -109,11 +113,13 @@ impl Writer {
         encode(&mut encoder);
         let (lsn, chain) = encoder.end();
 
-        inner.or_poison(match self.staging.whole() {
+        let written = match self.staging.whole() {
             Some(bytes) => self.active.write(bytes, self.offset),
             None => self.active.write_pieces(&mut self.staging.pieces(entries), self.offset),
-        })?;
-        (self.offset, self.chain) = (lsn.offset(), chain);
+        };
+        inner.or_poison(written)?;
+        self.offset = lsn.offset();
+        self.chain = chain;
 
         let mut state = inner.state.write();
         apply(&mut state, self.staging.offsets(), lsn.offset());
@@ -134,9 +140,9 @@ impl Writer {
             batch.install.as_ref().map(|mark| &mark.conf),
             batch.compact.as_ref().map(|mark| &mark.conf),
         ];
-        let Some(bytes) = repeated.into_iter().flatten().map(|r| r.len() as u64).max() else {
-            return Ok(());
-        };
+        let longest = repeated.into_iter().flatten().map(|record| record.len() as u64).max();
+        let Some(bytes) = longest else { return Ok(()) };
+
         let limit = inner.pool.metadata_limit().min(u64::from(self.active.size / 4));
         if bytes > limit { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
     }
@@ -155,35 +161,8 @@ impl Writer {
         }
 
         loop {
-            if self.active.id.0 - inner.commit.durable().lsn.segment().0 >= MAX_UNSYNCED_SEGMENTS {
-                self.unreported.syncs.extend(inner.wait(inner.commit.written().lsn)?);
-            }
-
-            let (next, prepared) = inner.or_poison(inner.pool.take())?;
-            self.active = next;
-            let counters = &inner.counters;
-            counters.rolls.fetch_add(1, Ordering::Relaxed);
-            counters.foreground_rolls.fetch_add(u64::from(!prepared), Ordering::Relaxed);
-            inner.wakeup.notify();
-            self.unreported.rolls.push(prepared);
-
-            let mut state = inner.state.write();
-            let checkpoint = state.checkpoint();
-            let sealed = state.index.seal_segment(self.offset, self.chain);
-            state.index.begin_segment(self.active.clone());
-            let last = state.index.last_id();
-            drop(state);
-            inner.unfinished.lock().extend(sealed);
-
-            (self.offset, self.counts) = (FRAMES_START, FooterCounts::default());
-            self.staging.clear();
-            let base = Lsn::new(self.active.id, self.offset);
-            let mark = inner.commit.mark();
-            let mut encoder =
-                Encoder::new(&mut self.staging, self.active.key, base, self.chain, mark);
-            encoder.checkpoint(&checkpoint);
-            let (lsn, chain) = encoder.end();
-            self.chain = chain;
+            self.take_next_segment(inner)?;
+            let end = self.begin_segment(inner);
 
             let footer = counts.least_footer_len();
             if self.staging.len() as u64 + len + footer <= self.active.capacity() {
@@ -194,9 +173,50 @@ impl Writer {
             // The segment is too small, as the first ones are: it gets only its checkpoint.
             let checkpoint = self.staging.whole().unwrap_or_default();
             inner.or_poison(self.active.write(checkpoint, self.offset))?;
-            inner.commit.wrote(&self.active, Position { lsn, chain, last });
-            self.offset = lsn.offset();
+            inner.commit.wrote(&self.active, end);
+            self.offset = end.lsn.offset();
             self.staging.clear();
         }
+    }
+
+    /// Makes the pool's next segment the active one. It syncs first if too many segments are not durable.
+    fn take_next_segment(&mut self, inner: &Inner) -> Result<(), Error> {
+        let unsynced = self.active.id.0 - inner.commit.durable().lsn.segment().0;
+        if unsynced >= MAX_UNSYNCED_SEGMENTS {
+            self.unreported.syncs.extend(inner.wait(inner.commit.written().lsn)?);
+        }
+
+        let (next, prepared) = inner.or_poison(inner.pool.take())?;
+        self.active = next;
+
+        let counters = &inner.counters;
+        counters.rolls.fetch_add(1, Ordering::Relaxed);
+        counters.foreground_rolls.fetch_add(u64::from(!prepared), Ordering::Relaxed);
+        inner.wakeup.notify();
+        self.unreported.rolls.push(prepared);
+        Ok(())
+    }
+
+    /// Seals the previous segment, and stages the checkpoint of the active one. Returns where that checkpoint ends.
+    fn begin_segment(&mut self, inner: &Inner) -> Position {
+        let mut state = inner.state.write();
+        let checkpoint = state.checkpoint();
+        let sealed = state.index.seal_segment(self.offset, self.chain);
+        state.index.begin_segment(self.active.clone());
+        let last = state.index.last_id();
+        drop(state);
+        inner.unfinished.lock().extend(sealed);
+
+        self.offset = FRAMES_START;
+        self.counts = FooterCounts::default();
+        self.staging.clear();
+
+        let base = Lsn::new(self.active.id, self.offset);
+        let mark = inner.commit.mark();
+        let mut encoder = Encoder::new(&mut self.staging, self.active.key, base, self.chain, mark);
+        encoder.checkpoint(&checkpoint);
+        let (lsn, chain) = encoder.end();
+        self.chain = chain;
+        Position { lsn, chain, last }
     }
 }

@@ -15,7 +15,7 @@ use super::{Cut, DropFront, Plan, Rebuild, Remedy, Weight};
 use crate::format::FRAMES_START;
 use crate::segment::{Listing, Salvaged};
 use crate::vfs::{Access, BlockReader, Vfs};
-use crate::{Damage, EntryId, Error, NoRoom, Options, ReadOnly, SegmentId};
+use crate::{Damage, EntryId, Error, Options, ReadOnly, SegmentId};
 
 /// How a plan is carried out.
 ///
@@ -118,10 +118,10 @@ impl Plan {
     /// # Errors
     /// [`RepairError`] says whether anything was changed.
     pub fn apply(&self, how: &ApplyOptions) -> Result<Repaired, RepairError> {
-        let (vfs, dir) = (&**self.options.files(), &*self.dir);
+        let dir = &*self.dir;
         let _lock = self.options.lock(dir)?;
         let now = Self::new(&self.options, dir, self.intact.as_deref())?;
-        if (&now.finding, &now.remedy) != (&self.finding, &self.remedy) {
+        if now.finding != self.finding || now.remedy != self.remedy {
             return Err(RepairError::Changed);
         }
 
@@ -137,22 +137,13 @@ impl Plan {
             return Err(RepairError::Loss { weight });
         }
 
-        let mut copy = None;
-        if !touched.is_empty() {
-            let to = self.copy_dir(how)?;
-            let copied = self.copy(&touched, &to);
-            copied.map_err(|error| RepairError::Copy { dir: to.clone(), source: error.into() })?;
-            log::warn!(
-                "repairing the log in {}; a copy of what is touched is in {}",
-                dir.display(),
-                to.display()
-            );
-            copy = Some(to);
-        }
+        let copy = if touched.is_empty() { None } else { Some(self.back_up(&touched, how)?) };
 
         match &self.remedy {
             Remedy::DropFront(DropFront { removed, .. }) => {
-                removed.iter().try_for_each(|id| remove(vfs, dir, *id))?;
+                for id in removed {
+                    remove(&**self.options.files(), dir, *id)?;
+                }
             }
             Remedy::Cut(cut) => cut_off(&self.options, dir, cut)?,
             Remedy::Rebuild(rebuild) => replace_all(&self.options, dir, rebuild)?,
@@ -160,30 +151,37 @@ impl Plan {
         }
 
         let log = self.options.open_read_only(dir)?;
-        let last = log.last_index();
-        let last = EntryId { term: log.term(last)?, index: last };
+        let index = log.last_index();
+        let last = EntryId { term: log.term(index)?, index };
         Ok(Repaired { copy, last })
     }
 
+    /// Copies the segments that the repair touches. Returns the directory of the copy.
+    fn back_up(&self, touched: &[SegmentId], how: &ApplyOptions) -> Result<PathBuf, RepairError> {
+        let to = self.copy_dir(how)?;
+        self.copy(touched, &to)
+            .map_err(|error| RepairError::Copy { dir: to.clone(), source: error.into() })?;
+        log::warn!(
+            "repairing the log in {}; a copy of what is touched is in {}",
+            self.dir.display(),
+            to.display()
+        );
+        Ok(to)
+    }
+
     fn copy_dir(&self, how: &ApplyOptions) -> Result<PathBuf, RepairError> {
-        let vfs = self.options.files();
-        let is_free = |dir: &Path| match vfs.list(dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(false),
-            listed => Ok(listed.map_err(Error::io("list", dir))?.is_empty()),
-        };
+        let vfs = &**self.options.files();
         if let Some(dir) = &how.copy_to {
-            return match is_free(dir) {
-                Ok(true) => Ok(dir.clone()),
-                Ok(false) => Err(RepairError::CopyExists { dir: dir.clone() }),
-                Err(error) => Err(RepairError::Log(error)),
-            };
+            if !is_free(vfs, dir)? {
+                return Err(RepairError::CopyExists { dir: dir.clone() });
+            }
+            return Ok(dir.clone());
         }
 
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         for number in 1_u32.. {
             let dir = self.dir.with_file_name(format!("{name}.before-repair-{number}"));
-            if is_free(&dir)? {
+            if is_free(vfs, &dir)? {
                 return Ok(dir);
             }
         }
@@ -194,12 +192,14 @@ impl Plan {
     fn copy(&self, segments: &[SegmentId], to: &Path) -> Result<(), Error> {
         let vfs = &**self.options.files();
         vfs.create_dir_all(to).map_err(Error::io("create directory", to))?;
-        let (mut piece, mut manifest) = (vec![0; COPY_CHUNK], self.to_string());
 
+        let mut piece = vec![0; COPY_CHUNK];
+        let mut manifest = self.to_string();
         for id in segments {
             let from = self.dir.join(id.to_string());
             let source = vfs.open(&from, Access::Read).map_err(Error::io("open", &from))?;
             let len = source.len().map_err(Error::io("read the length of", &from))?;
+
             let path = to.join(id.to_string());
             let reader = BlockReader { vfs: Some(vfs), path: &from, file: &*source };
             write(vfs, &path, |write| {
@@ -223,6 +223,15 @@ impl Plan {
     }
 }
 
+/// Whether `dir` is missing or empty.
+fn is_free(vfs: &dyn Vfs, dir: &Path) -> Result<bool, Error> {
+    match vfs.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(false),
+        listed => Ok(listed.map_err(Error::io("list", dir))?.is_empty()),
+    }
+}
+
 /// Writes a new file and syncs it.
 fn write(
     vfs: &dyn Vfs,
@@ -233,10 +242,7 @@ fn write(
         fill(&mut |bytes, at| file.write_all_at(bytes, at))?;
         file.sync_all()
     });
-    written.map_err(|source| match source {
-        source if NoRoom::of(&source).is_some() => Error::NoSpace { path: path.into(), source },
-        source => Error::io("write", path)(source),
-    })
+    written.map_err(|source| Error::of_copy(path, source))
 }
 
 fn remove(vfs: &dyn Vfs, dir: &Path, id: SegmentId) -> Result<(), Error> {
@@ -255,8 +261,8 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
 
     for (id, end) in &cut.ends {
         if cut.rewritten.contains(id) {
-            let unreadable = || Error::corrupt(*id, 0_u64, Damage::Header);
-            let salvaged = Salvaged::open(&files, dir, *id)?.ok_or_else(unreadable)?;
+            let salvaged = Salvaged::open(&files, dir, *id)?;
+            let salvaged = salvaged.ok_or_else(|| Error::corrupt(*id, 0_u64, Damage::Header))?;
             salvaged.segment.replace(dir, FRAMES_START..*end, Some(cut.end), true)?;
         }
     }
@@ -266,7 +272,10 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
 /// Writes the new segment, reads it back, and then removes the old ones. After a crash in between, the new segment is a
 /// valid end of the log, so the next plan drops the front.
 fn replace_all(options: &Options, dir: &Path, rebuild: &Rebuild) -> Result<(), RepairError> {
-    rebuild.write(&Remains::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?)?;
+    // The old segments are closed again before they are removed.
+    let remains = Remains::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?;
+    rebuild.write(&remains)?;
+    drop(remains);
 
     let listing = Listing { segments: vec![rebuild.segment], ..Listing::default() };
     ReadOnly::read(options, dir, &listing)?;

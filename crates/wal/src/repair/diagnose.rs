@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::owner::Owner;
 use super::remains::Remains;
 use super::{Cut, DropFront, Lost, Remedy, Weight, rebuild};
-use crate::format::{FRAMES_START, HeaderSearch, Kind, Position, is_zero, read_frame};
+use crate::format::{FRAMES_START, Frame, HeaderSearch, Kind, Position, is_zero, read_frame};
 use crate::segment::{Listing, Segment};
 use crate::state::State;
 use crate::{Error, Lsn, Options, ReadOnly, SegmentId, SnapshotMark};
@@ -63,11 +63,8 @@ fn valid_suffix(
 ) -> Result<Option<(usize, ReadOnly)>, Error> {
     let mut from = 1;
     while let Some(rest) = listing.segments.get(from..).filter(|rest| !rest.is_empty()) {
-        match ReadOnly::read(
-            options,
-            dir,
-            &Listing { segments: rest.to_vec(), ..Listing::default() },
-        ) {
+        let suffix = Listing { segments: rest.to_vec(), ..Listing::default() };
+        match ReadOnly::read(options, dir, &suffix) {
             Ok(log) => return Ok(Some((from, log))),
             Err(Error::Corrupt { segment, .. }) => {
                 // No log that begins before the damage is valid. One that fails for another reason may be valid from
@@ -105,13 +102,15 @@ impl Walk {
         for durable in remains.durable() {
             slots.insert(durable.lsn, durable.chain);
             if durable.lsn > walk.proven {
-                (walk.proven, walk.last_lost) = (durable.lsn, durable.last.index);
+                walk.proven = durable.lsn;
+                walk.last_lost = durable.last.index;
             }
         }
 
         let mut expected = remains.ids.first().copied();
         for (&id, salvaged) in &remains.found {
-            let (start, size) = (Lsn::new(id, 0), salvaged.segment.size);
+            let start = Lsn::new(id, 0);
+            let size = salvaged.segment.size;
             let mut bytes = remains.read(start, size)?;
             bytes.resize(size as usize, 0);
             let damaged = salvaged.damaged || remains.has_unreadable(start);
@@ -135,7 +134,8 @@ impl Walk {
     /// Takes over the complete batches of a segment. Returns whether the next segment may continue the log.
     fn frames(&mut self, segment: &Arc<Segment>, bytes: &[u8], slots: &BTreeMap<Lsn, u32>) -> bool {
         let oldest = self.kept.is_empty();
-        let (mut at, mut chain) = (FRAMES_START, self.end.chain);
+        let mut at = FRAMES_START;
+        let mut chain = self.end.chain;
         let mut batch = Vec::new();
         loop {
             let Ok(frame) = read_frame(bytes, segment.key, segment.id, at) else {
@@ -156,7 +156,8 @@ impl Walk {
             }
 
             self.proven = self.proven.max(frame.mark);
-            (at, chain) = (frame.end().offset(), frame.crc);
+            at = frame.end().offset();
+            chain = frame.crc;
             batch.push((kind, frame));
             if frame.more() {
                 continue;
@@ -164,8 +165,8 @@ impl Walk {
 
             // If a mark names another checksum for this position, these are not the frames that were durable.
             let begin = if first { Lsn::new(segment.id, 0) } else { self.end.lsn.plus(1) };
-            let agrees = |(lsn, mark): (&Lsn, &u32)| (*lsn, *mark) == (frame.end(), chain);
-            if !slots.range(begin..=frame.end()).all(agrees) {
+            let mut marks = slots.range(begin..=frame.end());
+            if !marks.all(|(lsn, mark)| *lsn == frame.end() && *mark == chain) {
                 return false;
             }
 
@@ -203,32 +204,38 @@ impl Walk {
             };
 
             inside = frame.end();
-            self.lost.records += 1;
-            self.lost.bytes += frame.len() as u64;
-            let mut hard_state = None;
-            match frame.known() {
-                Some(Kind::Entries) => {
-                    let last =
-                        frame.first_index.saturating_add(u64::from(frame.n)).saturating_sub(1);
-                    self.last_lost = self.last_lost.max(last);
-                }
-                Some(Kind::HardState) => hard_state = frame.hard_state(),
-                Some(Kind::Checkpoint) => {
-                    if let Some(checkpoint) = frame.checkpoint() {
-                        hard_state = Some(checkpoint.hard_state());
-                        self.last_lost = self.last_lost.max(checkpoint.last().index);
-                    }
-                }
-                Some(Kind::Compact | Kind::Install) => {
-                    let mark = frame.snapshot().map_or(0, |mark| mark.index);
-                    self.lost.commit = self.lost.commit.max(mark);
-                }
-                _ => {}
+            self.count_as_lost(&frame);
+        }
+    }
+
+    /// Notes what a readable frame behind the cut held.
+    fn count_as_lost(&mut self, frame: &Frame<'_>) {
+        self.lost.records += 1;
+        self.lost.bytes += frame.len() as u64;
+
+        let mut hard_state = None;
+        match frame.known() {
+            Some(Kind::Entries) => {
+                let last = frame.first_index.saturating_add(u64::from(frame.n)).saturating_sub(1);
+                self.last_lost = self.last_lost.max(last);
             }
-            if let Some(state) = hard_state {
-                self.lost.commit = self.lost.commit.max(state.commit);
-                self.lost.hard_state = Some(state);
+            Some(Kind::HardState) => hard_state = frame.hard_state(),
+            Some(Kind::Checkpoint) => {
+                if let Some(checkpoint) = frame.checkpoint() {
+                    hard_state = Some(checkpoint.hard_state());
+                    self.last_lost = self.last_lost.max(checkpoint.last().index);
+                }
             }
+            Some(Kind::Compact | Kind::Install) => {
+                let mark = frame.snapshot().map_or(0, |mark| mark.index);
+                self.lost.commit = self.lost.commit.max(mark);
+            }
+            _ => {}
+        }
+
+        if let Some(state) = hard_state {
+            self.lost.commit = self.lost.commit.max(state.commit);
+            self.lost.hard_state = Some(state);
         }
     }
 
@@ -240,12 +247,16 @@ impl Walk {
             return None;
         }
 
-        let (end, last) = (self.end, self.state.index.last_id());
-        let needs_rewrite = |(segment, _, damaged): &&(Arc<Segment>, u32, bool)| {
-            *damaged || segment.id == last_kept || segment.slot_mark() > end.lsn
-        };
-        let rewritten =
-            self.kept.iter().filter(needs_rewrite).map(|(segment, ..)| segment.id).collect();
+        let end = self.end;
+        let last = self.state.index.last_id();
+        let rewritten = self
+            .kept
+            .iter()
+            .filter(|(segment, _, damaged)| {
+                *damaged || segment.id == last_kept || segment.slot_mark() > end.lsn
+            })
+            .map(|(segment, ..)| segment.id)
+            .collect();
 
         let hard_state = self.state.hard_state;
         let mut lost = self.lost;

@@ -33,8 +33,10 @@ impl fmt::Display for Finding {
                          verify again: perhaps nothing is lost; the rest of this plan assumes that nothing is renamed"
                     )?;
                 }
-                first_after
-                    .map_or(Ok(()), |id| writeln!(f, "  the next entry that reads back: {id}"))
+                if let Some(id) = first_after {
+                    writeln!(f, "  the next entry that reads back: {id}")?;
+                }
+                Ok(())
             }
         }
     }
@@ -157,10 +159,9 @@ fn warn(f: &mut fmt::Formatter<'_>, weight: Weight, is_unseen: bool) -> fmt::Res
 }
 
 fn entries(range: &RangeInclusive<u64>) -> String {
-    match (range.start(), range.end()) {
-        (first, last) if first > last => "no entries".to_owned(),
-        (first, last) => format!("entries {first} to {last}"),
-    }
+    let first = range.start();
+    let last = range.end();
+    if first > last { "no entries".to_owned() } else { format!("entries {first} to {last}") }
 }
 
 fn list(segments: &[SegmentId]) -> String {

@@ -59,20 +59,8 @@ fn snapshots(
     remains: &Remains<'_>,
     intact: Option<&[SnapshotMark]>,
 ) -> Result<BTreeMap<u64, SnapshotMark>, Error> {
-    let has_intact_file = |mark: &SnapshotMark| {
-        let name = format!("{}.snap", SnapshotId::new(mark.index, mark.term));
-        let path = remains.dir.with_file_name("snap").join(name);
-        let reader = SnapshotReader::open(&**remains.options.files(), &path);
-        match reader.and_then(SnapshotReader::verify) {
-            // The file may be intact (W16).
-            Err(snapshot::Error::Io { op, path, source }) if is_eio(&source) => {
-                Err(Error::Io { op, path, source })
-            }
-            verified => Ok(verified.is_ok()),
-        }
-    };
     let named = match salvage.metadata().and_then(|bytes| named_snapshot(bytes)) {
-        Some(mark) if has_intact_file(&mark)? => Some(mark),
+        Some(mark) if has_intact_file(remains, &mark)? => Some(mark),
         _ => None,
     };
 
@@ -87,6 +75,20 @@ fn snapshots(
     let all = given.chain(&named).chain(salvage.marks.values());
     let usable = all.filter(|mark| mark.index < u64::MAX && salvage.owner.can_spare(mark, intact));
     Ok(usable.map(|mark| (mark.index, mark.clone())).collect())
+}
+
+/// Whether the directory `snap` beside the log has the snapshot of `mark`, and it reads back.
+fn has_intact_file(remains: &Remains<'_>, mark: &SnapshotMark) -> Result<bool, Error> {
+    let name = format!("{}.snap", SnapshotId::new(mark.index, mark.term));
+    let path = remains.dir.with_file_name("snap").join(name);
+    let reader = SnapshotReader::open(&**remains.options.files(), &path);
+    match reader.and_then(SnapshotReader::verify) {
+        // The file may be intact (W16).
+        Err(snapshot::Error::Io { op, path, source }) if is_eio(&source) => {
+            Err(Error::Io { op, path, source })
+        }
+        verified => Ok(verified.is_ok()),
+    }
 }
 
 impl Rebuild {
@@ -136,8 +138,8 @@ impl Rebuild {
 
     /// The bytes that the new segment needs. One block is for the hard state and the footer's trailer.
     fn len(&self) -> u64 {
-        let len_of = |place: &Place| u64::from(place.len) + FRAME_HEADER as u64 + FOOTER_PER_ENTRY;
-        let entries: u64 = self.entries.iter().map(len_of).sum();
+        let overhead = FRAME_HEADER as u64 + FOOTER_PER_ENTRY;
+        let entries: u64 = self.entries.iter().map(|place| u64::from(place.len) + overhead).sum();
         let rest = u64::from(FRAMES_START + BLOCK) + checkpoint_len(&self.checkpoint());
         (entries + rest).next_multiple_of(BLOCK.into())
     }

@@ -32,7 +32,8 @@ impl<'a> Remains<'a> {
         dir: &'a Path,
         ids: &'a [SegmentId],
     ) -> Result<Option<Self>, Error> {
-        let (files, mut found) = (options.segment_files(Access::Read), BTreeMap::new());
+        let files = options.segment_files(Access::Read);
+        let mut found = BTreeMap::new();
         for &id in ids {
             found.extend(Salvaged::open(&files, dir, id)?.map(|salvaged| (id, salvaged)));
         }
@@ -85,14 +86,22 @@ impl<'a> Remains<'a> {
     /// caller has read all segments.
     pub(super) fn may_lack_marks(&self, end: Lsn, proven: Lsn) -> bool {
         let Self { ids, found, .. } = self;
-        let lacks = |id: &SegmentId| {
+        let closed = found.get(&end.segment()).is_some_and(|salvaged| salvaged.closed_at(end));
+        if closed && proven <= end {
+            return false;
+        }
+
+        let mut behind = ids.iter().filter(|id| **id >= end.segment());
+        let mut neighbours = behind.clone().zip(behind.clone().skip(1));
+        let has_hole = neighbours.any(|(id, next)| id.next() != Some(*next));
+        let lacks_last = ids.last().is_some_and(|last| *last < proven.segment());
+        if has_hole || lacks_last {
+            return true;
+        }
+
+        behind.any(|id| {
             found.get(id).is_none_or(Salvaged::may_lack_marks)
                 || self.has_unreadable(end.max(Lsn::new(*id, FRAMES_START)))
-        };
-        let behind = ids.iter().filter(|id| **id >= end.segment());
-        let missing = behind.clone().zip(behind.clone().skip(1)).any(|(a, b)| a.next() != Some(*b));
-        let beyond = ids.last().is_some_and(|last| *last < proven.segment());
-        let closed = found.get(&end.segment()).is_some_and(|salvaged| salvaged.closed_at(end));
-        (missing || beyond || behind.clone().any(lacks)) && !(closed && proven <= end)
+        })
     }
 }

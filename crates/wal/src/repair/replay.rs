@@ -76,7 +76,10 @@ impl Replay {
         }
 
         let ends_early = replay.interruption.is_none() && replay.end < base.index;
-        Ok((!replay.diverges && !ends_early).then(|| replay.finish(salvage.owner)))
+        if replay.diverges || ends_early {
+            return Ok(None);
+        }
+        Ok(Some(replay.finish(salvage.owner)))
     }
 
     pub(super) fn last(&self) -> EntryId {
@@ -88,7 +91,8 @@ impl Replay {
         if index <= self.base.index {
             return self.end_at(index, Some(term));
         }
-        if self.continue_after(index - 1, Some(term)) {
+        let continues = self.continue_after(index - 1, Some(term));
+        if continues {
             self.entries.push(place);
         }
         self.end = index;
@@ -129,7 +133,8 @@ impl Replay {
 
     /// Notes that the log's entries after `stable` are unknown from here on.
     fn interrupt(&mut self, stable: u64) {
-        let (metadata, commit) = (self.metadata.clone(), self.hard_state.commit);
+        let metadata = self.metadata.clone();
+        let commit = self.hard_state.commit;
         let since = self.interruption.get_or_insert(Interruption { stable, metadata, commit });
         since.stable = since.stable.min(stable);
     }
@@ -152,7 +157,8 @@ impl Replay {
         last: u64,
         body: &Range<Lsn>,
     ) -> Result<(), Error> {
-        if self.continue_after(first.saturating_sub(1), None) && last > self.base.index {
+        let continues = self.continue_after(first.saturating_sub(1), None);
+        if continues && last > self.base.index {
             let next = self.last().index + 1;
             self.entries.extend(search_entries(remains, body, next, next - first)?);
             if self.last().index < last {

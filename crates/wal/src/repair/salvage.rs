@@ -7,8 +7,10 @@ use bytes::Bytes;
 
 use super::owner::{Owner, named_snapshot};
 use super::remains::Remains;
-use crate::format::{FRAME_HEADER, FRAMES_START, FooterState, Frame, HeaderSearch, Kind, Trailer};
-use crate::format::{entry_len, is_zero, read_entry, read_frame, read_frame_header, u64_at};
+use crate::format::{
+    ChecksumKey, FRAME_HEADER, FRAMES_START, FooterState, Frame, HeaderSearch, Kind, Trailer,
+    entry_len, is_zero, read_entry, read_frame, read_frame_header, u64_at,
+};
 use crate::{EntryId, Error, HardState, Lsn, SegmentId, SnapshotMark};
 
 /// The search for an entry checksums at most this multiple of the bytes that it searches (W8).
@@ -115,7 +117,8 @@ impl Salvage {
         id: SegmentId,
         slots: &BTreeMap<Lsn, u32>,
     ) -> Result<(), Error> {
-        let (bytes, key) = (remains.read(Lsn::new(id, 0), u32::MAX)?, remains.key);
+        let bytes = remains.read(Lsn::new(id, 0), u32::MAX)?;
+        let key = remains.key;
 
         let mut at = FRAMES_START;
         while !is_zero(bytes.get(at as usize..).unwrap_or_default())
@@ -126,10 +129,7 @@ impl Salvage {
             let Ok(frame) = read_frame_header(&bytes[at as usize..], key, header.lsn) else {
                 break; // the file ends within this frame
             };
-            let kind = frame.known().ok_or_else(|| {
-                let (what, found) = frame.unknown();
-                Error::UnknownVersion { segment: id, offset: at.into(), what, found }
-            })?;
+            let kind = frame.require_known()?;
 
             if self.chain != Some(frame.prev) {
                 let sealed = self.sealed.filter(|(_, chain)| *chain == frame.prev);
@@ -156,7 +156,8 @@ impl Salvage {
     }
 
     fn frame(&mut self, kind: Kind, frame: &Frame<'_>, is_intact: bool) {
-        let (index, intact) = (frame.first_index, is_intact.then_some(frame));
+        let index = frame.first_index;
+        let intact = is_intact.then_some(frame);
         match kind {
             // A damaged checkpoint only repeated what the records before it say.
             Kind::Checkpoint => {
@@ -174,7 +175,8 @@ impl Salvage {
             }
             Kind::Entries if is_intact => {
                 for (index, (head, bytes)) in (index..u64::MAX).zip(frame.entries()) {
-                    let (id, len) = (EntryId::new(index, head.term), bytes.len() as u32);
+                    let id = EntryId::new(index, head.term);
+                    let len = bytes.len() as u32;
                     self.records.push(Record::Entry(Place { id, lsn: head.lsn, len }));
                 }
             }
@@ -192,7 +194,8 @@ impl Salvage {
             }
         }
 
-        (self.end, self.chain) = (frame.end(), Some(frame.crc));
+        self.end = frame.end();
+        self.chain = Some(frame.crc);
         if !frame.more() {
             self.batch_end = (self.end, self.records.len());
         }
@@ -242,37 +245,44 @@ pub(super) fn search_entries(
     for &id in remains.ids.iter().filter(|id| segments.contains(id)) {
         let from = within.start.max(Lsn::new(id, FRAMES_START));
         let bytes = remains.read(from, within.end.min(Lsn::new(id, u32::MAX)).offset())?;
-        let entry_at = |at: usize, index| {
-            let (rest, lsn) = (bytes.get(at..)?, from.plus(at));
-            let (term, ..) = read_entry(rest, remains.key, lsn, index).ok()?;
-            Some(Place { id: EntryId::new(index, term), lsn, len: entry_len(rest) as u32 })
-        };
-        let next = |place: &Place| {
-            entry_at(
-                (place.end().offset() - from.offset()) as usize,
-                place.id.index.checked_add(1)?,
-            )
-        };
 
-        if let Some(first) = offsets(&bytes, preceding).find_map(|at| entry_at(at, index)) {
-            return Ok(std::iter::successors(Some(first), next).collect());
-        }
+        let first = offsets(&bytes, preceding)
+            .find_map(|at| entry_at(&bytes, from, remains.key, at, index));
+        let Some(first) = first else { continue };
+
+        let places = std::iter::successors(Some(first), |place| {
+            let at = (place.end().offset() - from.offset()) as usize;
+            entry_at(&bytes, from, remains.key, at, place.id.index.checked_add(1)?)
+        });
+        return Ok(places.collect());
     }
     Ok(Vec::new())
 }
 
+/// The entry `index`, if it reads back at offset `at` of `bytes`, which begin at `start`.
+fn entry_at(bytes: &[u8], start: Lsn, key: ChecksumKey, at: usize, index: u64) -> Option<Place> {
+    let rest = bytes.get(at..)?;
+    let lsn = start.plus(at);
+    let (term, ..) = read_entry(rest, key, lsn, index).ok()?;
+    Some(Place { id: EntryId::new(index, term), lsn, len: entry_len(rest) as u32 })
+}
+
 /// Where an entry may begin: where the lengths of the `preceding` ones lead, and then wherever a length fits.
 fn offsets(bytes: &[u8], preceding: u64) -> impl Iterator<Item = usize> {
-    let len_at = |at: usize| {
-        let rest = &bytes[at..];
-        Some(entry_len(rest)).filter(|len| *len <= rest.len() as u64 && u64_at(rest, 0) != 0)
-    };
-    let expected = (0..preceding).try_fold(0, |at, _| Some(at + len_at(at)? as usize));
-    let fitting = (0..bytes.len()).step_by(8).filter_map(move |at| Some((at, len_at(at)?)));
+    let expected =
+        (0..preceding).try_fold(0, |at, _| Some(at + plausible_len(&bytes[at..])? as usize));
+    let fitting =
+        (0..bytes.len()).step_by(8).filter_map(move |at| Some((at, plausible_len(&bytes[at..])?)));
 
     let mut budget = SEARCH_EFFORT * bytes.len() as u64;
     expected.into_iter().chain(fitting.map_while(move |(at, len)| {
         budget = budget.checked_sub(len)?;
         Some(at)
     }))
+}
+
+/// The length of the entry that may begin `rest`. `None` if its checksum and length are zero, or it does not fit.
+fn plausible_len(rest: &[u8]) -> Option<u64> {
+    let len = entry_len(rest);
+    (len <= rest.len() as u64 && u64_at(rest, 0) != 0).then_some(len)
 }

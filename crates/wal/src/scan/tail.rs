@@ -46,8 +46,11 @@ impl TailSearch {
         range: Range<u32>,
         window: &mut Window,
     ) -> Result<(), Error> {
-        let (start, last) = (range.start, Lsn::new(segment.id, range.end));
-        let (mut at, mut end, mut later_frames) = (start, start, Vec::new());
+        let start = range.start;
+        let last = Lsn::new(segment.id, range.end);
+        let mut at = start;
+        let mut end = start;
+        let mut later_frames = Vec::new();
 
         loop {
             let bytes = window.piece(segment, at..range.end)?;
@@ -55,8 +58,8 @@ impl TailSearch {
             if !is_zero(bytes) {
                 // The old contents of a recycled file are not zero, and mean nothing.
                 if !segment.recycled {
-                    end = piece_end
-                        - bytes.iter().rev().take_while(|byte| **byte == 0).count() as u32;
+                    let trailing_zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
+                    end = piece_end - trailing_zeros as u32;
                 }
                 for header in HeaderSearch::within(bytes, segment.key, Lsn::new(segment.id, at)) {
                     self.mark = self.mark.max(header.mark);

@@ -62,8 +62,14 @@ pub(super) struct SegmentFile {
 
 impl Files {
     pub(crate) fn new(vfs: Arc<dyn Vfs>, access: Access, has_maps: bool) -> Arc<Self> {
-        let (pause, newest, reopened) = Default::default();
-        Arc::new(Self { vfs, access, has_maps: has_maps.into(), pause, newest, reopened })
+        Arc::new(Self {
+            vfs,
+            access,
+            has_maps: has_maps.into(),
+            pause: AtomicU32::new(0),
+            newest: Queue::default(),
+            reopened: Queue::default(),
+        })
     }
 
     /// Reads the bytes at `at` from the segment `file` with `pread`. An unreadable block is damage (W16).
@@ -218,7 +224,8 @@ impl SegmentFile {
     /// Whether a reader is known to hold bytes of the file. A closed file is checked again before it is overwritten.
     pub(super) fn is_viewed(&mut self) -> bool {
         let mut slot = self.slot.write();
-        slot.as_mut().is_some_and(|it| Arc::get_mut(&mut it.file).is_none_or(File::is_viewed))
+        let Some(handle) = slot.as_mut() else { return false };
+        Arc::get_mut(&mut handle.file).is_none_or(File::is_viewed)
     }
 }
 

@@ -50,7 +50,8 @@ impl DirLock {
 
     /// Checks the lock file and the segment that was `synced`, unless that was done within [`CHECK_PERIOD`].
     pub(crate) fn check_after_sync(&self, synced: &Segment) -> Result<(), Error> {
-        let (mut checked, now) = (self.checked.lock(), Instant::now());
+        let mut checked = self.checked.lock();
+        let now = Instant::now();
         if now.duration_since(*checked) < CHECK_PERIOD {
             return Ok(());
         }

@@ -46,28 +46,38 @@ impl Target<'_> {
         urgency: impl Fn() -> Urgency,
         fill: impl FnOnce(&dyn File) -> io::Result<()>,
     ) -> Result<Segment, Error> {
-        let Self { files, dir, header, .. } = self;
-        let vfs = &*files.vfs;
-        let temporary = dir.join(header.id.to_string()).with_extension("tmp");
-        let make = || {
-            match vfs.remove(&temporary) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                _ => {}
-            }
-            let file = vfs.create_new(&temporary)?;
-            self.reserve(&*file, urgency)?;
-            for offset in HEADER_COPIES {
-                file.write_all_at(&header.encode(), u64::from(offset))?;
-            }
-            fill(&*file)?;
-            Ok(file)
-        };
-        self.publish(&temporary, make)
+        let temporary = self.dir.join(self.header.id.to_string()).with_extension("tmp");
+        let written = self.write_new(&temporary, urgency, fill);
+        self.publish(&temporary, written)
+    }
+
+    /// Writes a whole segment to `temporary`, in place of any file that an earlier attempt left there.
+    fn write_new(
+        self,
+        temporary: &Path,
+        urgency: impl Fn() -> Urgency,
+        fill: impl FnOnce(&dyn File) -> io::Result<()>,
+    ) -> io::Result<Box<dyn File>> {
+        let vfs = &*self.files.vfs;
+        match vfs.remove(temporary) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+
+        let file = vfs.create_new(temporary)?;
+        self.reserve(&*file, urgency)?;
+        for offset in HEADER_COPIES {
+            file.write_all_at(&self.header.encode(), u64::from(offset))?;
+        }
+        fill(&*file)?;
+        Ok(file)
     }
 
     /// Gives a new file its space. Zeros are preferred, because an append's sync then has no metadata to write.
     fn reserve(self, file: &dyn File, urgency: impl Fn() -> Urgency) -> io::Result<()> {
-        let (size, mut pacer, mut end) = (u64::from(self.header.size), SyncPacer::new(), 0);
+        let size = u64::from(self.header.size);
+        let mut pacer = SyncPacer::new();
+        let mut end = 0;
         loop {
             let len = (size - end).min(ZEROS.len() as u64);
             file.write_all_at(&ZEROS[..len as usize], end)?;
@@ -94,17 +104,8 @@ impl Target<'_> {
         spare: &Path,
         urgency: impl Fn() -> Urgency,
     ) -> Result<Option<Segment>, Error> {
-        let (vfs, header) = (&*self.files.vfs, self.header);
-        let open = || {
-            let mut file = vfs.open(spare, Access::ReadWrite)?;
-            let viewed = file.is_viewed();
-            let good = file.len()? == u64::from(header.size) && !viewed;
-            if good {
-                warm_up(&*file, header.size, urgency)?;
-            }
-            Ok::<_, io::Error>(good.then_some(file))
-        };
-        let file = match open() {
+        let vfs = &*self.files.vfs;
+        let file = match self.open_spare(spare, urgency) {
             Ok(Some(file)) => file,
             Err(source) if is_out_of_descriptors(&source) => {
                 return Err(Error::NotPrepared { path: spare.into(), source });
@@ -115,29 +116,45 @@ impl Target<'_> {
             }
         };
 
-        let make = || {
-            let mut head = vec![0; FRAMES_START as usize];
-            for offset in HEADER_COPIES {
-                let copy = &mut head[offset as usize..][..SegmentHeader::LEN];
-                copy.copy_from_slice(&header.encode());
-            }
-            file.write_all_at(&head, 0)?;
-            file.write_all_at(&[0; Trailer::LEN], Trailer::offset(header.size).into())?;
-            Ok(file)
-        };
-        self.publish(spare, make).map(Some)
+        let written = self.overwrite_ends(&*file).map(|()| file);
+        self.publish(spare, written).map(Some)
     }
 
-    /// Calls `make`, makes the file durable, and renames it from `from` to its final name. Removes it after a failure.
-    fn publish(
+    /// Opens a spare file for reuse. `None` if it has another size, or a reader still views it.
+    fn open_spare(
         self,
-        from: &Path,
-        make: impl FnOnce() -> io::Result<Box<dyn File>>,
-    ) -> Result<Segment, Error> {
+        spare: &Path,
+        urgency: impl Fn() -> Urgency,
+    ) -> io::Result<Option<Box<dyn File>>> {
+        let mut file = self.files.vfs.open(spare, Access::ReadWrite)?;
+        let is_viewed = file.is_viewed();
+        let len = file.len()?;
+        if len != u64::from(self.header.size) || is_viewed {
+            return Ok(None);
+        }
+
+        warm_up(&*file, self.header.size, urgency)?;
+        Ok(Some(file))
+    }
+
+    /// Gives a spare file its new headers, and clears its old slots and trailer.
+    fn overwrite_ends(self, file: &dyn File) -> io::Result<()> {
+        let mut head = vec![0; FRAMES_START as usize];
+        for offset in HEADER_COPIES {
+            let copy = &mut head[offset as usize..][..SegmentHeader::LEN];
+            copy.copy_from_slice(&self.header.encode());
+        }
+        file.write_all_at(&head, 0)?;
+        file.write_all_at(&[0; Trailer::LEN], Trailer::offset(self.header.size).into())
+    }
+
+    /// Makes the `written` file durable, and renames it from `from` to its final name. Removes it after any failure.
+    fn publish(self, from: &Path, written: io::Result<Box<dyn File>>) -> Result<Segment, Error> {
         let Self { files, dir, header, sync, replaces, defers_dir_sync } = self;
         let vfs = &*files.vfs;
         let path = dir.join(header.id.to_string());
-        let made = make().and_then(|file| {
+
+        let made = written.and_then(|file| {
             if sync {
                 file.sync_all()?;
             }
@@ -145,7 +162,11 @@ impl Target<'_> {
             if is_name_lost(file.has_name(from)) {
                 return Ok(None);
             }
-            if replaces { vfs.rename(from, &path) } else { vfs.rename_new(from, &path) }?;
+            if replaces {
+                vfs.rename(from, &path)?;
+            } else {
+                vfs.rename_new(from, &path)?;
+            }
             Ok(Some(file))
         });
 

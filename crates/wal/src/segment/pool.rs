@@ -142,22 +142,20 @@ impl Pool {
         ready: Vec<Arc<Segment>>,
     ) -> Self {
         let next = ready.last().map_or(last, |segment| segment.id).next();
-        let (ready, next) = (Mutex::new(ready.into()), Mutex::new(next));
-        let (is_closing, waiting, has_rolled, spares, recycled, is_disk_full) = Default::default();
         let active_free = AtomicU64::new(layout.size(last).into());
         Self {
             layout,
             lock,
-            is_closing,
-            ready,
-            next,
-            waiting,
-            has_rolled,
+            is_closing: AtomicBool::new(false),
+            ready: Mutex::new(ready.into()),
+            next: Mutex::new(next),
+            waiting: AtomicU64::new(0),
+            has_rolled: AtomicBool::new(false),
             unsynced_segment: Mutex::default(),
             unsynced_retirement: Mutex::default(),
-            spares,
-            recycled,
-            is_disk_full,
+            spares: Mutex::default(),
+            recycled: AtomicU64::new(0),
+            is_disk_full: AtomicBool::new(false),
             active_free,
         }
     }
@@ -189,13 +187,14 @@ impl Pool {
         let wanted =
             segment.size == self.layout.segment_size && self.spares.lock().len() < MAX_SPARES;
         // If this is the last reference, no new reader can appear.
-        let retired =
-            if wanted && Arc::get_mut(&mut segment).is_some_and(|owned| !owned.is_viewed()) {
-                Retired::Spare(segment.rename_to_spare(vfs)?)
-            } else {
-                segment.remove_lazily(vfs)?;
-                Retired::Removed
-            };
+        let is_reusable =
+            wanted && Arc::get_mut(&mut segment).is_some_and(|owned| !owned.is_viewed());
+        let retired = if is_reusable {
+            Retired::Spare(segment.rename_to_spare(vfs)?)
+        } else {
+            segment.remove_lazily(vfs)?;
+            Retired::Removed
+        };
 
         *self.unsynced_retirement.lock() = Some(retired);
         self.sync_retirement().map(drop)
@@ -244,9 +243,8 @@ impl Pool {
             }
 
             let made_now = self.make(&mut next, || self.urgency());
-            if made_now.as_ref().is_err_and(|error| matches!(error, Error::NotPrepared { .. }))
-                && self.urgency() == Urgency::Unwanted
-            {
+            let has_failed = matches!(made_now, Err(Error::NotPrepared { .. }));
+            if has_failed && self.urgency() == Urgency::Unwanted {
                 return Err(Error::Closed);
             }
             let segment = made_now.inspect_err(|error| {
@@ -321,7 +319,8 @@ impl Pool {
 
         while let Some(spare) = self.next_spare() {
             let recycled = target.recycle(&spare, &urgency);
-            if matches!(&recycled, Err(Error::NotPrepared { source, .. }) if is_out_of_descriptors(source))
+            if let Err(Error::NotPrepared { source, .. }) = &recycled
+                && is_out_of_descriptors(source)
             {
                 self.spares.lock().push(spare);
             }
@@ -354,10 +353,14 @@ impl Pool {
         &self,
         active_free: impl FnOnce() -> Option<u64>,
     ) -> Option<u64> {
-        self.is_disk_full.load(Ordering::Relaxed).then(|| {
-            active_free().inspect(|free| self.active_free.store(*free, Ordering::Relaxed));
-            self.active_free.load(Ordering::Relaxed) + self.totals().frame_bytes
-        })
+        if !self.is_disk_full.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        if let Some(free) = active_free() {
+            self.active_free.store(free, Ordering::Relaxed);
+        }
+        Some(self.active_free.load(Ordering::Relaxed) + self.totals().frame_bytes)
     }
 
     pub(crate) fn totals(&self) -> Totals {

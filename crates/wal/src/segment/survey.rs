@@ -43,14 +43,13 @@ impl Listing {
         let mut listing = Self::default();
         for name in names {
             let text = name.to_str().unwrap_or_default();
-            let stem = |suffix| text.strip_suffix(suffix).and_then(SegmentId::from_stem);
             if let Some(id) = SegmentId::from_file_name(text) {
                 listing.segments.push(id);
-            } else if stem(".tmp").is_some() {
+            } else if has_segment_stem(text, ".tmp") {
                 listing.temporaries.push(name);
-            } else if stem(".free").is_some() {
+            } else if has_segment_stem(text, ".free") {
                 listing.spares.push(name);
-            } else if text.split_once(".torn-").and_then(|s| SegmentId::from_stem(s.0)).is_some() {
+            } else if is_torn_copy(text) {
                 listing.torn.push(name);
             } else if text != LOCK && text != "lost+found" && !text.ends_with(".id") {
                 listing.unknown.push(name);
@@ -61,6 +60,15 @@ impl Listing {
         listing.unknown.sort_unstable();
         Ok(Some(listing))
     }
+}
+
+/// Whether `name` is the number of a segment, followed by `suffix`.
+fn has_segment_stem(name: &str, suffix: &str) -> bool {
+    name.strip_suffix(suffix).and_then(SegmentId::from_stem).is_some()
+}
+
+fn is_torn_copy(name: &str) -> bool {
+    name.split_once(".torn-").is_some_and(|(stem, _)| SegmentId::from_stem(stem).is_some())
 }
 
 /// An opened segment and its mark slots.
@@ -98,7 +106,8 @@ pub(crate) fn survey(
                 let missing = before.segment.id.next().unwrap_or(id);
                 return Err(Error::corrupt(missing, 0_u64, Damage::Missing));
             }
-            let (expected, found) = (before.segment.key.0, one.segment.key.0);
+            let expected = before.segment.key.0;
+            let found = one.segment.key.0;
             if expected != found {
                 return Err(Error::corrupt(id, 0_u64, Damage::Foreign { expected, found }));
             }
@@ -117,30 +126,7 @@ pub(crate) fn open(files: &Arc<Files>, dir: &Path, id: SegmentId) -> Result<Surv
     let available = len.min(u64::from(FRAMES_START)) as usize;
     files.read(&*file, &path, Lsn::new(id, 0), &mut head[..available])?;
 
-    let copy = |offset: u32| SegmentHeader::decode(&head[offset as usize..]);
-    let damaged_headers: Vec<u32> =
-        HEADER_COPIES.into_iter().filter(|at| copy(*at).is_err()).collect();
-    let mut valid = HEADER_COPIES.into_iter().filter_map(|at| copy(at).ok());
-    let Some(header) = valid.next() else {
-        let offset = 0;
-        return Err(
-            match HEADER_COPIES.into_iter().find_map(|at| match copy(at) {
-                Err(HeaderError::Version(found)) => Some(found),
-                _ => None,
-            }) {
-                Some(found) => {
-                    Error::UnknownVersion { segment: id, offset, what: "format version", found }
-                }
-                None => Error::corrupt(id, offset, Damage::Header),
-            },
-        );
-    };
-    if valid.any(|other| other != header) {
-        return Err(Error::corrupt(id, 0_u64, Damage::Header));
-    }
-    if header.id != id {
-        return Err(Error::corrupt(id, 24_u64, Damage::Renamed { found: header.id }));
-    }
+    let (header, damaged_headers) = read_header(&head, id)?;
 
     let key = ChecksumKey(header.log_id);
     let slots = SLOT_OFFSETS.map(|at| Slot::decode(&head[at as usize..], key, Lsn::new(id, at)));
@@ -156,4 +142,29 @@ pub(crate) fn open(files: &Arc<Files>, dir: &Path, id: SegmentId) -> Result<Surv
     segment.read(&mut end, Trailer::offset(segment.size))?;
     let footer = Trailer::decode(&end, key, id, segment.size);
     Ok(Surveyed { segment: Arc::new(segment), slots, footer, damaged_headers })
+}
+
+/// The header of the segment `id`, from the copies in `head`, and the offsets of the copies that do not read back.
+fn read_header(head: &[u8], id: SegmentId) -> Result<(SegmentHeader, Vec<u32>), Error> {
+    let copies = HEADER_COPIES.map(|at| (at, SegmentHeader::decode(&head[at as usize..])));
+    let mut valid = copies.iter().filter_map(|(_, copy)| copy.ok());
+    let Some(header) = valid.next() else {
+        for (_, copy) in copies {
+            if let Err(HeaderError::Version(found)) = copy {
+                let what = "format version";
+                return Err(Error::UnknownVersion { segment: id, offset: 0, what, found });
+            }
+        }
+        return Err(Error::corrupt(id, 0_u64, Damage::Header));
+    };
+
+    if valid.any(|other| other != header) {
+        return Err(Error::corrupt(id, 0_u64, Damage::Header));
+    }
+    if header.id != id {
+        return Err(Error::corrupt(id, 24_u64, Damage::Renamed { found: header.id }));
+    }
+
+    let damaged = copies.iter().filter(|(_, copy)| copy.is_err()).map(|(at, _)| *at);
+    Ok((header, damaged.collect()))
 }

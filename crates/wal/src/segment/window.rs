@@ -32,16 +32,16 @@ impl Window {
 
     /// The first frame, by the length in its header, which is not checked yet.
     pub(crate) fn head(&mut self, segment: &Segment) -> Result<&[u8], Error> {
-        let first = |len: u32| FRAMES_START..FRAMES_START.saturating_add(len).min(segment.size);
-        let len = frame_len(self.all(segment, first(FRAME_HEADER as u32))?);
-        self.all(segment, first(len))
+        let len = frame_len(self.all(segment, first_bytes(segment, FRAME_HEADER as u32))?);
+        self.all(segment, first_bytes(segment, len))
     }
 
     /// About a piece of `range`, which begins with a frame. The bytes end with a whole batch, unless they include an
     /// invalid frame header or reach the end of `range`. Only the frames' headers are checked.
     pub(crate) fn batches(&mut self, segment: &Segment, range: Range<u32>) -> Result<&[u8], Error> {
         let piece = self.piece(segment, range.clone())?.len();
-        let (start, mut at) = (Lsn::new(segment.id, range.start), 0);
+        let start = Lsn::new(segment.id, range.start);
+        let mut at = 0;
         loop {
             let rest = &self.buffer[at..self.len];
             let needed = match read_frame_header(rest, segment.key, start.plus(at)) {
@@ -77,4 +77,9 @@ impl Window {
         self.len = range.len();
         Ok(())
     }
+}
+
+/// The first `len` bytes of a segment's frames, as far as the segment reaches.
+fn first_bytes(segment: &Segment, len: u32) -> Range<u32> {
+    FRAMES_START..FRAMES_START.saturating_add(len).min(segment.size)
 }

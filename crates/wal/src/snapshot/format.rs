@@ -78,7 +78,8 @@ impl ChecksumKey {
 
     /// The content's length and checksum.
     pub(super) fn parse_footer(self, offset: u64, bytes: &[u8; FOOTER]) -> Option<(u64, u32)> {
-        let (len, content) = (u64_at(bytes, 8), u32_at(bytes, 16));
+        let len = u64_at(bytes, 8);
+        let content = u32_at(bytes, 16);
         (*bytes == self.footer(offset, len, content)).then_some((len, content))
     }
 

@@ -53,9 +53,9 @@ pub(super) fn format(id: SnapshotId, kind: Kind) -> String {
 /// The inverse of [`format()`]. A name that `format` would write differently does not belong to the store.
 pub(super) fn parse(name: &OsStr) -> Option<(SnapshotId, Kind)> {
     let name = name.to_str()?;
-    let (index, term) = (name.get(..16)?, name.get(17..33)?);
-    let hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
-    let id = SnapshotId { index: hex(index)?, term: hex(term)? };
+    let index = u64::from_str_radix(name.get(..16)?, 16).ok()?;
+    let term = u64::from_str_radix(name.get(17..33)?, 16).ok()?;
+    let id = SnapshotId { index, term };
     let kind = Kind::ALL.iter().find(|(_, ending)| name.get(33..) == Some(*ending))?.0;
     (format(id, kind) == name).then_some((id, kind))
 }

@@ -168,7 +168,8 @@ impl SnapshotReader {
             return Ok(Some(Bytes::new())); // at the end of the content there may be no chunk
         }
 
-        let (start, mut chunk) = (offset - within as u64, Vec::new());
+        let start = offset - within as u64;
+        let mut chunk = Vec::new();
         self.read_chunk(format::chunk_position(start), self.description.len - start, &mut chunk)?;
         Ok(Some(Bytes::copy_from_slice(&chunk[CHUNK_HEAD + within..][..len])))
     }

@@ -63,7 +63,8 @@ impl Options {
     /// # Errors
     /// [`Error::Io`].
     pub fn open(self, dir: impl Into<PathBuf>) -> Result<SnapshotStore, Error> {
-        let (Self { vfs, sync, read_only }, dir) = (self, dir.into());
+        let Self { vfs, sync, read_only } = self;
+        let dir: PathBuf = dir.into();
         let dir = vfs.absolute(&dir).map_err(Error::io("resolve", &dir))?;
         if !sync && !read_only {
             log::warn!(
@@ -151,6 +152,29 @@ struct Catalog {
     /// Snapshots being written or removed.
     busy: BTreeSet<SnapshotId>,
     poisoned: bool,
+}
+
+impl Catalog {
+    /// Marks the snapshots that a purge removes as busy, and returns them.
+    fn claim_superseded(&mut self, keep_from: u64) -> Vec<SnapshotId> {
+        let Self { files, skipped, pins, busy, .. } = self;
+
+        // A file after `keep_from` may have no mark, so it cannot stand in for a skipped one.
+        let last = if skipped.is_empty() { u64::MAX } else { keep_from };
+        let newest_usable = files.iter().rfind(|id| id.index <= last && !skipped.contains(id));
+        let old: Vec<_> = files
+            .iter()
+            .filter(|id| id.index < keep_from && newest_usable.is_some_and(|newest| *id < newest))
+            .filter(|id| !pins.contains_key(id) && !busy.contains(id))
+            .copied()
+            .collect();
+
+        // From here on these snapshots can be neither opened nor created.
+        files.retain(|id| !old.contains(id));
+        skipped.retain(|id| !old.contains(id));
+        busy.extend(&old);
+        old
+    }
 }
 
 impl SnapshotStore {
@@ -259,21 +283,7 @@ impl SnapshotStore {
     /// [`Error::Io`]; files that could not be removed stay listed.
     pub fn purge(&self, keep_from: u64) -> Result<usize, Error> {
         self.directory.check_writable()?;
-        let old: Vec<SnapshotId> = {
-            let Catalog { files, skipped, pins, busy, .. } = &mut *self.directory.state.lock();
-            // A file after `keep_from` may have no mark, so it cannot stand in for a skipped one.
-            let last = if skipped.is_empty() { u64::MAX } else { keep_from };
-            let newest_usable = files.iter().rfind(|id| id.index <= last && !skipped.contains(id));
-            let is_superseded = |id| newest_usable.is_some_and(|newest| id < newest);
-            let old = files.iter().filter(|id| id.index < keep_from && is_superseded(*id));
-            let old: Vec<_> =
-                old.filter(|id| !pins.contains_key(id) && !busy.contains(id)).copied().collect();
-            // From here on these snapshots can be neither opened nor created.
-            files.retain(|id| !old.contains(id));
-            skipped.retain(|id| !old.contains(id));
-            busy.extend(&old);
-            old
-        };
+        let old = self.directory.state.lock().claim_superseded(keep_from);
 
         let mut result = Ok(());
         let mut removed = 0;
@@ -301,16 +311,18 @@ impl SnapshotStore {
     }
 
     fn verify(&self, id: SnapshotId) -> Result<SnapshotFile, Error> {
-        let verify = || self.open_file(id.index, id.term)?.verify();
-        let verified = verify();
-        // A small file alone has no other block to show that the disk works, so a temporary file provides one (W16).
-        if matches!(&verified, Err(Error::Io { source, .. }) if is_eio(source))
-            && let Ok(mut neighbour) = self.create(id.index, id.term)
-            && neighbour.write_all(&vec![1; CHUNK + 1]).is_ok()
-        {
-            return verify();
+        let verified = self.open_file(id.index, id.term).and_then(SnapshotReader::verify);
+        if !matches!(&verified, Err(Error::Io { source, .. }) if is_eio(source)) {
+            return verified;
         }
-        verified
+
+        // A small file alone has no other block to show that the disk works, so a temporary file provides one (W16).
+        let Ok(mut neighbour) = self.create(id.index, id.term) else { return verified };
+        let written = neighbour.write_all(&vec![1; CHUNK + 1]);
+        if written.is_err() {
+            return verified;
+        }
+        self.open_file(id.index, id.term).and_then(SnapshotReader::verify)
     }
 }
 
@@ -326,7 +338,8 @@ impl SnapshotDir {
 
     fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
         self.state.lock().files.remove(&id);
-        let (from, to) = (self.path(id, Kind::Whole), self.path(id, Kind::Broken));
+        let from = self.path(id, Kind::Whole);
+        let to = self.path(id, Kind::Broken);
         match self.vfs.rename(&from, &to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {} // an operator has moved it
             renamed => renamed.map_err(Error::io("set aside", &from))?,

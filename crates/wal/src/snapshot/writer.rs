@@ -169,7 +169,8 @@ impl SnapshotWriter {
 
         let mut chunk = std::mem::take(&mut self.chunk);
         chunk[..CHUNK_HEAD].copy_from_slice(&head);
-        let (written, len) = (self.append(&chunk), chunk.len() as u64);
+        let written = self.append(&chunk);
+        let len = chunk.len() as u64;
         chunk.truncate(CHUNK_HEAD);
         self.chunk = chunk;
         written?;

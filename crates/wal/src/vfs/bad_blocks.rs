@@ -66,7 +66,9 @@ impl BlockReader<'_> {
                     if let Ok(Some(block)) = again {
                         return Ok(Outcome::Unreadable(block));
                     }
-                    let (path, len) = (self.path.display(), piece.len());
+
+                    let path = self.path.display();
+                    let len = piece.len();
                     log::warn!(
                         "a read of {len} bytes of {path}, offset {at} has failed: {error}; check the disk"
                     );
@@ -81,7 +83,8 @@ impl BlockReader<'_> {
 
     /// Fills `buf` from `offset`, with [`FILLER`] for the unreadable blocks. Returns their offsets.
     pub(crate) fn salvage(self, buf: &mut [u8], offset: u64) -> io::Result<Vec<u64>> {
-        let (mut unreadable, mut done) = (Vec::new(), 0);
+        let mut unreadable = Vec::new();
+        let mut done = 0;
         while let Outcome::Unreadable(block) = self.read(&mut buf[done..], offset + done as u64)? {
             let start = block.saturating_sub(offset) as usize;
             done = buf.len().min((block + BLOCK - offset) as usize);
@@ -101,7 +104,8 @@ impl BlockReader<'_> {
             if !self.read_block(block, at)? {
                 return Ok(Some(at - at % BLOCK));
             }
-            (buf, at) = (rest, at + len as u64);
+            buf = rest;
+            at += len as u64;
         }
         Ok(None)
     }
@@ -141,15 +145,18 @@ impl BlockReader<'_> {
 /// nothing, because a file system returns them for holes and reserved space without asking the disk.
 fn try_witness(file: &dyn File, except: Option<u64>) -> Option<bool> {
     let len = file.len().ok()?;
-    let has_data = |at: &u64| {
-        let mut block = vec![0; BLOCK.min(len - at) as usize];
-        file.read_uncached_at(&mut block, *at).is_ok() && block.iter().any(|byte| *byte != 0)
-    };
-
     let offsets = std::iter::successors(Some(0_u64), |at| Some(at.checked_mul(2)?.max(BLOCK)));
-    let witness =
-        offsets.take_while(|at| *at < len).filter(|at| Some(*at) != except).find(has_data)?;
-    Some((0..WITNESS_READS).all(|_| has_data(&witness)))
+    let witness = offsets
+        .take_while(|at| *at < len)
+        .filter(|at| Some(*at) != except)
+        .find(|at| has_data(file, *at, len))?;
+    Some((0..WITNESS_READS).all(|_| has_data(file, witness, len)))
+}
+
+/// Whether the block at `at`, in a file of `len` bytes, can be read from the disk and is not all zeros.
+fn has_data(file: &dyn File, at: u64, len: u64) -> bool {
+    let mut block = vec![0; BLOCK.min(len - at) as usize];
+    file.read_uncached_at(&mut block, at).is_ok() && block.iter().any(|byte| *byte != 0)
 }
 
 #[cfg(all(test, target_os = "linux"))]

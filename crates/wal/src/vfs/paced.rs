@@ -62,13 +62,12 @@ impl PacedVfs {
     /// The operating system's error, if it cannot start a thread.
     pub fn spawn() -> io::Result<Self> {
         let (to_free, removed) = sync_channel::<Removed>(MAX_WAITING);
-        // After an error the file is closed, which frees the rest.
-        let free = move || {
+        thread::Builder::new().name("oarlock-free".into()).spawn(move || {
             for file in removed {
+                // After an error the file is closed, which frees the rest.
                 drop(file.free());
             }
-        };
-        thread::Builder::new().name("oarlock-free".into()).spawn(free)?;
+        })?;
         Ok(Self { to_free, unsynced: Mutex::default() })
     }
 }
@@ -104,8 +103,8 @@ impl Removed {
 
 impl Vfs for PacedVfs {
     fn remove_lazily(&self, path: &Path) -> io::Result<()> {
-        let is_large =
-            reach(path, Path::symlink_metadata).is_ok_and(|it| it.is_file() && it.len() > STEP);
+        let is_large = reach(path, Path::symlink_metadata)
+            .is_ok_and(|found| found.is_file() && found.len() > STEP);
         let is_unfinished = path.extension() == Some("tmp".as_ref());
         let file =
             is_large.then(|| reach(path, |path| fs::OpenOptions::new().write(true).open(path)));

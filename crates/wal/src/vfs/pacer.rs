@@ -67,7 +67,8 @@ impl SyncPacer {
         let is_unsure = self.syncs < PROBES && self.allowed() > TARGET;
         let is_probe = is_unsure || self.syncs.is_multiple_of(PROBE_EVERY);
         self.unsynced = self.unsynced.saturating_add(bytes);
-        if self.unsynced < if is_probe { MIN_PIECE } else { self.piece } {
+        let due = if is_probe { MIN_PIECE } else { self.piece };
+        if self.unsynced < due {
             return Ok(());
         }
 
@@ -77,8 +78,8 @@ impl SyncPacer {
             self.probes[0] = took;
         }
 
-        let fitting =
-            std::mem::take(&mut self.unsynced) as f64 * self.allowed().div_duration_f64(took);
+        let synced = std::mem::take(&mut self.unsynced);
+        let fitting = synced as f64 * self.allowed().div_duration_f64(took);
         // A probe is mostly fixed cost, so it does not show that the pieces are too large.
         let least = if is_probe { self.piece } else { MIN_PIECE };
         self.piece = (fitting as u64).clamp(least, MAX_PIECE);

@@ -140,16 +140,15 @@ impl Vfs for RealVfs {
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        match reach(path, |path| fs::File::open(path)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            opened => {
-                let file = opened?;
-                match file.try_lock_shared() {
-                    Err(fs::TryLockError::WouldBlock) => Ok(true),
-                    Err(fs::TryLockError::Error(error)) => Err(error),
-                    Ok(()) => file.unlock().map(|()| false),
-                }
-            }
+        let file = match reach(path, |path| fs::File::open(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            opened => opened?,
+        };
+
+        match file.try_lock_shared() {
+            Err(fs::TryLockError::WouldBlock) => Ok(true),
+            Err(fs::TryLockError::Error(error)) => Err(error),
+            Ok(()) => file.unlock().map(|()| false),
         }
     }
 }
@@ -193,9 +192,15 @@ struct RealFile {
 
 impl RealFile {
     fn new(file: fs::File, unlocked: Option<PathBuf>) -> io::Result<Self> {
-        let (file, first, truncated) = (Arc::new(file), OnceLock::new(), AtomicBool::new(false));
-        let cursor = Mutex::new(());
-        let mut new = Self { file, first, truncated, map: Mutex::default(), cursor, unlocked };
+        let mut new = Self {
+            file: Arc::new(file),
+            first: OnceLock::new(),
+            truncated: AtomicBool::new(false),
+            map: Mutex::default(),
+            cursor: Mutex::new(()),
+            unlocked,
+        };
+
         let mut held = new.lock_shared()?;
         if !held && new.unlocked.is_some() {
             // `is_viewed` holds the exclusive lock for microseconds.
@@ -210,6 +215,11 @@ impl RealFile {
 
     fn truncated(&self) -> bool {
         self.truncated.load(Ordering::Acquire)
+    }
+
+    /// The first map of the file, if it is still valid and reaches to `end`.
+    fn first_map(&self, end: usize) -> Option<&Bytes> {
+        self.first.get().filter(|map| end <= map.len() && !self.truncated())
     }
 
     /// Takes a shared lock, which keeps the file from being overwritten. If the file was opened by its name, it must
@@ -277,8 +287,7 @@ impl File for RealFile {
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(len).ok_or(io::ErrorKind::UnexpectedEof)?;
 
-        let first = || self.first.get().filter(|map| end <= map.len() && !self.truncated());
-        if let Some(map) = first() {
+        if let Some(map) = self.first_map(end) {
             return Ok(map.slice(start..end));
         }
 
@@ -298,7 +307,7 @@ impl File for RealFile {
                 *map = bytes; // the file has grown
             }
         }
-        Ok(first().unwrap_or(&map).slice(start..end))
+        Ok(self.first_map(end).unwrap_or(&map).slice(start..end))
     }
 
     fn unmap(&mut self) {
