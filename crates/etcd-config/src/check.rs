@@ -32,6 +32,7 @@ impl Parsed {
             checked = checked.and(config.check_initial()).and(config.check_can_dial());
         }
         checked.map_err(|error| self.with_sources(error))?;
+
         Ok(Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect())
     }
 
@@ -47,6 +48,7 @@ impl Parsed {
             let value = if is_plain { value } else { format!("{value:?}") };
             format!("{:<59} # {source}\n", format!("--{name}={value}"))
         };
+
         let given = self.settings.iter().filter(|setting| has_name(arg, &setting.name));
         let mut given = given.map(|setting| line(&setting.value, &setting.source)).peekable();
         if given.peek().is_some() {
@@ -79,6 +81,7 @@ impl Parsed {
     pub fn sources(&self, message: &str) -> String {
         let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
         let flags: Vec<_> = words.filter_map(|word| word.strip_prefix("--")).collect();
+
         let mut text = String::new();
         for arg in Cli::command().get_arguments() {
             let Some(flag) = flags.iter().find(|flag| has_name(arg, flag)) else { continue };

@@ -30,6 +30,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     if is_import_begun(&config.data_dir) {
         return check_not_run_since(config);
     }
+
     check_not_restored_since(config)?;
     if let Some(found) = found_in(&config.data_dir) {
         log::warn!(
@@ -68,6 +69,7 @@ pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError>
              with the backup, and without these writes, {again}"
         )));
     }
+
     let is_in_use = |dir: &PathBuf| !dir.ends_with("set-aside"); // by a repair
     let below = || entries(data_dir).into_iter().filter(is_in_use).find_map(|dir| found_in(&dir));
     let beside = || config.etcd_default_dir.as_deref().and_then(found_in);
@@ -76,6 +78,7 @@ pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError>
         let reason = format!("{} has none of oarlock's", data_dir.display());
         return Err(not_served(&found, &reason));
     }
+
     let mut restored = None;
     for dir in etcd_logs(data_dir, config.wal_dir.as_deref()) {
         let reason = "an etcd has run on it, whose log may hold writes that this file lacks, or its restore was \
@@ -122,6 +125,7 @@ fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigE
         let help = "nothing was changed. Restore each member with its own --name and --initial-advertise-peer-urls";
         return Err(invalid(error).at(&config.data_dir).help(help));
     }
+
     if config.force_new.is_some() {
         return Ok(());
     }
@@ -136,6 +140,7 @@ fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigE
              cluster, and add the others later, start without that flag",
         ));
     }
+
     let peers = cluster.members().filter(|member| member.id != *id);
     let initial_cluster = peers.map(|peer| (peer.name.clone(), peer.peer_urls.clone())).collect();
     Config { initial_cluster, ..config.clone() }.check_can_dial()
@@ -168,6 +173,7 @@ fn check_not_restored_since(config: &Config) -> Result<(), ConfigError> {
     if !database.is_file() || !etcd_logs(dir, config.wal_dir.as_deref()).any(is_restore) {
         return Ok(());
     }
+
     let error = format!(
         "{} is a restore beside oarlock's own log, and would not be served",
         database.display()
@@ -183,6 +189,7 @@ fn check_default_dir(config: &Config) -> Result<(), ConfigError> {
     let Some(other) = other.filter(|dir| can_serve(dir, config.wal_dir.as_deref())) else {
         return Ok(());
     };
+
     let error = format!(
         "both {} and the restored {} hold a member of this name",
         config.data_dir.display(),

@@ -57,6 +57,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         let error = format!("{} {reason} {}", shown(dir), data_dir.display());
         Err(invalid(error).at(dir).help(format!("nothing was changed. {help}")))
     };
+
     if let Some(owner) = other_owner(dir, &member)? {
         return refuse(
             &format!("holds the log of {}, and not of", owner.parent().unwrap_or(&owner).display()),
@@ -64,6 +65,7 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
              that copy as --wal-dir",
         );
     }
+
     match id_in(&member)? {
         Some(id) if id_in(dir)?.as_ref() != Some(&id) => refuse(
             "does not hold the log of",
@@ -139,6 +141,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
         return Ok(());
     }
     let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
+
     // Two members that start together with one directory must not both find it free.
     let lock = || -> io::Result<_> {
         create_dir(&member).and_then(|()| create_dir(dir))?;
@@ -148,6 +151,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
     };
     let _lock = lock().map_err(|error| failed(dir, &error))?;
     check(data_dir, wal_dir)?;
+
     let (own, found) = (id_in(&member)?, read(dir)?);
     let attach = || {
         if own.is_none() && is_same(dir, &link) && !link.is_symlink() {
@@ -190,6 +194,7 @@ fn read(dir: &Path) -> Result<Option<Pairing>, ConfigError> {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(None),
         read => read.map_err(|error| failed(dir, &error))?,
     };
+
     let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
     let (id, owner) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     Ok(Some(Pairing { id: id.to_vec(), owner: OsStr::from_bytes(owner).into() }))

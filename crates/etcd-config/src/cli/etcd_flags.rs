@@ -270,6 +270,7 @@ pub(crate) fn judge(
     if value.is_empty() || group.defaults.iter().any(is_default) {
         return Ok(None);
     }
+
     match group.treatment {
         Harmless(_) => Ok(None),
         Warned(reason) => Ok(Some(format!("{spelled} is etcd's and has no effect here: {reason}"))),
@@ -302,6 +303,7 @@ pub(super) fn rows(command: &Command) -> Vec<Row> {
         row(&served, "served", "see oarlock --help"),
         gate_row(&gates::CHECKPOINTS, "served", "as --enable-lease-checkpoint"),
     ];
+
     rows.extend(GROUPS.iter().map(|group| {
         let row = match group.treatment {
             Refused(reason) => row(group.names, "refused", reason),
@@ -317,6 +319,7 @@ pub(super) fn rows(command: &Command) -> Vec<Row> {
         "ignored",
         "they switch parts of etcd that do not exist here",
     ));
+
     let order = ["served", "refused", "warning", "ignored"];
     rows.sort_by_key(|row| order.iter().position(|treatment| *treatment == row.treatment));
     rows

@@ -63,6 +63,7 @@ pub(crate) fn words(
             });
             continue;
         };
+
         // Go takes even a flag as a value. That would hide an empty variable in `--data-dir $DIR --name m1`.
         let value_follows = |next: &String| split(next).is_none_or(|(name, _)| !known(&own, name));
         if value.is_none() && !is_boolean {
@@ -70,6 +71,7 @@ pub(crate) fn words(
         } else if value.is_none() && args.peek().is_some_and(|next| boolean(next).is_ok()) {
             return Err(ValueApart { flag: name.to_owned() });
         }
+
         if own.contains_key(name) {
             words.own.push(match &value {
                 Some(value) => format!("--{name}={value}"),
@@ -132,12 +134,14 @@ pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, ValueError> {
         .into_iter()
         .find_map(|(prefix, base)| Some((base, lower.strip_prefix(prefix)?)))
         .unwrap_or((10, &lower));
+
     // Underscores are allowed between digits, and after the prefix of a base.
     let underscores = !digits.ends_with('_')
         && !digits.contains("__")
         && (base != 10 || !digits.starts_with('_'));
     let digits = digits.replace('_', "");
     let unsigned = digits.starts_with(|first: char| first.is_ascii_hexdigit()) && underscores;
+
     let value = i128::from_str_radix(&digits, base).ok().filter(|_| unsigned);
     let value = value.ok_or(ValueError::Number)?;
     T::try_from(if negative { -value } else { value }).map_err(|_| ValueError::OutOfRange)
@@ -167,6 +171,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
         seconds += value.parse::<f64>().map_err(|_| ValueError::Time)? * scale;
         rest = next;
     }
+
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|_| !text.is_empty());
     // Go's longest time, 292 years, can still be added to a clock.
     let longest = Duration::from_nanos(i64::MAX.unsigned_abs());

@@ -47,6 +47,7 @@ impl ManualTool {
 fn man(page: &mut Vec<u8>) -> std::io::Result<()> {
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
+
     let man = clap_mangen::Man::new(command.clone());
     man.render_title(page)?;
     man.render_name_section(page)?;
@@ -55,6 +56,7 @@ fn man(page: &mut Vec<u8>) -> std::io::Result<()> {
     );
     man.render_description_section(page)?;
     man.render_options_section(page)?;
+
     page.extend(b".SH COMMANDS\n");
     let leaves = command.get_subcommands().flat_map(|tool| match tool.has_subcommands() {
         true => tool.get_subcommands().collect(),
@@ -65,6 +67,7 @@ fn man(page: &mut Vec<u8>) -> std::io::Result<()> {
         man.render_synopsis_section(&mut sections)?;
         man.render_description_section(&mut sections)?;
         man.render_options_section(&mut sections)?;
+
         page.extend(format!(".SS {}\n", tool.get_bin_name().unwrap_or_default()).bytes());
         for line in sections.split_inclusive(|byte| *byte == b'\n') {
             page.extend(if line.starts_with(b".SH") { b".PP\n" } else { line });

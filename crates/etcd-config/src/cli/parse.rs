@@ -101,6 +101,7 @@ fn check_line_ends(args: &[String], env: &[(String, String)]) -> Result<(), CliE
         words.extend(flags.map(|(name, value)| format!("{name}={value}")));
     }
     let Some(word) = words.iter().find(|word| word.ends_with('\r')) else { return Ok(()) };
+
     // The words of `snapshot save` may be a password.
     let is_secret = words.starts_with(&["snapshot".into(), "save".into()]);
     let word = if is_secret { "an argument".to_owned() } else { format!("{word:?}") };
@@ -135,6 +136,7 @@ pub fn parse(
     if is_check {
         args.remove(1);
     }
+
     let command = Cli::command();
     let matches = |args: &[String]| command.clone().try_get_matches_from(args);
     let go::Words { own: mut args, mut settings } = go::words(&command, args)
@@ -145,6 +147,7 @@ pub fn parse(
         alone = matches(&[&args[0], CHECK_CONFIG, help].map(str::to_owned));
     }
     let alone = alone.map_err(|error| CliError::Clap(with_tool_variable(error, &env)))?;
+
     let mut warnings = Vec::new();
     match alone.subcommand_name() {
         None => {
@@ -162,6 +165,7 @@ pub fn parse(
         }
         Some(_) => {}
     }
+
     for setting in &settings {
         let flag = setting.spelled();
         if setting.name == "feature-gates" {
@@ -170,6 +174,7 @@ pub fn parse(
         let judged = etcd_flags::judge(&setting.name, &setting.value, &flag);
         warnings.extend(judged.map_err(|reason| CliError::NotServed { flag, reason })?);
     }
+
     let matches = matches(&args)
         .map_err(|error| CliError::Clap(invalid_variable(&command, &settings).unwrap_or(error)))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(CliError::Clap)?;
@@ -203,6 +208,7 @@ fn with_tool_variable(mut error: clap::Error, env: &[(String, String)]) -> clap:
     let (arg, invalid) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
     let flag = arg.as_deref().and_then(|arg| arg.strip_prefix("--")?.split([' ', '[', '=']).next());
     let (Some(flag), Some(invalid)) = (flag, invalid) else { return error };
+
     let variable = format!("ETCDCTL_{}", flag.to_ascii_uppercase().replace('-', "_"));
     if env.iter().any(|(name, value)| *name == variable && *value == invalid) {
         error.insert(ContextKind::InvalidArg, ContextValue::String(variable));
@@ -226,6 +232,7 @@ fn variables(
         if value.is_empty() || NO_FLAGS.contains(&variable.as_str()) {
             continue; // as in etcd
         }
+
         let name = name.to_lowercase().replace('_', "-");
         let is_own = own_flag(command, &name).is_some();
         if is_own && is_quoted(&value) {
@@ -257,9 +264,11 @@ fn with_file(
     let Some(file) = named.max_by_key(|file| file.source == Source::CommandLine) else {
         return Ok(others);
     };
+
     let (mut settings, of_file) = file::read(command, file.value.as_ref())
         .map_err(|error| usage(format_args!("{}: {error}", file.spelled())))?;
     warnings.extend(of_file);
+
     let (kept, ignored): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|it| BESIDE_FILE.contains(&it.name.as_str()));
     if !ignored.is_empty() {
@@ -268,6 +277,7 @@ fn with_file(
         warnings
             .push(format!("only {file} counts, as in etcd, so these have no effect: {ignored}"));
     }
+
     settings.extend(kept);
     settings.push(file);
     Ok(settings)

@@ -87,6 +87,7 @@ impl Certificates {
             ),
             allowed_names: Flag::new("--client-cert-allowed-cn", &flags.client_cert_allowed_cn),
         };
+
         let own = SelfSigned::new(data_dir.join("fixtures/client"), hosts);
         let Some(mut certificates) = port.certificates(flags, own)? else { return Ok(None) };
         certificates.options = certificates.options.protocols(["h2", "http/1.1"]);
@@ -122,9 +123,11 @@ impl Certificates {
             ),
             allowed_names: Flag::new("--peer-cert-allowed-cn", &flags.peer_cert_allowed_cn),
         };
+
         let own = SelfSigned::new(data_dir.join("fixtures/peer"), hosts);
         let Some(mut certificates) = port.certificates(flags, own)? else { return Ok(None) };
         certificates.role = Role::Member { hosts: dialled_at };
+
         if certificates.self_signed.is_some() {
             if port.trusted_ca.is_given() {
                 return Err(invalid(
@@ -139,6 +142,7 @@ impl Certificates {
                  system's CAs",
             ));
         }
+
         if let (Some(cert), Some(key)) = (port.client_cert.value, port.client_key.value) {
             certificates.options = certificates.options.dialler(cert, key);
         }
@@ -180,6 +184,7 @@ impl Certificates {
         else {
             return invalid(format!("--cipher-suites: {error}")); // all else was checked before
         };
+
         // The error has the absolute path, and the flag may have a relative one.
         let is_it =
             |file: &Path| file == path || std::path::absolute(file).is_ok_and(|file| file == *path);
@@ -195,6 +200,7 @@ impl Certificates {
                 _ => failure,
             };
         }
+
         let dir = path.parent().unwrap_or(path).display();
         invalid(error).at(path).help(format!(
             "if an etcd has made the files in {dir}, they cannot be used here: move them away, and the next start \
@@ -215,6 +221,7 @@ impl Port<'_> {
         if oldest == TlsVersion::Tls13 && suites.is_given() {
             return Err(invalid("cipher suites cannot be configured when only TLS1.3 is enabled"));
         }
+
         let (mut options, self_signed) = match (self.cert.value, self.key.value) {
             (Some(cert), Some(key)) => {
                 if self.auto.is_given() {
@@ -232,6 +239,7 @@ impl Port<'_> {
             }
             _ => return Ok(None),
         };
+
         options = options
             .versions(oldest, newest)
             .ignore_ca_limits(flags.ignore_ca_limits)
@@ -244,6 +252,7 @@ impl Port<'_> {
         if let Some(file) = self.revoked.value {
             options = options.revoked(file);
         }
+
         let files =
             [self.cert, self.key, self.client_cert, self.client_key, self.trusted_ca, self.revoked];
         let files = files.iter().filter_map(|flag| Some((flag.value?.into(), flag.name))).collect();
@@ -260,11 +269,13 @@ impl Port<'_> {
                 )));
             }
         }
+
         let (hosts, names) = (self.allowed_hosts, self.allowed_names);
         if hosts.is_given() && names.is_given() {
             let (hosts, names) = (hosts.name, names.name);
             return Err(invalid(format!("{names} and {hosts} are mutually exclusive")));
         }
+
         let ca = self.trusted_ca;
         let restrictions = [self.demands_certificate, self.revoked, hosts, names];
         if let Some(flag) = restrictions.iter().find(|flag| flag.is_given() && !ca.is_given()) {
@@ -291,6 +302,7 @@ fn versions(flags: &TlsFlags) -> Result<(TlsVersion, TlsVersion), ConfigError> {
     let newest = Flag::new("--tls-max-version", &flags.tls_max_version);
     let oldest = Flag::new("--tls-min-version", &flags.tls_min_version);
     let versions = (read(oldest, TlsVersion::Tls12)?, read(newest, TlsVersion::Tls13)?);
+
     if versions.0 > versions.1 {
         return Err(invalid("min version (TLS1.3) is greater than max version (TLS1.2)")
             .help("change --tls-min-version or --tls-max-version"));

@@ -35,6 +35,7 @@ impl Discovery {
             return Err(invalid("--discovery-srv and --initial-cluster exclude each other")
                 .help("let either DNS or the list name the founders"));
         }
+
         let suffix = match flags.discovery_srv_name.as_str() {
             "" => String::new(),
             name => format!("-{name}"),
@@ -94,6 +95,7 @@ impl Config {
         }
         let found = urls.join(",");
         log::info!(target: "oarlock_server::discovery", "the SRV records name the members {found}");
+
         let is_own = |url: &String| self.advertise_peer.iter().any(|own| is_same_port(own, url));
         let (own, others): (Vec<_>, Vec<_>) = urls.into_iter().partition(is_own);
         if own.is_empty() {
@@ -103,6 +105,7 @@ impl Config {
             ))
             .help("scheme, address and port of a record must be those of --initial-advertise-peer-urls"));
         }
+
         // Records have no names. Each member publishes its own, and the ids depend only on URLs and token.
         let others = others.into_iter().map(|url| (url.clone(), vec![url]));
         let initial_cluster = others.chain([(self.name.clone(), own.clone())]).collect();

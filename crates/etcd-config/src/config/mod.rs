@@ -206,11 +206,13 @@ impl Config {
         if flags.max_request_bytes == 0 {
             return Err(invalid("--max-request-bytes must be more than 0"));
         }
+
         let users = UsersConfig::new(flags)?;
         let data_dir = flags
             .data_dir
             .clone()
             .unwrap_or_else(|| crate::data_dir::default_dir(&flags.name, flags.wal_dir.as_deref()));
+
         let advertise_peer = advertised(
             "--initial-advertise-peer-urls",
             &flags.initial_advertise_peer_urls,
@@ -227,6 +229,7 @@ impl Config {
         for (_, urls) in &initial_cluster {
             dialable("--initial-cluster", urls)?;
         }
+
         let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls, Side::Members)?;
         let listen_client =
             listen("--listen-client-urls", &flags.listen_client_urls, Side::Clients)?;
@@ -237,18 +240,22 @@ impl Config {
         let listen_client_http =
             optional("--listen-client-http-urls", &flags.listen_client_http_urls)?;
         let listen_metrics = optional("--listen-metrics-urls", &flags.listen_metrics_urls)?;
+
         let for_clients = [&listen_client[..], &listen_client_http, &listen_metrics].concat();
         let advertise_client =
             advertised("--advertise-client-urls", &flags.advertise_client_urls, Side::Clients)?;
         let client_hosts = hosts(&for_clients, &advertise_client);
         let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
+
         let peer_hosts = hosts(&listen_peer, &advertise_peer);
         let mut secure_peer = advertise_peer.clone();
         secure_peer.retain(|url| url.starts_with("https:"));
         let peer_certificates =
             Certificates::for_members(&flags.tls, &data_dir, peer_hosts, hosts([], &secure_peer))?;
+
         check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
         check_tls(&for_clients, client_certificates.as_ref(), "--cert-file, --key-file")?;
+
         Ok(Self {
             listen_peer,
             listen_client,
@@ -360,6 +367,7 @@ impl Config {
                 "list this member as name=peer-url, or give --name the name it has in the list",
             ));
         };
+
         if !same_urls(listed, &self.advertise_peer) {
             return Err(invalid(format!(
                 "--initial-cluster has {}={} but --initial-advertise-peer-urls is {}",
@@ -479,6 +487,7 @@ fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
             )));
         }
     };
+
     let Some(kept) = flags.auto_compaction_retention.as_deref().filter(|kept| !kept.is_empty())
     else {
         return Ok(Retention::WithinQuota(quota(flags).unwrap_or(DEFAULT_QUOTA_BYTES)));
@@ -486,6 +495,7 @@ fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
     let refused = |reason: &dyn std::fmt::Display| {
         invalid(format!("--auto-compaction-retention={kept}: {reason}"))
     };
+
     if by_revision {
         return match kept.parse() {
             Ok(0) => Ok(Retention::All),
@@ -493,6 +503,7 @@ fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
             _ => Err(refused(&"a number of revisions is expected, 0 or more")),
         };
     }
+
     let time = match kept.parse::<u32>() {
         Ok(hours) => Duration::from_secs(3600 * u64::from(hours)),
         Err(_) => go::duration(kept).map_err(|error| refused(&error))?,

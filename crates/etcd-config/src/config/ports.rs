@@ -19,6 +19,7 @@ impl Config {
     ) -> Result<(), ConfigError> {
         // The port is another one after each start, and says nothing about the identity of this member.
         self.claimed_peer.retain(|url| with_port(url, 1) == *url);
+
         let own = self.initial_cluster.iter_mut().filter(|(name, _)| *name == self.name);
         for urls in own.map(|(_, urls)| urls).chain([&mut self.advertise_peer]) {
             fill_in(urls, &self.listen_peer, &peer)?;

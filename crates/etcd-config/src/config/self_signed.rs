@@ -67,18 +67,21 @@ impl SelfSigned {
                 format_args!("cannot make a certificate in {dir}: {error}"),
             )
         };
+
         let now = SystemTime::now();
         let made = Request::new(&self.hosts)
             .common_name("oarlock")
             .valid(now - Duration::from_secs(3600), now + YEAR * self.years)
             .self_signed()
             .map_err(|error| failed(&error))?;
+
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)
             .and_then(|()| made.write(self.cert(), self.key()))
             .map_err(|error| failed(&error))?;
+
         log::info!(
             target: "oarlock_server::tls::self_signed",
             "made a certificate in {}, for {}: it is valid for {} years, and nothing renews it",

@@ -111,6 +111,7 @@ pub(super) fn listen(flag: &str, list: &str, side: Side) -> Result<Vec<ListenUrl
             let address = ListenAddress::Unix(file.into());
             return Ok(ListenUrl { address, is_secure: url.starts_with("unixs"), url });
         }
+
         let (is_secure, host_port) = split(&url);
         let localhost = host_port.starts_with("localhost:");
         if !localhost && host_port.parse::<SocketAddr>().is_err() {
@@ -118,6 +119,7 @@ pub(super) fn listen(flag: &str, list: &str, side: Side) -> Result<Vec<ListenUrl
                 "{flag}: expected an IP address or localhost in the URL to bind to, not {url}"
             )));
         }
+
         let addresses = host_port
             .to_socket_addrs()
             .map_err(|error| invalid(format!("{flag}: {url}: {error}")))?;

@@ -59,6 +59,7 @@ impl UsersConfig {
                 "--bcrypt-cost={given} is not between 4 and 31, so the cost is {DEFAULT_BCRYPT_COST}"
             ));
         }
+
         let mut words = flags.users.auth_token.split(',');
         let kind = words.next().unwrap_or_default().to_ascii_lowercase();
         let mut options = options(words)?;
@@ -68,6 +69,7 @@ impl UsersConfig {
             ("jwt", _) => jwt(&mut options)?,
             _ => return Err(refused("the kind is neither simple nor jwt")),
         };
+
         if let TokenKind::Jwt { private_key, .. } = &tokens {
             if ![0, DEFAULT_TTL.as_secs()].contains(&flags.users.auth_token_ttl) {
                 warnings.push(
@@ -80,9 +82,11 @@ impl UsersConfig {
                 );
             }
         }
+
         let unknown = options.keys();
         warnings
             .extend(unknown.map(|name| format!("--auth-token: the option {name:?} has no effect")));
+
         Ok(Self {
             tokens,
             bcrypt_cost: cost.unwrap_or(DEFAULT_BCRYPT_COST),

@@ -15,6 +15,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     {
         warnings.push(unused("--listen-client-urls", "--cert-file"));
     }
+
     if config.listen_client.iter().all(|url| url.is_secure)
         && let Some(url) = config.advertise_client.iter().find(|url| url.starts_with("http://"))
     {
@@ -22,9 +23,11 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             "clients are told {url}, and are served only with TLS: let --advertise-client-urls begin with https"
         ));
     }
+
     let for_clients = [&config.listen_client[..], &config.listen_client_http].concat();
     warnings.extend(lacks_ipv6("--listen-peer-urls", &config.listen_peer, &config.advertise_peer));
     warnings.extend(lacks_ipv6("--listen-client-urls", &for_clients, &config.advertise_client));
+
     let ours = [&config.listen_peer[..], &for_clients].concat();
     let is_public = |url: &ListenUrl| url.tcp().is_some_and(|address| !address.ip().is_loopback());
     let open = ours.iter().filter(|url| !url.is_secure && is_public(url));
@@ -36,6 +39,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             open.join(" and ")
         ));
     }
+
     if config.self_repair && config.force_new.is_some() {
         let warning = "--self-repair does not repair this member while --force-new-cluster is set: take that flag out \
                        after the rescue, and restart the member";

@@ -109,11 +109,13 @@ pub fn keep_etcd_out(data_dir: &Path) -> Result<(), ConfigError> {
             fs::write(path.join("README"), NOTE)?;
         }
         File::open(data_dir.join("member"))?.sync_all()?;
+
         let database = database(data_dir);
         if database.exists() {
             fs::rename(&database, database.with_file_name("imported.db"))?; // so that it is imported only once (D5)
             File::open(data_dir.join("member/snap"))?.sync_all()?;
         }
+
         if !is_database_renamed(data_dir) {
             File::create(path.join(RENAMED))?;
             File::open(&path)?.sync_all()?;

@@ -85,6 +85,7 @@ pub(super) fn read(segment: &Path) -> io::Result<Option<(u64, Cluster)>> {
     };
     let mut records = Records { rest: next_piece()?, crc: CRC_32C.digest() };
     let Some(founded) = founders(&mut records) else { return Ok(None) };
+
     // etcd allocates the whole segment in advance.
     let (mut rest, zeros) = (records.rest, vec![0; PIECE_BYTES as usize]);
     while zeros.starts_with(&rest) {
@@ -100,6 +101,7 @@ fn founders(records: &mut Records) -> Option<(u64, Cluster)> {
     records.next().filter(|record| record.kind == CHECKSUM_SEED)?;
     let Metadata { member_id, cluster_id } = records.next_as(METADATA)?;
     records.next_as::<Snapshot>(SNAPSHOT).filter(|empty| empty.index == 0)?;
+
     let mut cluster = Cluster::new(cluster_id);
     let mut record = records.next()?;
     while record.kind == ENTRY {
@@ -113,6 +115,7 @@ fn founders(records: &mut Records) -> Option<(u64, Cluster)> {
         cluster.apply(change).ok()?;
         record = records.next()?;
     }
+
     // An etcd that founds a cluster writes the same entries, but no snapshot of them.
     let Snapshot { index, term } = records.next_as(SNAPSHOT)?;
     let is_complete = (record.kind, index, term) == (HARD_STATE, cluster.members().len() as u64, 1);

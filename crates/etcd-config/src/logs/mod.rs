@@ -45,12 +45,14 @@ impl Logger {
         if cli.tool.is_some() {
             return Ok(Self::plain(flags));
         }
+
         let mut names: Vec<_> = flags.log.log_outputs.split(',').map(output_name).collect();
         names.sort_unstable();
         names.dedup();
         if names.contains(&"/dev/null") {
             names = vec!["/dev/null"]; // silences the others, as in etcd
         }
+
         let format = flags.log.format();
         let (mut outputs, mut journal) = (Vec::new(), None);
         for &name in &names {
@@ -71,6 +73,7 @@ impl Logger {
             };
             outputs.push(output(flags, format, target));
         }
+
         let stderr = output(flags, format, Target::Stderr);
         let is_plain = format == Format::Text && names == ["stderr"];
         Ok(Self { outputs, journal, stderr, format, is_plain })

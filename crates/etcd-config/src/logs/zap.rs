@@ -34,6 +34,7 @@ pub(super) fn message(record: &Record<'_>) -> String {
             false => line.push(character),
         }
     }
+
     let fields = fields(record);
     if fields.is_empty() { line } else { format!("{line}\t{{{fields}}}") }
 }

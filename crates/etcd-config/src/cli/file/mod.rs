@@ -87,11 +87,13 @@ pub(super) fn read(
         Ok(length) if length > MAX_BYTES => return Err(FileError::TooLarge(path.into())),
         Ok(_) => {}
     }
+
     let mut file =
         Translation { command, path, settings: Vec::new(), count: 0, warnings: Vec::new() };
     yaml::entries(&bytes)
         .and_then(|entries| entries.iter().try_for_each(|entry| file.top(entry)))
         .map_err(|fault| FileError::Content(path.into(), fault))?;
+
     if file.settings.is_empty() {
         file.warnings.push(format!("{} has no setting, so all are defaults", path.display()));
     }
@@ -159,10 +161,12 @@ impl Translation<'_> {
                 return Ok(());
             }
         };
+
         self.count += 1;
         if self.count > yaml::MAX_SETTINGS {
             return Err(Fault { line: entry.line, cause: Cause::TooMany });
         }
+
         let text = text(entry)?;
         let is_same =
             |other: &Setting| own.map_or(other.name == name, |it| has_name(it, &other.name));
@@ -173,11 +177,13 @@ impl Translation<'_> {
         if text.is_empty() || (text == "0" && ZERO_IS_DEFAULT.contains(&name)) {
             return Ok(());
         }
+
         let value = match own {
             _ if is_boolean => boolean(&text),
             Some(arg) => self.typed(arg, text, entry),
             None => text,
         };
+
         let source = Source::File { path: self.path.into(), line: entry.line };
         let setting = Setting { name: name.to_owned(), value, source };
         if own.is_some() {
@@ -211,6 +217,7 @@ impl Translation<'_> {
     fn check(&self, setting: &Setting, entry: &Entry) -> Result<(), Fault> {
         let parsed = self.command.clone().try_get_matches_from(["oarlock", &setting.word()]);
         let Err(error) = parsed else { return Ok(()) };
+
         let reason = match (error.source(), error.get(clap::error::ContextKind::ValidValue)) {
             (Some(source), _) => source.to_string(),
             (None, Some(valid)) => format!("one of {valid} is expected"),

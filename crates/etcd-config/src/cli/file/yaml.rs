@@ -67,6 +67,7 @@ pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Fault> {
     let text = decode(bytes)?;
     let parser = Parser::new_from_str(&text);
     let mut reader = Reader { parser, anchors: HashMap::new(), size: 0, line: 1 };
+
     let mut top = None;
     loop {
         let event = match reader.next()? {
@@ -74,6 +75,7 @@ pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Fault> {
             Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd => continue,
             event => event,
         };
+
         let line = reader.line;
         match reader.node(event, 0)? {
             Node::Null => {}
@@ -101,6 +103,7 @@ fn decode(bytes: &[u8]) -> Result<String, Fault> {
         Fault { line, cause: Cause::Encoding }
     };
     let text = text.map_err(|valid| fault(&bytes[..valid]))?;
+
     // The parser would take a zero for the end of the file.
     match text.split_once('\0') {
         Some((before, _)) => Err(fault(before.as_bytes())),
@@ -145,6 +148,7 @@ impl<'a> Reader<'a> {
     fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Node, Fault> {
         let before = self.size;
         self.grow(1)?;
+
         let (node, anchor) = match event {
             Event::Scalar(text, style, anchor, _) => {
                 self.grow(text.len())?;
@@ -165,6 +169,7 @@ impl<'a> Reader<'a> {
             Event::MappingStart(anchor, _) => (self.map(depth + 1)?, anchor),
             _ => return Err(self.fault(Cause::NoKey)),
         };
+
         if anchor != 0 {
             self.anchors.insert(anchor, (node.clone(), self.size - before));
         }
@@ -188,10 +193,12 @@ impl<'a> Reader<'a> {
             if event == Event::MappingEnd {
                 break;
             }
+
             let line = self.line;
             let Node::Text(key) = self.node(event, depth)? else {
                 return Err(Fault { line, cause: Cause::NoKey });
             };
+
             let event = self.next()?;
             match self.node(event, depth)? {
                 Node::List(maps) if key == "<<" => merged.extend(maps),
@@ -199,6 +206,7 @@ impl<'a> Reader<'a> {
                 value => own.push(Entry { key: key.trim().to_lowercase(), line, value }),
             }
         }
+
         // A mapping's own keys override merged ones, and an earlier merge a later one.
         let mut keys: HashSet<String> = own.iter().map(|entry| entry.key.clone()).collect();
         for map in merged {
