@@ -38,37 +38,16 @@ impl Parsed {
 
     fn describe(&self, arg: &Arg, config: &Config) -> String {
         let name = arg.get_long().unwrap_or_default();
-        let line = |value: &str, source: &dyn std::fmt::Display| {
-            let value = match name {
-                "auth-token" => without_keys(value),
-                "max-request-bytes" => config.max_request_bytes.to_string(),
-                _ => value.to_owned(),
-            };
-            let is_plain = !value.contains(|c: char| c.is_whitespace() || c.is_control());
-            let value = if is_plain { value } else { format!("{value:?}") };
-            format!("{:<59} # {source}\n", format!("--{name}={value}"))
-        };
 
         let given = self.settings.iter().filter(|setting| has_name(arg, &setting.name));
-        let mut given = given.map(|setting| line(&setting.value, &setting.source)).peekable();
-        if given.peek().is_some() {
-            return match name {
-                "feature-gates" => given.collect(),
-                _ => given.last().unwrap_or_default(),
-            };
+        let mut lines =
+            given.map(|setting| line(name, &setting.value, &setting.source, config)).peekable();
+        if lines.peek().is_none() {
+            return line(name, &default_value(arg, config), &"default", config);
         }
-        let default = match name {
-            "data-dir" => config.data_dir.display().to_string(),
-            "snapshot-catchup-entries" => config.snapshot_catchup.to_string(),
-            "enable-lease-checkpoint" => config.lease_checkpoints.to_string(),
-            "log-format" if config.is_log_json => "json".to_owned(),
-            "initial-cluster" => {
-                let own = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
-                own.map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",")
-            }
-            _ => arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
-        };
-        line(&default, &"default")
+
+        // All lists of gates count, but only the last value of another flag.
+        if name == "feature-gates" { lines.collect() } else { lines.last().unwrap_or_default() }
     }
 
     fn with_sources(&self, mut error: ConfigError) -> ConfigError {
@@ -97,11 +76,39 @@ impl Parsed {
     }
 }
 
+/// The line that shows the flag `name` with its value, and where that comes from.
+fn line(name: &str, value: &str, source: &dyn std::fmt::Display, config: &Config) -> String {
+    let value = match name {
+        "auth-token" => without_keys(value),
+        "max-request-bytes" => config.max_request_bytes.to_string(),
+        _ => value.to_owned(),
+    };
+
+    let is_plain = !value.contains(|c: char| c.is_whitespace() || c.is_control());
+    let value = if is_plain { value } else { format!("{value:?}") };
+    format!("{:<59} # {source}\n", format!("--{name}={value}"))
+}
+
+/// The value of a flag that is not given. Some depend on other flags.
+fn default_value(arg: &Arg, config: &Config) -> String {
+    match arg.get_long().unwrap_or_default() {
+        "data-dir" => config.data_dir.display().to_string(),
+        "snapshot-catchup-entries" => config.snapshot_catchup.to_string(),
+        "enable-lease-checkpoint" => config.lease_checkpoints.to_string(),
+        "log-format" if config.is_log_json => "json".to_owned(),
+        "initial-cluster" => {
+            let own = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
+            own.map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",")
+        }
+        _ => arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
+    }
+}
+
 /// The value of `--auth-token` without anything that may be a secret, given by mistake in place of a file.
 fn without_keys(value: &str) -> String {
-    let shown = |option: &str| match option.split_once('=') {
+    let options = value.split(',').map(|option| match option.split_once('=') {
         None | Some(("sign-method" | "ttl", _)) => option.to_owned(),
         Some((name, _)) => format!("{name}=(hidden)"),
-    };
-    value.split(',').map(shown).collect::<Vec<_>>().join(",")
+    });
+    options.collect::<Vec<_>>().join(",")
 }

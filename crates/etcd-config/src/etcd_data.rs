@@ -12,8 +12,8 @@ pub use crate::data_dir::{
 use crate::{
     config::{Config, InitialState},
     data_dir::{
-        NESTED, barrier, can_serve, entries, etcd_logs, is_import_begun, may_have_log, read_log,
-        segments,
+        NESTED, barrier, can_serve, entries, etcd_logs, has_restore_log, is_import_begun,
+        may_have_log, read_log, segments,
     },
     error::{ConfigError, invalid},
 };
@@ -47,33 +47,10 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
 /// # Errors
 /// There is data of etcd that cannot be imported, or the flags do not fit it.
 pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError> {
-    let data_dir = &config.data_dir;
-    // A joiner bootstraps nothing. Deleting `member/*` leaves the barrier, whose name begins with a dot.
-    let is_joiner = (config.self_repair || config.initial_state == InitialState::Existing)
-        && found_in(data_dir).is_none();
-    if let Some(barrier) =
-        barrier(data_dir).filter(|_| has_lost_imported_log(data_dir) && !is_joiner)
-    {
-        let own = data_dir.join("member").join(NESTED);
-        let error = format!(
-            "{} was imported before, and the log in {} with all later writes is gone",
-            data_dir.display(),
-            own.display()
-        );
-        let again = match database(data_dir).is_file() {
-            true => format!("move {} and {} out of --data-dir", own.display(), barrier.display()),
-            false => "restore it into an empty --data-dir".to_owned(),
-        };
-        return Err(invalid(error).at(&own).help(format!(
-            "nothing was changed. Put the log back, or move --data-dir aside and replace the member. To begin again \
-             with the backup, and without these writes, {again}"
-        )));
-    }
+    check_imported_log(config)?;
 
-    let is_in_use = |dir: &PathBuf| !dir.ends_with("set-aside"); // by a repair
-    let below = || entries(data_dir).into_iter().filter(is_in_use).find_map(|dir| found_in(&dir));
-    let beside = || config.etcd_default_dir.as_deref().and_then(found_in);
-    let Some(found) = found_in(data_dir).or_else(below).or_else(beside) else { return Ok(None) };
+    let data_dir = &config.data_dir;
+    let Some(found) = found_near(config) else { return Ok(None) };
     if found != database(data_dir) {
         let reason = format!("{} has none of oarlock's", data_dir.display());
         return Err(not_served(&found, &reason));
@@ -91,12 +68,51 @@ pub fn to_import(config: &Config) -> Result<Option<RestoredMember>, ConfigError>
     Ok(Some(restored))
 }
 
+/// Refuses a directory that was imported, and has lost the log with all later writes.
+fn check_imported_log(config: &Config) -> Result<(), ConfigError> {
+    let data_dir = &config.data_dir;
+    // A joiner bootstraps nothing. Deleting `member/*` leaves the barrier, whose name begins with a dot.
+    let may_join = config.self_repair || config.initial_state == InitialState::Existing;
+    if may_join && found_in(data_dir).is_none() {
+        return Ok(());
+    }
+    let Some(barrier) = barrier(data_dir) else { return Ok(()) };
+    if !has_lost_imported_log(data_dir) {
+        return Ok(());
+    }
+
+    let own = data_dir.join("member").join(NESTED);
+    let error = format!(
+        "{} was imported before, and the log in {} with all later writes is gone",
+        data_dir.display(),
+        own.display()
+    );
+    let again = if database(data_dir).is_file() {
+        format!("move {} and {} out of --data-dir", own.display(), barrier.display())
+    } else {
+        "restore it into an empty --data-dir".to_owned()
+    };
+    Err(invalid(error).at(&own).help(format!(
+        "nothing was changed. Put the log back, or move --data-dir aside and replace the member. To begin again with \
+         the backup, and without these writes, {again}"
+    )))
+}
+
+/// A file of etcd in the data directory, one level below it, or in etcd's default directory.
+fn found_near(config: &Config) -> Option<PathBuf> {
+    if let Some(found) = found_in(&config.data_dir) {
+        return Some(found);
+    }
+
+    // What a repair has set aside is not in use.
+    let below = entries(&config.data_dir).into_iter().filter(|dir| !dir.ends_with("set-aside"));
+    below.chain(config.etcd_default_dir.clone()).find_map(|dir| found_in(&dir))
+}
+
 /// The refusal of etcd's data, of which `found` is a file, with what the operator can do.
 pub fn not_served(found: &Path, reason: &str) -> ConfigError {
-    let db = match found.file_name().is_some_and(|name| name == "db") {
-        true => found.display().to_string(),
-        false => "member/snap/db".to_owned(),
-    };
+    let is_database = found.file_name().is_some_and(|name| name == "db");
+    let db = if is_database { found.display().to_string() } else { "member/snap/db".to_owned() };
     let error = format!(
         "{} is data of a real etcd, which oarlock does not serve: {reason}",
         found.display()
@@ -117,8 +133,11 @@ fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigE
     let dir = config.data_dir.display();
     let at_own_urls = config.claimed_peer.iter().filter_map(|url| cluster.member_by_peer_url(url));
     let mut claimed = at_own_urls.chain(cluster.member_by_name(&config.name));
-    if let (Some(other), Some(own)) = (claimed.find(|it| it.id != *id), cluster.member(*id)) {
-        let (own, other) = (&own.name, &other.name);
+    if let Some(other) = claimed.find(|member| member.id != *id)
+        && let Some(own) = cluster.member(*id)
+    {
+        let own = &own.name;
+        let other = &other.name;
         let error = format_args!(
             "{dir} was restored for the member {own}, but --name or --initial-advertise-peer-urls is that of {other}"
         );
@@ -130,7 +149,8 @@ fn check_flags(config: &Config, restored: &RestoredMember) -> Result<(), ConfigE
         return Ok(());
     }
     // Members that were each restored alone would serve as separate clusters.
-    let (listed, founders) = (config.initial_cluster.len(), cluster.members().len());
+    let listed = config.initial_cluster.len();
+    let founders = cluster.members().len();
     if listed > founders {
         let error = format_args!(
             "--initial-cluster lists {listed} members, but {dir} was restored for a cluster of {founders}"
@@ -168,9 +188,8 @@ fn check_not_run_since(config: &Config) -> Result<(), ConfigError> {
 
 /// Refuses a restore that was copied into a directory of oarlock's own: the operator expects it to be served (D6).
 fn check_not_restored_since(config: &Config) -> Result<(), ConfigError> {
-    let (dir, database) = (&config.data_dir, database(&config.data_dir));
-    let is_restore = |log: PathBuf| read_log(&log).is_ok_and(|member| member.is_some());
-    if !database.is_file() || !etcd_logs(dir, config.wal_dir.as_deref()).any(is_restore) {
+    let database = database(&config.data_dir);
+    if !database.is_file() || !has_restore_log(&config.data_dir, config.wal_dir.as_deref()) {
         return Ok(());
     }
 
@@ -201,9 +220,12 @@ fn check_default_dir(config: &Config) -> Result<(), ConfigError> {
 /// A file of etcd in `dir`, which may be its data directory, the `member` directory in it, or its `--wal-dir`.
 pub fn found_in(dir: &Path) -> Option<PathBuf> {
     let keys = ["member/snap/db", "snap/db"].map(|name| dir.join(name));
+    if let Some(database) = keys.into_iter().find(|path| path.is_file()) {
+        return Some(database);
+    }
+
     let logs = ["member/wal", "wal", ""].map(|name| dir.join(name));
-    let segment = || logs.iter().find_map(|dir| segments(dir).next());
-    keys.into_iter().find(|path| path.is_file()).or_else(segment)
+    logs.iter().find_map(|dir| segments(dir).next())
 }
 
 #[cfg(test)]

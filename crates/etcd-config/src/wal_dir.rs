@@ -40,9 +40,13 @@ struct Pairing {
 
 /// The directory of the log for this `--wal-dir`. After etcd's restore, etcd's log is there, and ours lies below it.
 pub fn log_dir(data_dir: &Path, wal_dir: &Path) -> PathBuf {
-    let is_ours = || wal_dir.join(ID_FILE).exists() || has_log(wal_dir).unwrap_or(true);
-    let is_nested = etcd_data::is_nested(data_dir) && !is_ours();
+    let is_nested = etcd_data::is_nested(data_dir) && !is_ours(wal_dir);
     if is_nested { wal_dir.join(NESTED) } else { wal_dir.to_owned() }
+}
+
+/// Whether our own files lie directly in `wal_dir`, or may.
+fn is_ours(wal_dir: &Path) -> bool {
+    wal_dir.join(ID_FILE).exists() || has_log(wal_dir).unwrap_or(true)
 }
 
 /// Checks that the log in `wal_dir`, or else behind `member/wal`, is that of `data_dir`. Changes nothing.
@@ -66,43 +70,52 @@ pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError>
         );
     }
 
-    match id_in(&member)? {
-        Some(id) if id_in(dir)?.as_ref() != Some(&id) => refuse(
-            "does not hold the log of",
-            "Mount the disk with this member's log, or start the member with its place as --wal-dir. If the log is \
-             lost, move both directories aside, and replace the member",
-        ),
-        Some(id)
-            if !is_same(dir, &link)
-                && id_in(&link)?.as_ref() == Some(&id)
-                && other_owner(&link, &member)?.is_none() =>
-        {
-            refuse(
+    if let Some(id) = id_in(&member)? {
+        if id_in(dir)?.as_ref() != Some(&id) {
+            return refuse(
+                "does not hold the log of",
+                "Mount the disk with this member's log, or start the member with its place as --wal-dir. If the log \
+                 is lost, move both directories aside, and replace the member",
+            );
+        }
+        let has_second_log = !is_same(dir, &link)
+            && id_in(&link)?.as_ref() == Some(&id)
+            && other_owner(&link, &member)?.is_none();
+        if has_second_log {
+            return refuse(
                 &format!("and {} both hold a log of", shown(&link)),
                 "One is a copy, and may be outdated: move aside the one that the member does not run with",
-            )
+            );
         }
-        Some(_) => Ok(()),
-        None if wal_dir.is_none() || is_same(dir, &link) => Ok(()),
-        None if link.is_symlink() || has_log(&link)? => refuse(
+        return Ok(());
+    }
+
+    // The member has had no `--wal-dir` so far.
+    if wal_dir.is_none() || is_same(dir, &link) {
+        return Ok(());
+    }
+    if link.is_symlink() || has_log(&link)? {
+        return refuse(
             "is not the place of the log of",
             &format!(
                 "To move the log, stop the member, move all files in {} there, and replace that directory by a link \
                  to it",
                 link.display()
             ),
-        ),
-        None if holds_any_log(dir)? => refuse(
+        );
+    }
+    if holds_any_log(dir)? {
+        return refuse(
             "holds a log that does not belong to",
             "Give the --data-dir that belongs to it. If that is lost, move the log aside, and replace the member",
-        ),
-        None => Ok(()),
+        );
     }
+    Ok(())
 }
 
 /// Whether one of the two directories holds nothing of any member.
 pub fn has_lost_one_disk(data_dir: &Path, wal_dir: &Path) -> bool {
-    let has_no_log = holds_any_log(wal_dir).is_ok_and(|it| !it) && !wal_dir.join(ID_FILE).exists();
+    let has_no_log = matches!(holds_any_log(wal_dir), Ok(false)) && !wal_dir.join(ID_FILE).exists();
     has_no_log || matches!(data_dir.join("member").try_exists(), Ok(false))
 }
 
@@ -143,39 +156,53 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
     let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
 
     // Two members that start together with one directory must not both find it free.
-    let lock = || -> io::Result<_> {
-        create_dir(&member).and_then(|()| create_dir(dir))?;
-        let lock = File::open(dir)?;
-        lock.try_lock()?;
-        Ok(lock)
-    };
-    let _lock = lock().map_err(|error| failed(dir, &error))?;
+    let _lock = create_and_lock(&member, dir).map_err(|error| failed(dir, &error))?;
     check(data_dir, wal_dir)?;
 
-    let (own, found) = (id_in(&member)?, read(dir)?);
-    let attach = || {
-        if own.is_none() && is_same(dir, &link) && !link.is_symlink() {
-            return Ok(()); // the usual place
+    let own = id_in(&member)?;
+    let found = read(dir)?;
+    if own.is_none() && is_same(dir, &link) && !link.is_symlink() {
+        return Ok(()); // the usual place
+    }
+    pair(&member, dir, own.as_deref(), found.as_ref()).map_err(|error| failed(dir, &error))
+}
+
+/// Creates both directories, and locks that of the log until the result is dropped.
+fn create_and_lock(member: &Path, dir: &Path) -> io::Result<File> {
+    create_dir(member)?;
+    create_dir(dir)?;
+
+    let lock = File::open(dir)?;
+    lock.try_lock()?;
+    Ok(lock)
+}
+
+/// Writes the id into `dir` and `member`, and then the link between them. `own` is the id that `member` has so far, and
+/// `found` is what `dir` has.
+fn pair(member: &Path, dir: &Path, own: Option<&[u8]>, found: Option<&Pairing>) -> io::Result<()> {
+    let id = own.map_or_else(random_id, <[u8]>::to_vec);
+    let pairing = Pairing { id, owner: member.canonicalize()? };
+    if found != Some(&pairing) {
+        write(dir, &pairing.id, &pairing.owner)?;
+    }
+    if own.is_none() {
+        write(member, &pairing.id, Path::new(""))?;
+    }
+
+    let link = member.join("wal");
+    if !is_same(dir, &link) {
+        if !link.is_symlink() && link.exists() {
+            fs::remove_dir(&link)?;
         }
-        let [high, low] = [0, 1].map(|part| RandomState::new().hash_one(part));
-        let id = own.clone().unwrap_or_else(|| format!("{high:016x}{low:016x}").into());
-        let pairing = Pairing { id, owner: member.canonicalize()? };
-        if found.as_ref() != Some(&pairing) {
-            write(dir, &pairing.id, &pairing.owner)?;
-        }
-        if own.is_none() {
-            write(&member, &pairing.id, Path::new(""))?;
-        }
-        if !is_same(dir, &link) {
-            if !link.is_symlink() && link.exists() {
-                fs::remove_dir(&link)?;
-            }
-            let target = std::path::absolute(dir)?;
-            replace(&link, |path| symlink(target, path))?;
-        }
-        sync(&member) // also what a killed process has left in the page cache
-    };
-    attach().map_err(|error| failed(dir, &error))
+        let target = std::path::absolute(dir)?;
+        replace(&link, |path| symlink(target, path))?;
+    }
+    sync(member) // also what a killed process has left in the page cache
+}
+
+fn random_id() -> Vec<u8> {
+    let [high, low] = [0, 1].map(|part| RandomState::new().hash_one(part));
+    format!("{high:016x}{low:016x}").into()
 }
 
 fn write(dir: &Path, id: &[u8], owner: &Path) -> io::Result<()> {
@@ -196,7 +223,8 @@ fn read(dir: &Path) -> Result<Option<Pairing>, ConfigError> {
     };
 
     let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
-    let (id, owner) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let id = lines.next().unwrap_or_default();
+    let owner = lines.next().unwrap_or_default();
     Ok(Some(Pairing { id: id.to_vec(), owner: OsStr::from_bytes(owner).into() }))
 }
 

@@ -27,6 +27,31 @@ struct Group {
     treatment: Treatment,
 }
 
+impl Group {
+    /// Whether `value` asks for what oarlock does anyway.
+    fn is_default(&self, value: &str) -> bool {
+        if value.is_empty()
+            || self.defaults.iter().any(|default| default.eq_ignore_ascii_case(value))
+        {
+            return true;
+        }
+
+        // In a configuration file, a number alone is a time in nanoseconds.
+        let time = go::duration(value).or_else(|_| go::duration(&format!("{value}ns")));
+        time.is_ok() && self.defaults.iter().any(|default| go::duration(default) == time)
+    }
+
+    fn row(&self) -> Row {
+        let row = match self.treatment {
+            Refused(reason) => Row::of_flags(self.names, "refused", reason),
+            Warned(reason) => Row::of_flags(self.names, "warning", reason),
+            Harmless(reason) => Row::of_flags(self.names, "ignored", reason),
+        };
+        let unless = if self.defaults == NO { &NO[..1] } else { self.defaults };
+        Row { unless: unless.iter().map(|value| (*value).to_owned()).collect(), ..row }
+    }
+}
+
 const NO: &[&str] = &["false", "f", "0"];
 const DISCOVERY: &str = "name all members in --initial-cluster, or use --discovery-srv";
 pub(super) const CHECKED_ANYWAY: &str = "every byte that is read from the disk is checked, and --corrupt-check-time \
@@ -242,8 +267,11 @@ const BOOLEANS: &[&str] = &[
 
 /// The group of a flag. Many flags had the prefix `experimental-` in one version, and lost it in the next.
 fn group(name: &str) -> Option<&'static Group> {
-    let find = |name: &str| GROUPS.iter().find(|group| group.names.contains(&name));
-    find(name).or_else(|| find(name.strip_prefix("experimental-")?))
+    listing_group(name).or_else(|| listing_group(name.strip_prefix("experimental-")?))
+}
+
+fn listing_group(name: &str) -> Option<&'static Group> {
+    GROUPS.iter().find(|group| group.names.contains(&name))
 }
 
 /// Whether the flag is a boolean. `None` if etcd does not have it, or oarlock has it too.
@@ -262,12 +290,7 @@ pub(crate) fn judge(
     spelled: &str,
 ) -> Result<Option<String>, &'static str> {
     let Some(group) = group(name) else { return Ok(None) };
-    // In a configuration file, a number alone is a time in nanoseconds.
-    let time = go::duration(value).or_else(|_| go::duration(&format!("{value}ns")));
-    let is_default = |default: &&str| {
-        default.eq_ignore_ascii_case(value) || (time.is_ok() && go::duration(default) == time)
-    };
-    if value.is_empty() || group.defaults.iter().any(is_default) {
+    if group.is_default(value) {
         return Ok(None);
     }
 
@@ -287,34 +310,30 @@ pub(super) struct Row {
     pub(super) reason: &'static str,
 }
 
+impl Row {
+    fn of_flags(names: &[&str], treatment: &'static str, reason: &'static str) -> Self {
+        let flags = names.iter().map(|name| format!("--{name}")).collect();
+        Self { flags, treatment, unless: Vec::new(), reason }
+    }
+
+    fn of_gates(gates: &[&str], treatment: &'static str, reason: &'static str) -> Self {
+        let flags = gates.iter().map(|gate| format!("--feature-gates={gate}=true")).collect();
+        Self { flags, treatment, unless: Vec::new(), reason }
+    }
+}
+
 /// Every flag and gate of etcd: first the served ones, then the refused, the warned and the ignored ones.
 pub(super) fn rows(command: &Command) -> Vec<Row> {
-    let row = |flags: &[&str], treatment, reason| {
-        let flags = flags.iter().map(|flag| format!("--{flag}")).collect();
-        Row { flags, treatment, unless: Vec::new(), reason }
-    };
-    let gate_row = |gates: &[&str], treatment, reason| Row {
-        flags: gates.iter().map(|gate| format!("--feature-gates={gate}=true")).collect(),
-        ..row(&[], treatment, reason)
-    };
     let own = command.get_arguments().filter_map(clap::Arg::get_long);
     let served: Vec<_> = own.filter(|name| !ONLY_OURS.contains(name)).collect();
     let mut rows = vec![
-        row(&served, "served", "see oarlock --help"),
-        gate_row(&gates::CHECKPOINTS, "served", "as --enable-lease-checkpoint"),
+        Row::of_flags(&served, "served", "see oarlock --help"),
+        Row::of_gates(&gates::CHECKPOINTS, "served", "as --enable-lease-checkpoint"),
     ];
 
-    rows.extend(GROUPS.iter().map(|group| {
-        let row = match group.treatment {
-            Refused(reason) => row(group.names, "refused", reason),
-            Warned(reason) => row(group.names, "warning", reason),
-            Harmless(reason) => row(group.names, "ignored", reason),
-        };
-        let unless = if group.defaults == NO { &NO[..1] } else { group.defaults };
-        Row { unless: unless.iter().map(|value| (*value).to_owned()).collect(), ..row }
-    }));
-    rows.extend(gates::WARNED.map(|(gate, reason)| gate_row(&[gate], "warning", reason)));
-    rows.push(gate_row(
+    rows.extend(GROUPS.iter().map(Group::row));
+    rows.extend(gates::WARNED.map(|(gate, reason)| Row::of_gates(&[gate], "warning", reason)));
+    rows.push(Row::of_gates(
         &gates::HARMLESS,
         "ignored",
         "they switch parts of etcd that do not exist here",

@@ -26,31 +26,36 @@ fn gates(list: &str) -> impl Iterator<Item = (&str, Option<bool>)> {
 
 /// Whether these lists ask for checkpoints of leases. The last value of a gate counts.
 pub(crate) fn has_checkpoints(lists: &[String]) -> bool {
-    let value = |wanted: &str| {
-        let all = lists.iter().flat_map(|list| gates(list));
-        all.filter(|(name, _)| *name == wanted).last()?.1
-    };
-    CHECKPOINTS.iter().any(|gate| value(gate).or_else(|| value("AllAlpha")) == Some(true))
+    let default = last_value(lists, "AllAlpha");
+    CHECKPOINTS.iter().any(|gate| last_value(lists, gate).or(default) == Some(true))
+}
+
+fn last_value(lists: &[String], gate: &str) -> Option<bool> {
+    let all = lists.iter().flat_map(|list| gates(list));
+    let (_, value) = all.filter(|(name, _)| *name == gate).last()?;
+    value
 }
 
 /// The warnings about one list. `spelled` is the flag as the operator wrote it.
 pub(super) fn warnings(list: &str, spelled: &str) -> Vec<String> {
-    let warning = |(name, value): (&str, Option<bool>)| {
-        let warned = WARNED.iter().find(|(gate, _)| *gate == name);
-        let reason = match (warned, value) {
-            (_, None) => "=true or =false has to follow the name",
-            (Some((_, reason)), Some(true)) => reason,
-            (_, Some(true)) if name == "AllAlpha" => {
-                "it switches on only the checkpoints of leases"
-            }
-            (None, _) if ![&CHECKPOINTS[..], &HARMLESS, &["AllAlpha"]].concat().contains(&name) => {
-                "etcd 3.6 has no such gate"
-            }
-            _ => return None,
-        };
+    let warnings = gates(list).filter_map(|(name, value)| {
+        let reason = reason_to_warn(name, value)?;
         Some(format!("{spelled} is etcd's and has no effect here for {name:?}: {reason}"))
-    };
-    gates(list).filter_map(warning).collect()
+    });
+    warnings.collect()
+}
+
+fn reason_to_warn(name: &str, value: Option<bool>) -> Option<&'static str> {
+    let Some(is_on) = value else { return Some("=true or =false has to follow the name") };
+    if let Some((_, reason)) = WARNED.iter().find(|(gate, _)| *gate == name) {
+        return is_on.then_some(*reason);
+    }
+    if name == "AllAlpha" {
+        return is_on.then_some("it switches on only the checkpoints of leases");
+    }
+
+    let is_known = CHECKPOINTS.contains(&name) || HARMLESS.contains(&name);
+    if is_known { None } else { Some("etcd 3.6 has no such gate") }
 }
 
 #[cfg(test)]

@@ -44,7 +44,6 @@ pub(crate) fn words(
         let names = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
         own.extend(names.map(|name| (name, boolean)));
     }
-    let is_boolean = |name: &str| own.get(name).copied().or_else(|| etcd_flags::is_boolean(name));
 
     let mut args = args.into_iter().peekable();
     let mut words = Words { own: args.next().into_iter().collect(), settings: Vec::new() };
@@ -53,7 +52,7 @@ pub(crate) fn words(
             words.own.push(word);
             break;
         };
-        let Some(is_boolean) = is_boolean(name) else {
+        let Some(is_boolean) = is_boolean(&own, name) else {
             // clap reports unknown flags, and suggests similar ones. `-h` and `-V` belong to clap.
             let short = name.len() == 1;
             words.own.push(if short {
@@ -64,12 +63,13 @@ pub(crate) fn words(
             continue;
         };
 
-        // Go takes even a flag as a value. That would hide an empty variable in `--data-dir $DIR --name m1`.
-        let value_follows = |next: &String| split(next).is_none_or(|(name, _)| !known(&own, name));
-        if value.is_none() && !is_boolean {
-            value = args.next_if(value_follows);
-        } else if value.is_none() && args.peek().is_some_and(|next| boolean(next).is_ok()) {
-            return Err(ValueApart { flag: name.to_owned() });
+        if value.is_none() {
+            if !is_boolean {
+                // Go takes even a flag as a value. That would hide an empty variable in `--data-dir $DIR --name m1`.
+                value = args.next_if(|next| !is_known_flag(&own, next));
+            } else if args.peek().is_some_and(|next| boolean(next).is_ok()) {
+                return Err(ValueApart { flag: name.to_owned() });
+            }
         }
 
         if own.contains_key(name) {
@@ -85,8 +85,13 @@ pub(crate) fn words(
     Ok(words)
 }
 
-fn known(own: &HashMap<&str, bool>, name: &str) -> bool {
-    own.contains_key(name) || etcd_flags::is_boolean(name).is_some()
+/// Whether the flag `name` is a boolean. `None` if neither oarlock nor etcd has it.
+fn is_boolean(own: &HashMap<&str, bool>, name: &str) -> Option<bool> {
+    own.get(name).copied().or_else(|| etcd_flags::is_boolean(name))
+}
+
+fn is_known_flag(own: &HashMap<&str, bool>, word: &str) -> bool {
+    split(word).is_some_and(|(name, _)| is_boolean(own, name).is_some())
 }
 
 /// Splits a word into the name of a flag, after one or two dashes, and its value after `=`.
@@ -136,14 +141,18 @@ pub(crate) fn number<T: TryFrom<i128>>(text: &str) -> Result<T, ValueError> {
         .unwrap_or((10, &lower));
 
     // Underscores are allowed between digits, and after the prefix of a base.
-    let underscores = !digits.ends_with('_')
-        && !digits.contains("__")
-        && (base != 10 || !digits.starts_with('_'));
+    let is_leading = base == 10 && digits.starts_with('_');
+    if is_leading || digits.ends_with('_') || digits.contains("__") {
+        return Err(ValueError::Number);
+    }
     let digits = digits.replace('_', "");
-    let unsigned = digits.starts_with(|first: char| first.is_ascii_hexdigit()) && underscores;
 
-    let value = i128::from_str_radix(&digits, base).ok().filter(|_| unsigned);
-    let value = value.ok_or(ValueError::Number)?;
+    // `from_str_radix` would accept a second sign.
+    if !digits.starts_with(|first: char| first.is_ascii_hexdigit()) {
+        return Err(ValueError::Number);
+    }
+
+    let value = i128::from_str_radix(&digits, base).map_err(|_| ValueError::Number)?;
     T::try_from(if negative { -value } else { value }).map_err(|_| ValueError::OutOfRange)
 }
 
@@ -152,7 +161,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let (mut rest, mut seconds) = (text, 0.0);
+
+    let mut rest = text;
+    let mut seconds = 0.0;
     while !rest.is_empty() {
         let number =
             rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(ValueError::Time)?;

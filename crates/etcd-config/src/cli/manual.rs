@@ -58,12 +58,12 @@ fn man(page: &mut Vec<u8>) -> std::io::Result<()> {
     man.render_options_section(page)?;
 
     page.extend(b".SH COMMANDS\n");
-    let leaves = command.get_subcommands().flat_map(|tool| match tool.has_subcommands() {
-        true => tool.get_subcommands().collect(),
-        false => vec![tool],
+    let leaves = command.get_subcommands().flat_map(|tool| {
+        if tool.has_subcommands() { tool.get_subcommands().collect() } else { vec![tool] }
     });
     for tool in leaves {
-        let (man, mut sections) = (clap_mangen::Man::new(tool.clone()), Vec::new());
+        let man = clap_mangen::Man::new(tool.clone());
+        let mut sections = Vec::new();
         man.render_synopsis_section(&mut sections)?;
         man.render_description_section(&mut sections)?;
         man.render_options_section(&mut sections)?;
@@ -77,23 +77,26 @@ fn man(page: &mut Vec<u8>) -> std::io::Result<()> {
 }
 
 fn markdown() -> String {
-    let code = |words: &[String]| {
-        words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
-    };
     let mut table = "| flags | here | unless | why |\n|---|---|---|---|\n".to_owned();
     for row in etcd_flags::rows(&Cli::command()) {
-        let (flags, unless) = (code(&row.flags), code(&row.unless));
+        let flags = code_spans(&row.flags);
+        let unless = code_spans(&row.unless);
         table += &format!("| {flags} | {} | {unless} | {} |\n", row.treatment, row.reason);
     }
     table
 }
 
+fn code_spans(words: &[String]) -> String {
+    words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
+}
+
 fn plain() -> String {
     let mut list = String::new();
     for row in etcd_flags::rows(&Cli::command()) {
-        let unless = match row.unless.is_empty() {
-            true => String::new(),
-            false => format!(", unless {}", row.unless.join(" or ")),
+        let unless = if row.unless.is_empty() {
+            String::new()
+        } else {
+            format!(", unless {}", row.unless.join(" or "))
         };
         list += &wrapped(&format!("{}{unless}: {}", row.treatment, row.reason));
         list.extend(row.flags.iter().map(|flag| format!("  {flag}\n")));

@@ -362,6 +362,13 @@ pub struct ServeFlags {
     pub given: Vec<String>,
 }
 
+impl ServeFlags {
+    /// Whether `flag`, which has no dashes in front, is among the [given](Self::given) ones.
+    pub(crate) fn is_given(&self, flag: &str) -> bool {
+        self.given.iter().any(|given| given == flag)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::{Command, CommandFactory};

@@ -138,15 +138,10 @@ pub fn parse(
     }
 
     let command = Cli::command();
-    let matches = |args: &[String]| command.clone().try_get_matches_from(args);
     let go::Words { own: mut args, mut settings } = go::words(&command, args)
         .map_err(|go::ValueApart { flag }| CliError::ValueApart { flag })?;
-    let mut alone = matches(&args);
-    if is_check && alone.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp) {
-        let help = if args.iter().any(|word| word == "-h") { "-h" } else { "--help" };
-        alone = matches(&[&args[0], CHECK_CONFIG, help].map(str::to_owned));
-    }
-    let alone = alone.map_err(|error| CliError::Clap(with_tool_variable(error, &env)))?;
+    let alone = match_alone(&command, &args, is_check)
+        .map_err(|error| CliError::Clap(with_tool_variable(error, &env)))?;
 
     let mut warnings = Vec::new();
     match alone.subcommand_name() {
@@ -166,16 +161,11 @@ pub fn parse(
         Some(_) => {}
     }
 
-    for setting in &settings {
-        let flag = setting.spelled();
-        if setting.name == "feature-gates" {
-            warnings.extend(gates::warnings(&setting.value, &flag));
-        }
-        let judged = etcd_flags::judge(&setting.name, &setting.value, &flag);
-        warnings.extend(judged.map_err(|reason| CliError::NotServed { flag, reason })?);
-    }
+    judge_settings(&settings, &mut warnings)?;
 
-    let matches = matches(&args)
+    let matches = command
+        .clone()
+        .try_get_matches_from(&args)
         .map_err(|error| CliError::Clap(invalid_variable(&command, &settings).unwrap_or(error)))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(CliError::Clap)?;
     cli.serve.given = command
@@ -191,6 +181,34 @@ pub fn parse(
     Ok(Parsed { cli, warnings, settings })
 }
 
+/// Parses the command line without variables and file. After `check-config`, the help is that subcommand's.
+fn match_alone(
+    command: &Command,
+    args: &[String],
+    is_check: bool,
+) -> Result<ArgMatches, clap::Error> {
+    match command.clone().try_get_matches_from(args) {
+        Err(error) if is_check && error.kind() == ErrorKind::DisplayHelp => {
+            let help = if args.iter().any(|word| word == "-h") { "-h" } else { "--help" };
+            command.clone().try_get_matches_from([&args[0], CHECK_CONFIG, help])
+        }
+        matches => matches,
+    }
+}
+
+/// Warns of etcd's flags and gates that have no effect, and refuses those that must not be ignored.
+fn judge_settings(settings: &[Setting], warnings: &mut Vec<String>) -> Result<(), CliError> {
+    for setting in settings {
+        let flag = setting.spelled();
+        if setting.name == "feature-gates" {
+            warnings.extend(gates::warnings(&setting.value, &flag));
+        }
+        let judged = etcd_flags::judge(&setting.name, &setting.value, &flag);
+        warnings.extend(judged.map_err(|reason| CliError::NotServed { flag, reason })?);
+    }
+    Ok(())
+}
+
 /// The error for the first variable with an invalid value. It names the variable in place of the flag.
 fn invalid_variable(command: &Command, settings: &[Setting]) -> Option<clap::Error> {
     settings.iter().find_map(|setting| {
@@ -204,8 +222,8 @@ fn invalid_variable(command: &Command, settings: &[Setting]) -> Option<clap::Err
 
 /// Names the `ETCDCTL_` variable in place of a tool's flag, if the invalid value is that variable's.
 fn with_tool_variable(mut error: clap::Error, env: &[(String, String)]) -> clap::Error {
-    let text = |kind| error.get(kind).map(ToString::to_string);
-    let (arg, invalid) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
+    let arg = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let invalid = error.get(ContextKind::InvalidValue).map(ToString::to_string);
     let flag = arg.as_deref().and_then(|arg| arg.strip_prefix("--")?.split([' ', '[', '=']).next());
     let (Some(flag), Some(invalid)) = (flag, invalid) else { return error };
 
@@ -259,7 +277,7 @@ fn with_file(
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Setting>, CliError> {
     let (files, others): (Vec<_>, Vec<_>) =
-        given.into_iter().partition(|it| it.name == "config-file");
+        given.into_iter().partition(|setting| setting.name == "config-file");
     let named = files.into_iter().filter(|file| !file.value.is_empty());
     let Some(file) = named.max_by_key(|file| file.source == Source::CommandLine) else {
         return Ok(others);
@@ -270,10 +288,11 @@ fn with_file(
     warnings.extend(of_file);
 
     let (kept, ignored): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|it| BESIDE_FILE.contains(&it.name.as_str()));
+        others.into_iter().partition(|setting| BESIDE_FILE.contains(&setting.name.as_str()));
     if !ignored.is_empty() {
         let ignored: Vec<_> = ignored.iter().map(Setting::spelled).collect();
-        let (file, ignored) = (&file.value, ignored.join(", "));
+        let ignored = ignored.join(", ");
+        let file = &file.value;
         warnings
             .push(format!("only {file} counts, as in etcd, so these have no effect: {ignored}"));
     }
@@ -285,11 +304,11 @@ fn with_file(
 
 /// Refuses a variable whose flag is on the command line.
 fn check_shadowed(command: &Command, settings: &[Setting]) -> Result<(), CliError> {
-    let flags = || settings.iter().filter(|setting| setting.source == Source::CommandLine);
+    let flags = settings.iter().filter(|setting| setting.source == Source::CommandLine);
     for setting in settings {
         if let Source::Variable(variable) = &setting.source
             && let Some(arg) = own_flag(command, &setting.name)
-            && flags().any(|flag| has_name(arg, &flag.name))
+            && flags.clone().any(|flag| has_name(arg, &flag.name))
             && !MAY_BE_SHADOWED.contains(&arg.get_long().unwrap_or_default())
         {
             return Err(CliError::Shadowed { variable: variable.clone() });
@@ -300,8 +319,9 @@ fn check_shadowed(command: &Command, settings: &[Setting]) -> Result<(), CliErro
 
 /// Whether a value begins and ends with the same quote.
 fn is_quoted(value: &str) -> bool {
-    let inner = |quote| value.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
-    inner('"').or_else(|| inner('\'')).is_some()
+    ['"', '\'']
+        .into_iter()
+        .any(|quote| value.strip_prefix(quote).is_some_and(|rest| rest.ends_with(quote)))
 }
 
 fn on_command_line(matches: &ArgMatches, id: &str) -> bool {

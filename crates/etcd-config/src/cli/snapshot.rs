@@ -68,18 +68,24 @@ pub struct SaveFlags {
 impl SaveFlags {
     /// The name of the user if one is given, with the password if that is. As for `etcdctl`, an empty flag is none.
     pub fn credentials(&self) -> Option<(&str, Option<&str>)> {
-        let [user, password] = [&self.user, &self.password]
-            .map(|flag| flag.as_ref().map(|it| it.0.as_str()).filter(|it| !it.is_empty()));
-        Some(match user?.split_once(':') {
-            Some((name, rest)) if password.is_none() => (name, Some(rest)),
-            _ => (user?, password),
-        })
+        let user = self.user.as_ref().and_then(Hidden::non_empty)?;
+        let password = self.password.as_ref().and_then(Hidden::non_empty);
+        match user.split_once(':') {
+            Some((name, rest)) if password.is_none() => Some((name, Some(rest))),
+            _ => Some((user, password)),
+        }
     }
 }
 
 /// The value of a flag that may hold a password. `Debug` does not show it.
 #[derive(Clone)]
 struct Hidden(String);
+
+impl Hidden {
+    fn non_empty(&self) -> Option<&str> {
+        if self.0.is_empty() { None } else { Some(&self.0) }
+    }
+}
 
 impl From<String> for Hidden {
     fn from(text: String) -> Self {

@@ -45,6 +45,12 @@ impl<'a> Flag<'a> {
         let values = self.value.unwrap_or_default().split(',').map(str::trim);
         values.filter(|value| !value.is_empty())
     }
+
+    /// The version of TLS that the flag names, or else `default`.
+    fn version(&self, default: TlsVersion) -> Result<TlsVersion, ConfigError> {
+        let Some(text) = self.value else { return Ok(default) };
+        text.parse().map_err(|error| invalid(format!("{}: {error}", self.name)))
+    }
 }
 
 /// The flags for one port.
@@ -186,10 +192,8 @@ impl Certificates {
         };
 
         // The error has the absolute path, and the flag may have a relative one.
-        let is_it =
-            |file: &Path| file == path || std::path::absolute(file).is_ok_and(|file| file == *path);
-        let (files, flags): (Vec<_>, Vec<_>) =
-            self.files.iter().filter(|(file, _)| is_it(file)).cloned().unzip();
+        let named = self.files.iter().filter(|(file, _)| leads_to(file, path));
+        let (files, flags): (Vec<_>, Vec<_>) = named.cloned().unzip();
         if let Some(file) = files.first() {
             let failure = invalid(format!("{}: {error}", flags.join(", "))).at(file);
             return match error {
@@ -225,7 +229,8 @@ impl Port<'_> {
         let (mut options, self_signed) = match (self.cert.value, self.key.value) {
             (Some(cert), Some(key)) => {
                 if self.auto.is_given() {
-                    let (auto, cert) = (self.auto.name, self.cert.name);
+                    let auto = self.auto.name;
+                    let cert = self.cert.name;
                     log::warn!(
                         target: "oarlock_server::tls::certificates",
                         "{auto} has no effect, because {cert} is given"
@@ -263,17 +268,20 @@ impl Port<'_> {
     fn check(&self) -> Result<(), ConfigError> {
         for (cert, key) in [(self.cert, self.key), (self.client_cert, self.client_key)] {
             if cert.is_given() != key.is_given() {
-                let (cert, key) = (cert.name, key.name);
                 return Err(invalid(format!(
-                    "{cert} and {key} must both be present or both absent"
+                    "{} and {} must both be present or both absent",
+                    cert.name, key.name
                 )));
             }
         }
 
-        let (hosts, names) = (self.allowed_hosts, self.allowed_names);
+        let hosts = self.allowed_hosts;
+        let names = self.allowed_names;
         if hosts.is_given() && names.is_given() {
-            let (hosts, names) = (hosts.name, names.name);
-            return Err(invalid(format!("{names} and {hosts} are mutually exclusive")));
+            return Err(invalid(format!(
+                "{} and {} are mutually exclusive",
+                names.name, hosts.name
+            )));
         }
 
         let ca = self.trusted_ca;
@@ -294,20 +302,21 @@ impl Port<'_> {
     }
 }
 
-fn versions(flags: &TlsFlags) -> Result<(TlsVersion, TlsVersion), ConfigError> {
-    let read = |flag: Flag<'_>, default| match flag.value {
-        Some(text) => text.parse().map_err(|error| invalid(format!("{}: {error}", flag.name))),
-        None => Ok(default),
-    };
-    let newest = Flag::new("--tls-max-version", &flags.tls_max_version);
-    let oldest = Flag::new("--tls-min-version", &flags.tls_min_version);
-    let versions = (read(oldest, TlsVersion::Tls12)?, read(newest, TlsVersion::Tls13)?);
+fn leads_to(file: &Path, path: &Path) -> bool {
+    file == path || std::path::absolute(file).is_ok_and(|file| file == path)
+}
 
-    if versions.0 > versions.1 {
+fn versions(flags: &TlsFlags) -> Result<(TlsVersion, TlsVersion), ConfigError> {
+    let oldest =
+        Flag::new("--tls-min-version", &flags.tls_min_version).version(TlsVersion::Tls12)?;
+    let newest =
+        Flag::new("--tls-max-version", &flags.tls_max_version).version(TlsVersion::Tls13)?;
+
+    if oldest > newest {
         return Err(invalid("min version (TLS1.3) is greater than max version (TLS1.2)")
             .help("change --tls-min-version or --tls-max-version"));
     }
-    Ok(versions)
+    Ok((oldest, newest))
 }
 
 #[cfg(test)]

@@ -96,10 +96,11 @@ impl Config {
         let found = urls.join(",");
         log::info!(target: "oarlock_server::discovery", "the SRV records name the members {found}");
 
-        let is_own = |url: &String| self.advertise_peer.iter().any(|own| is_same_port(own, url));
-        let (own, others): (Vec<_>, Vec<_>) = urls.into_iter().partition(is_own);
+        let (own, others): (Vec<_>, Vec<_>) =
+            urls.into_iter().partition(|url| self.advertises(url));
         if own.is_empty() {
-            let (name, advertised) = (&self.name, self.advertise_peer.join(","));
+            let name = &self.name;
+            let advertised = self.advertise_peer.join(",");
             return Err(failed(format_args!(
                 "cannot find the local member {name:?} in the SRV records: {advertised} is none of {found}"
             ))
@@ -111,21 +112,31 @@ impl Config {
         let initial_cluster = others.chain([(self.name.clone(), own.clone())]).collect();
         Ok(Self { initial_cluster, advertise_peer: own, ..self.clone() })
     }
+
+    fn advertises(&self, url: &str) -> bool {
+        self.advertise_peer.iter().any(|own| is_same_port(own, url))
+    }
 }
 
 /// Whether two URLs have one scheme, and are spelled alike or resolve to a common address.
 fn is_same_port(one: &str, other: &str) -> bool {
-    let addresses = |url| -> Vec<SocketAddr> {
-        split(url).1.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
-    };
-    let shares_address = || {
-        let theirs = addresses(other);
-        addresses(one).iter().any(|address| theirs.contains(address))
-    };
-    let port = |url: &str| url.rsplit(':').next().map(str::to_owned);
-    split(one).0 == split(other).0
-        && port(one) == port(other)
-        && (same_urls(&[one.to_owned()], &[other.to_owned()]) || shares_address())
+    let has_same_scheme = split(one).0 == split(other).0;
+    let has_same_port = one.rsplit(':').next() == other.rsplit(':').next();
+    if !has_same_scheme || !has_same_port {
+        return false;
+    }
+    if same_urls(&[one.to_owned()], &[other.to_owned()]) {
+        return true;
+    }
+
+    let theirs = addresses(other);
+    addresses(one).iter().any(|address| theirs.contains(address))
+}
+
+/// The addresses to which the host of `url` resolves; none if the lookup fails.
+fn addresses(url: &str) -> Vec<SocketAddr> {
+    let (_, host_port) = split(url);
+    host_port.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -189,23 +189,7 @@ impl Config {
     /// # Errors
     /// A flag is not valid, or contradicts another. The message names it.
     pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
-        let given = |flag: &str| flags.given.iter().any(|known| known == flag);
-        if flags.name.is_empty() {
-            return Err(invalid("--name must not be empty"));
-        }
-        // With a file, etcd keeps the default.
-        if given("listen-client-urls") && !given("advertise-client-urls") && !given("config-file") {
-            return Err(invalid(
-                "--advertise-client-urls is required when --listen-client-urls is set explicitly",
-            ));
-        }
-        check_times(flags.heartbeat_interval, flags.election_timeout)?;
-        if flags.snapshot_count == 0 {
-            return Err(invalid("--snapshot-count must be more than 0"));
-        }
-        if flags.max_request_bytes == 0 {
-            return Err(invalid("--max-request-bytes must be more than 0"));
-        }
+        check_basics(flags)?;
 
         let users = UsersConfig::new(flags)?;
         let data_dir = flags
@@ -220,26 +204,15 @@ impl Config {
         )?;
         dialable("--initial-advertise-peer-urls", &advertise_peer)?;
         let discovery = Discovery::new(flags)?;
-        let initial_cluster = match &flags.initial_cluster {
-            _ if discovery.is_some() => Vec::new(),
-            Some(list) => parse_initial_cluster(list)
-                .map_err(|error| invalid(format!("--initial-cluster: {error}")))?,
-            None => vec![(flags.name.clone(), advertise_peer.clone())],
-        };
-        for (_, urls) in &initial_cluster {
-            dialable("--initial-cluster", urls)?;
-        }
+        let initial_cluster =
+            if discovery.is_some() { Vec::new() } else { listed_founders(flags, &advertise_peer)? };
 
         let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls, Side::Members)?;
         let listen_client =
             listen("--listen-client-urls", &flags.listen_client_urls, Side::Clients)?;
-        let optional = |flag, list: &str| match list {
-            "" => Ok(Vec::new()),
-            list => listen(flag, list, Side::Clients),
-        };
         let listen_client_http =
-            optional("--listen-client-http-urls", &flags.listen_client_http_urls)?;
-        let listen_metrics = optional("--listen-metrics-urls", &flags.listen_metrics_urls)?;
+            listen_if_any("--listen-client-http-urls", &flags.listen_client_http_urls)?;
+        let listen_metrics = listen_if_any("--listen-metrics-urls", &flags.listen_metrics_urls)?;
 
         let for_clients = [&listen_client[..], &listen_client_http, &listen_metrics].concat();
         let advertise_client =
@@ -262,29 +235,17 @@ impl Config {
             listen_client_http,
             listen_metrics,
             advertise_client,
-            claimed_peer: match given("initial-advertise-peer-urls") {
-                true => advertise_peer.clone(),
-                false => Vec::new(),
+            claimed_peer: if flags.is_given("initial-advertise-peer-urls") {
+                advertise_peer.clone()
+            } else {
+                Vec::new()
             },
             advertise_peer,
             initial_cluster,
             discovery,
-            // With the default addresses, a member is for a first try, and no other machine could have joined it.
-            founding_delay: flags.founding_delay.or_else(|| {
-                let may_have_grown =
-                    given("initial-cluster") || given("initial-advertise-peer-urls");
-                (!may_have_grown).then_some(Duration::ZERO)
-            }),
+            founding_delay: founding_delay(flags),
             moved_members: moved_members(flags, peer_certificates.is_some())?,
-            initial_state: match flags.initial_cluster_state.as_str() {
-                "new" => InitialState::New,
-                "existing" => InitialState::Existing,
-                other => {
-                    return Err(invalid(format!(
-                        "unexpected --initial-cluster-state {other:?}: new or existing"
-                    )));
-                }
-            },
+            initial_state: initial_state(flags)?,
             token: flags.initial_cluster_token.clone(),
             heartbeat: Duration::from_millis(flags.heartbeat_interval),
             // The result fits, because it is at most LONGEST_ELECTION.
@@ -409,8 +370,11 @@ impl Config {
 
     /// Whether only holders of a certificate of the trusted CA reach the peer ports.
     pub fn checks_peers(&self) -> bool {
-        self.peer_certificates.as_ref().is_some_and(|it| !it.is_self_signed())
-            && self.listen_peer.iter().all(|it| it.url.starts_with("https://"))
+        let has_ca = self
+            .peer_certificates
+            .as_ref()
+            .is_some_and(|certificates| !certificates.is_self_signed());
+        has_ca && self.listen_peer.iter().all(|listen| listen.url.starts_with("https://"))
     }
 
     /// The peer URLs of the other founding members.
@@ -423,6 +387,71 @@ impl Config {
 /// The directory of log and snapshots within a data directory.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
     crate::data_dir::member_dir(data_dir)
+}
+
+/// Checks the name, the times and the sizes, and that client URLs are advertised.
+fn check_basics(flags: &ServeFlags) -> Result<(), ConfigError> {
+    if flags.name.is_empty() {
+        return Err(invalid("--name must not be empty"));
+    }
+
+    // With a file, etcd keeps the default.
+    if flags.is_given("listen-client-urls")
+        && !flags.is_given("advertise-client-urls")
+        && !flags.is_given("config-file")
+    {
+        return Err(invalid(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        ));
+    }
+
+    check_times(flags.heartbeat_interval, flags.election_timeout)?;
+    if flags.snapshot_count == 0 {
+        return Err(invalid("--snapshot-count must be more than 0"));
+    }
+    if flags.max_request_bytes == 0 {
+        return Err(invalid("--max-request-bytes must be more than 0"));
+    }
+    Ok(())
+}
+
+/// Reads `--initial-cluster`. Without it, this member is the only founder.
+fn listed_founders(
+    flags: &ServeFlags,
+    advertise_peer: &[String],
+) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
+    let founders = match &flags.initial_cluster {
+        Some(list) => parse_initial_cluster(list)
+            .map_err(|error| invalid(format!("--initial-cluster: {error}")))?,
+        None => vec![(flags.name.clone(), advertise_peer.to_vec())],
+    };
+    for (_, urls) in &founders {
+        dialable("--initial-cluster", urls)?;
+    }
+    Ok(founders)
+}
+
+/// Reads a list of further URLs to listen on for clients, which may be empty.
+fn listen_if_any(flag: &str, list: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+    if list.is_empty() { Ok(Vec::new()) } else { listen(flag, list, Side::Clients) }
+}
+
+fn founding_delay(flags: &ServeFlags) -> Option<Duration> {
+    // With the default addresses, a member is for a first try, and no other machine could have joined it.
+    let may_have_grown =
+        flags.is_given("initial-cluster") || flags.is_given("initial-advertise-peer-urls");
+    let default = if may_have_grown { None } else { Some(Duration::ZERO) };
+    flags.founding_delay.or(default)
+}
+
+fn initial_state(flags: &ServeFlags) -> Result<InitialState, ConfigError> {
+    match flags.initial_cluster_state.as_str() {
+        "new" => Ok(InitialState::New),
+        "existing" => Ok(InitialState::Existing),
+        other => {
+            Err(invalid(format!("unexpected --initial-cluster-state {other:?}: new or existing")))
+        }
+    }
 }
 
 /// Reads `--moved-members`. A URL that cannot be dialled would make the transport refuse the listed ones with it.
@@ -492,23 +521,24 @@ fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
     else {
         return Ok(Retention::WithinQuota(quota(flags).unwrap_or(DEFAULT_QUOTA_BYTES)));
     };
-    let refused = |reason: &dyn std::fmt::Display| {
-        invalid(format!("--auto-compaction-retention={kept}: {reason}"))
-    };
 
     if by_revision {
         return match kept.parse() {
             Ok(0) => Ok(Retention::All),
             Ok(revisions @ 1..) => Ok(Retention::Revisions(revisions)),
-            _ => Err(refused(&"a number of revisions is expected, 0 or more")),
+            _ => Err(bad_retention(kept, "a number of revisions is expected, 0 or more")),
         };
     }
 
     let time = match kept.parse::<u32>() {
         Ok(hours) => Duration::from_secs(3600 * u64::from(hours)),
-        Err(_) => go::duration(kept).map_err(|error| refused(&error))?,
+        Err(_) => go::duration(kept).map_err(|error| bad_retention(kept, error))?,
     };
     Ok(if time.is_zero() { Retention::All } else { Retention::Time(time) })
+}
+
+fn bad_retention(kept: &str, reason: impl std::fmt::Display) -> ConfigError {
+    invalid(format!("--auto-compaction-retention={kept}: {reason}"))
 }
 
 /// Reads names that are separated by commas. `*` allows all names, as an empty list does.
@@ -521,13 +551,16 @@ fn allow_list(list: &str) -> Vec<String> {
 /// Reads `--cors`. An origin needs a scheme, because a browser sends `https://example.com`, never `example.com`.
 fn cors_origins(list: &str) -> Result<Vec<String>, ConfigError> {
     let origins = allow_list(list);
-    let is_origin = |name: &str| name.starts_with("http://") || name.starts_with("https://");
     if let Some(name) = origins.iter().find(|name| !is_origin(name)) {
         return Err(invalid(format!(
             "--cors: {name:?} is not an origin such as https://example.com"
         )));
     }
     Ok(origins)
+}
+
+fn is_origin(name: &str) -> bool {
+    name.starts_with("http://") || name.starts_with("https://")
 }
 
 fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {

@@ -25,7 +25,9 @@ impl Config {
             fill_in(urls, &self.listen_peer, &peer)?;
         }
         fill_in(&mut self.advertise_client, &self.listen_client, &client)?;
-        (self.listen_peer, self.listen_client) = (peer, client);
+
+        self.listen_peer = peer;
+        self.listen_client = client;
         Ok(())
     }
 }
@@ -54,7 +56,7 @@ fn fill_in(
             asked.is_secure == is_secure && asked.tcp().is_some_and(|address| address.port() == 0)
         });
         let address =
-            chosen.min_by_key(|(asked, _)| asked.url != *url).and_then(|(_, it)| it.tcp());
+            chosen.min_by_key(|(asked, _)| asked.url != *url).and_then(|(_, bound)| bound.tcp());
         let Some(address) = address else {
             return Err(invalid(format!("{url} is advertised, and no such URL is listened on"))
                 .help("advertise the port that this member listens on"));

@@ -35,6 +35,12 @@ fn describe(error: &Error) -> String {
     }
 }
 
+/// `None` for the target ".", which says that there is no such service (RFC 2782).
+fn host_and_port(record: &Srv) -> Option<(String, u16)> {
+    let host = record.target.as_str().trim_end_matches('.');
+    if host.is_empty() { None } else { Some((host.to_owned(), record.port)) }
+}
+
 impl Resolver {
     /// Without the file, the name server is on this machine, as in resolv.conf(5).
     pub(super) fn of_system() -> Self {
@@ -53,14 +59,7 @@ impl Resolver {
         for name in self.spellings(name) {
             let records = self.ask(&name)?;
             if !records.is_empty() {
-                let target =
-                    |it: &Srv| (it.target.as_str().trim_end_matches('.').to_owned(), it.port);
-                // The target "." says that there is no such service (RFC 2782).
-                return Ok(records
-                    .iter()
-                    .map(target)
-                    .filter(|(host, _)| !host.is_empty())
-                    .collect());
+                return Ok(records.iter().filter_map(host_and_port).collect());
             }
         }
         Ok(Vec::new())

@@ -60,27 +60,20 @@ impl SelfSigned {
         if self.exists() {
             return Ok(());
         }
-        let failed = |error: &dyn std::error::Error| {
-            let dir = self.dir.display();
-            ConfigError::new(
-                ErrorKind::Io,
-                format_args!("cannot make a certificate in {dir}: {error}"),
-            )
-        };
 
         let now = SystemTime::now();
         let made = Request::new(&self.hosts)
             .common_name("oarlock")
             .valid(now - Duration::from_secs(3600), now + YEAR * self.years)
             .self_signed()
-            .map_err(|error| failed(&error))?;
+            .map_err(|error| self.failure(&error))?;
 
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)
             .and_then(|()| made.write(self.cert(), self.key()))
-            .map_err(|error| failed(&error))?;
+            .map_err(|error| self.failure(&error))?;
 
         log::info!(
             target: "oarlock_server::tls::self_signed",
@@ -90,5 +83,10 @@ impl SelfSigned {
             self.years
         );
         Ok(())
+    }
+
+    fn failure(&self, error: &dyn std::error::Error) -> ConfigError {
+        let dir = self.dir.display();
+        ConfigError::new(ErrorKind::Io, format_args!("cannot make a certificate in {dir}: {error}"))
     }
 }

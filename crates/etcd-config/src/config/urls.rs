@@ -106,29 +106,29 @@ pub(super) fn dialable(flag: &str, urls: &[String]) -> Result<(), ConfigError> {
 
 /// Checks URLs to listen on, and resolves them.
 pub(super) fn listen(flag: &str, list: &str, side: Side) -> Result<Vec<ListenUrl>, ConfigError> {
-    let resolve = |url: String| {
-        if let Some(file) = socket_file(&url) {
-            let address = ListenAddress::Unix(file.into());
-            return Ok(ListenUrl { address, is_secure: url.starts_with("unixs"), url });
-        }
+    advertised(flag, list, side)?.into_iter().map(|url| resolve(flag, url)).collect()
+}
 
-        let (is_secure, host_port) = split(&url);
-        let localhost = host_port.starts_with("localhost:");
-        if !localhost && host_port.parse::<SocketAddr>().is_err() {
-            return Err(invalid(format!(
-                "{flag}: expected an IP address or localhost in the URL to bind to, not {url}"
-            )));
-        }
+fn resolve(flag: &str, url: String) -> Result<ListenUrl, ConfigError> {
+    if let Some(file) = socket_file(&url) {
+        let address = ListenAddress::Unix(file.into());
+        return Ok(ListenUrl { address, is_secure: url.starts_with("unixs"), url });
+    }
 
-        let addresses = host_port
-            .to_socket_addrs()
-            .map_err(|error| invalid(format!("{flag}: {url}: {error}")))?;
-        // For localhost, prefers the IPv4 address, because people and scripts use "http://127.0.0.1".
-        let address = addresses.min_by_key(SocketAddr::is_ipv6);
-        let address = address.ok_or_else(|| invalid(format!("{flag}: {url} has no address")))?;
-        Ok(ListenUrl { address: ListenAddress::Tcp(address), is_secure, url })
-    };
-    advertised(flag, list, side)?.into_iter().map(resolve).collect()
+    let (is_secure, host_port) = split(&url);
+    let localhost = host_port.starts_with("localhost:");
+    if !localhost && host_port.parse::<SocketAddr>().is_err() {
+        return Err(invalid(format!(
+            "{flag}: expected an IP address or localhost in the URL to bind to, not {url}"
+        )));
+    }
+
+    let addresses =
+        host_port.to_socket_addrs().map_err(|error| invalid(format!("{flag}: {url}: {error}")))?;
+    // For localhost, prefers the IPv4 address, because people and scripts use "http://127.0.0.1".
+    let address = addresses.min_by_key(SocketAddr::is_ipv6);
+    let address = address.ok_or_else(|| invalid(format!("{flag}: {url} has no address")))?;
+    Ok(ListenUrl { address: ListenAddress::Tcp(address), is_secure, url })
 }
 
 /// Refuses `https` without certificates, which come from these flags.

@@ -7,12 +7,10 @@ use super::{Config, ListenUrl, urls::split};
 /// The warnings about combinations of flags, which are logged at the start.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut warnings = config.users.warnings.clone();
-    let has_only_http = |urls: &[ListenUrl]| urls.iter().all(|url| !url.is_secure);
-    if config.client_certificates.is_some()
-        && has_only_http(&config.listen_client)
-        && has_only_http(&config.listen_client_http)
-        && has_only_http(&config.listen_metrics)
-    {
+    let for_clients = [&config.listen_client[..], &config.listen_client_http].concat();
+
+    let serves_tls = for_clients.iter().chain(&config.listen_metrics).any(|url| url.is_secure);
+    if config.client_certificates.is_some() && !serves_tls {
         warnings.push(unused("--listen-client-urls", "--cert-file"));
     }
 
@@ -24,12 +22,10 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ));
     }
 
-    let for_clients = [&config.listen_client[..], &config.listen_client_http].concat();
     warnings.extend(lacks_ipv6("--listen-peer-urls", &config.listen_peer, &config.advertise_peer));
     warnings.extend(lacks_ipv6("--listen-client-urls", &for_clients, &config.advertise_client));
 
     let ours = [&config.listen_peer[..], &for_clients].concat();
-    let is_public = |url: &ListenUrl| url.tcp().is_some_and(|address| !address.ip().is_loopback());
     let open = ours.iter().filter(|url| !url.is_secure && is_public(url));
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
     if !open.is_empty() {
@@ -54,23 +50,34 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     warnings
 }
 
+fn is_public(url: &ListenUrl) -> bool {
+    url.tcp().is_some_and(|address| !address.ip().is_loopback())
+}
+
 fn unused(urls: &str, cert: &str) -> String {
     format!("{cert} has no effect, because no URL in {urls} begins with https")
 }
 
 /// In etcd, `0.0.0.0` serves IPv6 too, so its users may rely on that.
 fn lacks_ipv6(flag: &str, listen: &[ListenUrl], advertised: &[String]) -> Option<String> {
-    let addresses = || listen.iter().filter_map(ListenUrl::tcp);
-    if !addresses().any(|it| it.ip() == Ipv4Addr::UNSPECIFIED) || addresses().any(|it| it.is_ipv6())
-    {
+    let mut addresses = listen.iter().filter_map(ListenUrl::tcp);
+    let has_ipv4_wildcard = addresses.clone().any(|address| address.ip() == Ipv4Addr::UNSPECIFIED);
+    let has_ipv6 = addresses.any(|address| address.is_ipv6());
+    if !has_ipv4_wildcard || has_ipv6 {
         return None;
     }
-    let is_ipv6 = |address: SocketAddrV6| address.ip().to_ipv4_mapped().is_none();
-    let url = advertised.iter().find(|url| split(url).1.parse().is_ok_and(is_ipv6))?;
+
+    let url = advertised.iter().find(|url| is_ipv6(url))?;
     Some(format!(
         "this member advertises {url}, but 0.0.0.0 accepts only IPv4, unlike in etcd: write [::] in {flag}, which \
          accepts IPv6 too"
     ))
+}
+
+/// Whether the host of `url` is an IPv6 address that stands for no IPv4 one.
+fn is_ipv6(url: &str) -> bool {
+    let (_, host_port) = split(url);
+    host_port.parse::<SocketAddrV6>().is_ok_and(|address| address.ip().to_ipv4_mapped().is_none())
 }
 
 #[cfg(test)]

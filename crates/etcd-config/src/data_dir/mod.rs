@@ -54,9 +54,16 @@ pub(crate) fn member_dir(data_dir: &Path) -> PathBuf {
 
 /// Whether the member's files lie, or would lie, below those of etcd.
 pub fn is_nested(data_dir: &Path) -> bool {
+    if is_import_begun(data_dir) {
+        return true;
+    }
+    if !database(data_dir).is_file() {
+        return false;
+    }
+
     let member = data_dir.join("member");
-    let has_own = || member.join(WAL_DIR_ID).exists() || may_have_log(&member);
-    is_import_begun(data_dir) || database(data_dir).is_file() && !has_own()
+    let has_own = member.join(WAL_DIR_ID).exists() || may_have_log(&member);
+    !has_own
 }
 
 pub(crate) fn is_import_begun(data_dir: &Path) -> bool {
@@ -100,43 +107,53 @@ pub fn keep_etcd_out(data_dir: &Path) -> Result<(), ConfigError> {
         return Ok(());
     }
     let path = data_dir.join(BARRIER);
-    let create = || -> io::Result<()> {
-        if path.is_file() {
-            fs::remove_file(&path)?; // left by an etcd that was killed
-        }
-        if !path.join("README").exists() {
-            fs::create_dir_all(&path)?;
-            fs::write(path.join("README"), NOTE)?;
-        }
-        File::open(data_dir.join("member"))?.sync_all()?;
+    shut_out_etcd(data_dir, &path).map_err(|error| unusable(&path, &error))
+}
 
-        let database = database(data_dir);
-        if database.exists() {
-            fs::rename(&database, database.with_file_name("imported.db"))?; // so that it is imported only once (D5)
-            File::open(data_dir.join("member/snap"))?.sync_all()?;
-        }
+/// Makes the barrier at `path`, renames the database, and records that in the barrier.
+fn shut_out_etcd(data_dir: &Path, path: &Path) -> io::Result<()> {
+    if path.is_file() {
+        fs::remove_file(path)?; // left by an etcd that was killed
+    }
+    if !path.join("README").exists() {
+        fs::create_dir_all(path)?;
+        fs::write(path.join("README"), NOTE)?;
+    }
+    File::open(data_dir.join("member"))?.sync_all()?;
 
-        if !is_database_renamed(data_dir) {
-            File::create(path.join(RENAMED))?;
-            File::open(&path)?.sync_all()?;
-        }
-        Ok(())
-    };
-    create().map_err(|error| unusable(&path, &error))
+    let database = database(data_dir);
+    if database.exists() {
+        fs::rename(&database, database.with_file_name("imported.db"))?; // so that it is imported only once (D5)
+        File::open(data_dir.join("member/snap"))?.sync_all()?;
+    }
+
+    if !is_database_renamed(data_dir) {
+        File::create(path.join(RENAMED))?;
+        File::open(path)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// The data directory of a member without `--data-dir`: `<name>.oarlock`, unless only etcd's default has a member for
 /// oarlock. etcd's runbook restores to there.
 pub(crate) fn default_dir(name: &str, wal_dir: Option<&Path>) -> PathBuf {
-    let [own, of_etcd] = ["oarlock", "etcd"].map(|it| PathBuf::from(format!("{name}.{it}")));
+    let own = PathBuf::from(format!("{name}.oarlock"));
+    let of_etcd = PathBuf::from(format!("{name}.etcd"));
     let is_etcds = !own.join("member").exists() && can_serve(&of_etcd, wal_dir);
     if is_etcds { of_etcd } else { own }
 }
 
 /// Whether `data_dir` was made by etcd's restore, and is imported or can be.
 pub(crate) fn can_serve(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
-    let is_restore = |dir: PathBuf| read_log(&dir).is_ok_and(|member| member.is_some());
-    is_import_begun(data_dir) || is_nested(data_dir) && etcd_logs(data_dir, wal_dir).any(is_restore)
+    if is_import_begun(data_dir) {
+        return true;
+    }
+    is_nested(data_dir) && has_restore_log(data_dir, wal_dir)
+}
+
+/// Whether a log of etcd is still as etcd's restore has left it.
+pub(crate) fn has_restore_log(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    etcd_logs(data_dir, wal_dir).any(|dir| read_log(&dir).is_ok_and(|member| member.is_some()))
 }
 
 /// The directories with a log of etcd. `wal_dir` comes last.
@@ -172,9 +189,12 @@ pub(crate) fn entries(dir: &Path) -> Vec<PathBuf> {
 /// etcd names a segment by its number and its first index (`walName` in its `server/storage/wal/util.go`), each with 16
 /// hexadecimal digits. oarlock uses only the number, with 8 digits.
 fn is_segment_of_etcd(name: &str) -> bool {
-    let hex = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
-    numbers.is_some_and(|(number, index)| hex(number) && hex(index))
+    numbers.is_some_and(|(number, index)| is_16_hex_digits(number) && is_16_hex_digits(index))
+}
+
+fn is_16_hex_digits(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn unusable(path: &Path, error: &io::Error) -> ConfigError {

@@ -79,22 +79,25 @@ struct Snapshot {
 /// else than the records of a restore.
 pub(super) fn read(segment: &Path) -> io::Result<Option<(u64, Cluster)>> {
     let mut file = File::open(segment)?;
-    let mut next_piece = || {
-        let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-        file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece).map(|_| Bytes::from(piece))
-    };
-    let mut records = Records { rest: next_piece()?, crc: CRC_32C.digest() };
+    let mut records = Records { rest: next_piece(&mut file)?, crc: CRC_32C.digest() };
     let Some(founded) = founders(&mut records) else { return Ok(None) };
 
     // etcd allocates the whole segment in advance.
-    let (mut rest, zeros) = (records.rest, vec![0; PIECE_BYTES as usize]);
+    let zeros = vec![0; PIECE_BYTES as usize];
+    let mut rest = records.rest;
     while zeros.starts_with(&rest) {
-        rest = next_piece()?;
+        rest = next_piece(&mut file)?;
         if rest.is_empty() {
             return Ok(Some(founded));
         }
     }
     Ok(None)
+}
+
+fn next_piece(file: &mut File) -> io::Result<Bytes> {
+    let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
+    file.take(PIECE_BYTES).read_to_end(&mut piece)?;
+    Ok(piece.into())
 }
 
 fn founders(records: &mut Records) -> Option<(u64, Cluster)> {

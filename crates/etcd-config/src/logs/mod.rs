@@ -54,21 +54,20 @@ impl Logger {
         }
 
         let format = flags.log.format();
-        let (mut outputs, mut journal) = (Vec::new(), None);
+        let mut outputs = Vec::new();
+        let mut journal = None;
         for &name in &names {
-            let failed = |error: io::Error| {
-                invalid(format!("--log-outputs: cannot open {name}: {error}")).at(name)
-            };
             let target = match name {
                 "stderr" => Target::Stderr,
                 "stdout" => Target::Stdout,
                 "systemd/journal" => {
-                    journal = Some(Journal::new(journal::SOCKET).map_err(failed)?);
+                    let opened = Journal::new(journal::SOCKET);
+                    journal = Some(opened.map_err(|error| cannot_open(name, &error))?);
                     continue;
                 }
                 path => {
                     let file = OpenOptions::new().create(true).append(true).open(path);
-                    Target::Pipe(Box::new(file.map_err(failed)?))
+                    Target::Pipe(Box::new(file.map_err(|error| cannot_open(name, &error))?))
                 }
             };
             outputs.push(output(flags, format, target));
@@ -80,8 +79,10 @@ impl Logger {
     }
 
     fn plain(flags: &ServeFlags) -> Self {
-        let (format, stderr) = (Format::Text, || output(flags, Format::Text, Target::Stderr));
-        Self { outputs: vec![stderr()], journal: None, stderr: stderr(), format, is_plain: true }
+        let format = Format::Text;
+        let outputs = vec![output(flags, format, Target::Stderr)];
+        let stderr = output(flags, format, Target::Stderr);
+        Self { outputs, journal: None, stderr, format, is_plain: true }
     }
 
     /// The most detailed level of which a line may be written, for [`log::set_max_level`].
@@ -104,32 +105,41 @@ impl Log for Logger {
         for output in &self.outputs {
             output.log(record);
         }
-        if let Some(journal) = self.journal.as_ref().filter(|_| self.stderr.matches(record))
-            && journal.send(record.level(), &line(self.format, record)).is_err()
+
+        if let Some(journal) = &self.journal
+            && self.stderr.matches(record)
         {
-            self.stderr.log(record);
+            let sent = journal.send(record.level(), &line(self.format, record));
+            if sent.is_err() {
+                self.stderr.log(record);
+            }
         }
     }
 
     fn flush(&self) {}
 }
 
+fn cannot_open(output: &str, error: &io::Error) -> ConfigError {
+    invalid(format!("--log-outputs: cannot open {output}: {error}")).at(output)
+}
+
 /// Refuses a misspelt level, which would pass for the name of a module, and silence all others.
 fn check_filter(filter: &str) -> Result<(), ConfigError> {
-    const MODULES: [&str; 9] =
-        ["oarlock", "raft", "rustls", "h2", "hyper", "tonic", "tokio", "tower", "axum"];
-    let is_known = |word: &str| {
-        word.parse::<LevelFilter>().is_ok()
-            || ABOVE_ERROR.contains(&word)
-            || MODULES.iter().any(|module| word.starts_with(module))
-    };
     let mut words =
         filter.split('/').take(1).flat_map(|directives| directives.split(',')).map(str::trim);
-    match words.find(|word| !word.is_empty() && !word.contains('=') && !is_known(word)) {
+    match words.find(|word| !word.is_empty() && !word.contains('=') && !is_level_or_module(word)) {
         Some(word) => Err(invalid(format_args!("--log-level: {word:?} is not a level"))
             .help("give debug, info, warn or error")),
         None => Ok(()),
     }
+}
+
+fn is_level_or_module(word: &str) -> bool {
+    const MODULES: [&str; 9] =
+        ["oarlock", "raft", "rustls", "h2", "hyper", "tonic", "tokio", "tower", "axum"];
+    word.parse::<LevelFilter>().is_ok()
+        || ABOVE_ERROR.contains(&word)
+        || MODULES.iter().any(|module| word.starts_with(module))
 }
 
 /// An item of `--log-outputs`, with one spelling for each stream.
@@ -155,7 +165,7 @@ fn line(format: Format, record: &Record<'_>) -> String {
 /// `--log-level` overrides `RUST_LOG`, which overrides the default of the flag.
 fn output(flags: &ServeFlags, format: Format, target: Target) -> env_logger::Logger {
     let mut builder = log_filters(&flags.log_level);
-    if !flags.given.iter().any(|flag| flag == "log-level") {
+    if !flags.is_given("log-level") {
         builder.parse_default_env();
     }
     match format {

@@ -11,8 +11,12 @@ const RESERVED: [&str; 5] = ["level", "ts", "logger", "caller", "msg"];
 
 /// One JSON object, without a line end.
 pub(super) fn json(record: &Record<'_>, now: Timestamp) -> String {
-    let (level, logger, caller) = (level(record), quoted(record.target()), quoted(caller(record)));
-    let (message, fields) = (quoted(record.args()), fields(record));
+    let level = level(record);
+    let logger = quoted(record.target());
+    let caller = quoted(caller(record));
+    let message = quoted(record.args());
+    let fields = fields(record);
+
     let comma = if fields.is_empty() { "" } else { "," };
     format!(
         r#"{{"level":"{level}","ts":"{now:.6}","logger":{logger},"caller":{caller},"msg":{message}{comma}{fields}}}"#
@@ -21,7 +25,9 @@ pub(super) fn json(record: &Record<'_>, now: Timestamp) -> String {
 
 /// The same values between tabs, and then the fields as JSON.
 pub(super) fn console(record: &Record<'_>, now: Timestamp) -> String {
-    let (level, logger, caller) = (level(record), record.target(), caller(record));
+    let level = level(record);
+    let logger = record.target();
+    let caller = caller(record);
     format!("{now:.6}\t{level}\t{logger}\t{caller}\t{}", message(record))
 }
 
@@ -29,9 +35,10 @@ pub(super) fn console(record: &Record<'_>, now: Timestamp) -> String {
 pub(super) fn message(record: &Record<'_>) -> String {
     let mut line = String::new();
     for character in record.args().to_string().chars() {
-        match character.is_control() {
-            true => line.extend(character.escape_default()),
-            false => line.push(character),
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
         }
     }
 

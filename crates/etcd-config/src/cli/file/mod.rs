@@ -140,14 +140,17 @@ impl Translation<'_> {
             Node::Map(entries) => entries,
             _ => return Err(shape(entry, "indented keys")),
         };
-        entries.iter().try_for_each(|entry| {
+
+        for entry in entries {
             if section == "discovery-config" && entry.key == "client" {
-                return self.section(section, entry);
+                self.section(section, entry)?;
+                continue;
             }
             let known =
                 NESTED.iter().find(|(outer, key, _)| *outer == section && *key == entry.key);
-            self.set(known.map_or("", |(.., flag)| flag), entry)
-        })
+            self.set(known.map_or("", |(.., flag)| flag), entry)?;
+        }
+        Ok(())
     }
 
     /// Gives the value of `entry` to the flag `name`, if there is such a flag.
@@ -168,13 +171,11 @@ impl Translation<'_> {
         }
 
         let text = text(entry)?;
-        let is_same =
-            |other: &Setting| own.map_or(other.name == name, |it| has_name(it, &other.name));
-        if let Some(earlier) = self.settings.iter().position(is_same).filter(|_| !text.is_empty()) {
-            let earlier = self.settings.remove(earlier).source;
-            self.warn(entry, &format!("overrides the same setting in {earlier}"));
+        if text.is_empty() {
+            return Ok(());
         }
-        if text.is_empty() || (text == "0" && ZERO_IS_DEFAULT.contains(&name)) {
+        self.remove_earlier(name, own, entry);
+        if text == "0" && ZERO_IS_DEFAULT.contains(&name) {
             return Ok(());
         }
 
@@ -191,6 +192,18 @@ impl Translation<'_> {
         }
         self.settings.push(setting);
         Ok(())
+    }
+
+    /// Removes the setting that `entry` overrides, with a warning. `own` is the flag `name`, if the server has it.
+    fn remove_earlier(&mut self, name: &str, own: Option<&Arg>, entry: &Entry) {
+        let earlier = self.settings.iter().position(|other| match own {
+            Some(arg) => has_name(arg, &other.name),
+            None => other.name == name,
+        });
+        if let Some(earlier) = earlier {
+            let source = self.settings.remove(earlier).source;
+            self.warn(entry, &format!("overrides the same setting in {source}"));
+        }
     }
 
     /// Spells a time or a number as the flag takes it.
@@ -234,14 +247,17 @@ fn shape(entry: &Entry, expected: &'static str) -> Fault {
 
 /// The value as one text, with commas between the items of a list, and without the line end of a block scalar.
 fn text(entry: &Entry) -> Result<String, Fault> {
-    let scalar = |node: &Node| match node {
+    let Node::List(items) = &entry.value else { return scalar(&entry.value, entry) };
+    let texts: Result<Vec<_>, _> = items.iter().map(|item| scalar(item, entry)).collect();
+    Ok(texts?.join(","))
+}
+
+/// The text of `node`, which is the value of `entry` or an item of it.
+fn scalar(node: &Node, entry: &Entry) -> Result<String, Fault> {
+    match node {
         Node::Null => Ok(String::new()),
         Node::Text(text) => Ok(text.trim_end_matches('\n').to_owned()),
         _ => Err(shape(entry, "a value or a list of values")),
-    };
-    match &entry.value {
-        Node::List(items) => Ok(items.iter().map(scalar).collect::<Result<Vec<_>, _>>()?.join(",")),
-        node => scalar(node),
     }
 }
 

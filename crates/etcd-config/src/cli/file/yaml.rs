@@ -88,27 +88,30 @@ pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Fault> {
 
 /// Decodes UTF-8, or the UTF-16 that PowerShell writes.
 fn decode(bytes: &[u8]) -> Result<String, Fault> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or(0)
-    };
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes).ok_or(0),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes).ok_or(0),
         _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.valid_up_to()),
     };
-    let fault = |before: &[u8]| {
-        let line = before.split(|byte| *byte == b'\n').count();
-        Fault { line, cause: Cause::Encoding }
-    };
-    let text = text.map_err(|valid| fault(&bytes[..valid]))?;
+    let text = text.map_err(|valid| encoding_fault(&bytes[..valid]))?;
 
     // The parser would take a zero for the end of the file.
     match text.split_once('\0') {
-        Some((before, _)) => Err(fault(before.as_bytes())),
+        Some((before, _)) => Err(encoding_fault(before.as_bytes())),
         None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
     }
+}
+
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    String::from_utf16(&units).ok()
+}
+
+/// The fault of a file that cannot be decoded beyond the bytes `before`.
+fn encoding_fault(before: &[u8]) -> Fault {
+    let line = before.split(|byte| *byte == b'\n').count();
+    Fault { line, cause: Cause::Encoding }
 }
 
 struct Reader<'a> {
@@ -187,7 +190,8 @@ impl<'a> Reader<'a> {
     }
 
     fn map(&mut self, depth: usize) -> Result<Node, Fault> {
-        let (mut merged, mut own) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut own = Vec::new();
         loop {
             let event = self.next()?;
             if event == Event::MappingEnd {
@@ -222,7 +226,9 @@ impl Node {
         match self {
             Self::Null | Self::Text(_) => 0,
             Self::List(items) => 1 + items.iter().map(Self::depth).max().unwrap_or(0),
-            Self::Map(entries) => 1 + entries.iter().map(|it| it.value.depth()).max().unwrap_or(0),
+            Self::Map(entries) => {
+                1 + entries.iter().map(|entry| entry.value.depth()).max().unwrap_or(0)
+            }
         }
     }
 }
