@@ -542,6 +542,7 @@ impl Config {
         if self.election_timeout().as_secs() > 24 * 3600 {
             return Err(ConfigError::ElectionTimeout);
         }
+
         if self.0.max_waiting_proposals == 0 {
             return Err(ConfigError::NoRequests);
         }
@@ -560,9 +561,11 @@ impl Config {
                 message: self.0.max_size_per_msg,
             });
         }
+
         if self.0.snapshot_count == 0 || self.0.snapshot_bytes == 0 {
             return Err(ConfigError::SnapshotCount);
         }
+
         if self.0.lease_drift.is_some() && !self.0.check_quorum {
             return Err(ConfigError::LeaseWithoutCheckQuorum);
         }

@@ -155,6 +155,7 @@ impl Admission {
                 None
             }
         };
+
         let must_wait = reason.is_some() || answers.contains(&Answer::Pending);
         Ok(if must_wait { Decision::Wait { reason } } else { Decision::Start })
     }
@@ -191,9 +192,11 @@ impl Founder {
         if answers.contains(&Answer::Remembers) {
             return Err(Unwelcome::AlreadyBootstrapped { id });
         }
+
         let clusters: Vec<_> =
             answers.iter().filter_map(|answer| answer.cluster(is_waiting)).collect();
         self.adopt_begun_variant(&clusters);
+
         let mut strangers = 0;
         for known in clusters {
             let (is_ours, is_predecessor) = (self.is_ours(known), self.is_predecessor(known));
@@ -215,6 +218,7 @@ impl Founder {
             if is_ours && has_run(known, id) {
                 return Err(Unwelcome::AlreadyBootstrapped { id });
             }
+
             if !is_ours {
                 self.other_cluster = Some(known.id());
                 // A peer that runs alone may have started with a package's defaults, and be the next to start over.
@@ -225,6 +229,7 @@ impl Founder {
         if strangers > 0 && strangers == answers.len() {
             return Err(Unwelcome::Strangers { ours: self.cluster.id() });
         }
+
         let is_fellow =
             |answer: &Answer| answer.cluster(true).is_some_and(|known| self.is_ours(known));
         let Some(theirs) = self.other_cluster.filter(|_| !answers.iter().all(is_fellow)) else {
@@ -252,6 +257,7 @@ impl Founder {
                 theirs.count(),
             )
         };
+
         let running = self.variants.iter().rev().filter(|variant| weigh(variant).1 > 0);
         if let Some(begun) = running.max_by_key(weigh) {
             self.cluster = begun.clone();

@@ -138,6 +138,7 @@ pub(super) fn cluster_of_backup(
     };
     let hashed = Hashed { to: io::sink(), update };
     ViewWriter::new(hashed).write_view(content).map_err(BootError::Backup)?;
+
     let hash: [u8; 32] = hash.finalize().into();
     Ok((founders.clone().founded_with(&hash).with_history(None), fingerprint.finish()))
 }
@@ -163,6 +164,7 @@ pub fn found_from_state(
 ) -> Result<Recovered, BootError> {
     expect_empty(&store.state()?)?;
     check_self(id, cluster)?;
+
     let is_bare = content.is_none();
     let library = cluster.levels().library;
     if library > levels::LIBRARY || is_bare && library < levels::BARE_HEADS {
@@ -170,6 +172,7 @@ pub fn found_from_state(
             "their library level does not fit this version or this state",
         ));
     }
+
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         let written = match content {
             Some(view) => head.write_to(to).and_then(|()| ViewWriter::new(to).write_view(view)),
@@ -177,6 +180,7 @@ pub fn found_from_state(
         };
         written.map_err(not_written)
     };
+
     let history = cluster.history().filter(|it| it.index == INDEX && library >= levels::HISTORY);
     let cluster = cluster.clone().with_history(history);
     let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
@@ -201,6 +205,7 @@ fn found_at_snapshot(
     let mark = SnapshotMark { index: INDEX, term: TERM, conf_state };
     let (window, births) = (Window::new(), BTreeMap::new());
     let head = SnapshotHead { mark: mark.clone(), cluster: cluster.clone(), window, births };
+
     let mut sink = snapshots.create(head.id())?;
     let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
     write_file(&head, &mut buffered)?;
@@ -218,6 +223,7 @@ fn found_at_snapshot(
         ..LogBatch::default()
     };
     write(id, store, &batch)?;
+
     let mut ids = LoggedIds::default();
     ids.install(cluster.history());
     Ok(Recovered {

@@ -61,6 +61,7 @@ pub(super) fn find_snapshot(
     state: &LogState,
 ) -> Result<Option<FoundSnapshot>, BootError> {
     let Some(mark) = &state.snapshot else { return Ok(None) };
+
     let vouched = |id: SnapshotId| {
         id == mark.id()
             || id.index < mark.index
@@ -86,6 +87,7 @@ pub(super) fn find_snapshot(
             mark.id()
         );
     }
+
     let mut source = snapshots.open(id)?;
     let (head, has_content) = SnapshotHead::read_any(&mut source.content)
         .map_err(|source| BootError::SnapshotHead { id, source })?;
@@ -121,6 +123,7 @@ pub(super) fn check_log(
     let mut index = bounds.snapshot.index;
     let mut term = bounds.snapshot.term;
     let mut changes = ConfChangeIndex::none_through(index);
+
     while index < bounds.last {
         let chunk = reader.entries(index + 1, bounds.last + 1, CHUNK)?;
         if chunk.is_empty() {
@@ -136,12 +139,14 @@ pub(super) fn check_log(
                 let (index, term, previous) = (found, entry.term, term);
                 return Err(BootError::TermGoesBack { index, term, previous });
             }
+
             check_entry(&entry)?;
             index = found;
             term = entry.term;
             on_entry(entry);
         }
     }
+
     if bounds.term < term {
         return Err(BootError::TermBehindLog { term: bounds.term, last_term: term });
     }

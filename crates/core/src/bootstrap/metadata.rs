@@ -220,6 +220,7 @@ impl Metadata {
         if record.version != version {
             return Err(MetadataError::Version(record.version));
         }
+
         for (number, what) in [
             (record.id, "member"),
             (record.cluster_id, "cluster"),
@@ -230,6 +231,7 @@ impl Metadata {
                 return Err(MetadataError::Missing(what));
             }
         }
+
         Ok(Self {
             id: record.id,
             cluster_id: record.cluster_id,

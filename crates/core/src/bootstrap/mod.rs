@@ -333,6 +333,7 @@ impl Recovered {
             log::error!(target: LOG_TARGET, "member {:x} cannot start: {changed}", self.id);
             return false;
         }
+
         Metadata::decode(state.metadata.clone()).is_ok_and(|metadata| {
             (metadata.id, metadata.cluster_id) == (self.id, self.cluster.id())
                 && (metadata.birth, metadata.incarnation) == (self.birth, self.incarnation)
@@ -374,6 +375,7 @@ impl Recovered {
         let (start, hard_state) = (self.snapshot.clone(), self.hard_state.clone());
         let changes = self.changes.clone();
         let mut view = LogView::with_changes(reader, start, hard_state, budget, changes)?;
+
         if self.is_bare {
             view.set_bare_head(self.applied());
         } else if let Some(head) = &self.head {

@@ -171,6 +171,7 @@ impl RunningMember {
         {
             return Err(Unwelcome::Verdict { id: *id, verdict: Verdict::LeftOut { by } });
         }
+
         let objections: BTreeMap<_, _> = answers
             .iter()
             .filter_map(|(peer, known)| Some((*peer, self.objection(*peer, known)?)))
@@ -178,12 +179,14 @@ impl RunningMember {
         let is_majority = |counts: &dyn Fn(&u64) -> bool| {
             2 * voters.iter().filter(|it| counts(it)).count() > voters.len()
         };
+
         // A learner never forgets its leader.
         let has_leader = self.has_leader && voters.contains(id);
         let has_majority = has_leader
             || is_majority(&|voter| {
                 voter == id || answers.contains_key(voter) && !objections.contains_key(voter)
             });
+
         for known in answers.values() {
             let is_same_cluster =
                 known.id() == cluster.id() || is_variant(cluster.id(), known.id());
@@ -196,6 +199,7 @@ impl RunningMember {
                 return Err(Unwelcome::Removed { id: *id });
             }
         }
+
         // A founder at higher levels (L11), or a founder that bootstrapped again alone (M9), stops itself when it
         // queries this member.
         let gives_way = |known: &Cluster| {
@@ -230,6 +234,7 @@ impl RunningMember {
             let agree = others.clone().filter(|it| answers.get(&it.id).is_some_and(lists_another));
             lists_another(known) && 2 * agree.count() > others.count()
         };
+
         if self.is_sole_founder() && answers.values().any(has_majority) {
             return Err(Unwelcome::AlreadyBootstrapped { id: self.id });
         }
@@ -260,6 +265,7 @@ impl RunningMember {
         if answers.iter().any(|known| self.is_removed_by(known)) {
             return Err(Unwelcome::Removed { id: self.id });
         }
+
         let is_other = |known: &&Cluster| {
             !self.shares_history(known)
                 && (self.is_foreign(known) || self.is_other_directory(known))
@@ -268,6 +274,7 @@ impl RunningMember {
             let mut listed = urls.iter().filter_map(|url| known.member_by_peer_url(url));
             listed.any(|listed| listed.id != self.id && !listed.is_started())
         };
+
         let is_odd = self.is_sole_founder() || answers.iter().any(expects_new_member);
         match answers.first() {
             Some(known) if is_odd && answers.iter().all(is_other) => {

@@ -61,6 +61,7 @@ impl Recovered {
         for ((field, now), (_, booted)) in self.numbers().into_iter().zip(seal.numbers) {
             unchanged(field, now == booted)?;
         }
+
         let cluster = self.cluster.clone().with_max_learners(seal.cluster.max_learners());
         unchanged("cluster", cluster == seal.cluster)?;
         unchanged("head", self.head == seal.head)?;

@@ -74,6 +74,7 @@ fn preview(
     if metadata.rescue_epoch > 0 && !rescue.again {
         return Ok(None);
     }
+
     let (recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
     check_own_data(&plan, &recovered, &state, applied)?;
@@ -123,17 +124,21 @@ pub(super) fn rescue(
         );
         return restart(store, snapshots);
     }
+
     let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
 
     check_own_data(&plan, &recovered, &state, applied)?;
+
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
     let planned = &plan.hard_state;
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
+
     let kept = plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1);
     let (levels, continued) = (recovered.rises.up_to(kept), recovered.ids.history_at(kept));
     let proof = RescueProof::after(recovered.rescue_proof.take(), metadata.id, continued);
     recovered.rescue_proof = Some(proof).filter(|proof| !proof.continued.is_empty());
+
     // Another copy of this directory may be rescued too, and would get the same cluster id (M11).
     let new_history =
         (levels.library >= HISTORY).then(|| history::entry_data(levels, recovered.nonce));
@@ -144,6 +149,7 @@ pub(super) fn rescue(
         let (index, term) = (hard_state.commit, hard_state.term);
         entries.push(convert::entry(index, term, EntryType::EntryNormal, data));
     }
+
     let metadata = Metadata {
         cluster_id: plan.cluster_id,
         incarnation: metadata.incarnation + 1,
@@ -160,6 +166,7 @@ pub(super) fn rescue(
         ..LogBatch::default()
     };
     write(metadata.id, store, &batch)?;
+
     if let Some(LogSpan { first, last, conf_changes, .. }) = plan.discarded {
         let count = last - first + 1;
         log::warn!(
@@ -177,6 +184,7 @@ pub(super) fn rescue(
         hard_state.commit,
         plan.removed.len()
     );
+
     recovered.changes.append(&entries);
     recovered.rises.append(&entries); // keeps the level upgrades in the entries that remain (L7)
     recovered.ids.append(&entries);
@@ -212,6 +220,7 @@ fn plan(
             commit: recovered.hard_state.commit,
         },
     };
+
     let plan = |epoch| {
         let views = entries.iter().map(convert::entry_view);
         StandalonePlan::new(&survivor, views, rescue.tail, epoch, |cluster, entry| {

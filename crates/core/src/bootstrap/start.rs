@@ -28,6 +28,7 @@ pub(super) fn found(
 ) -> Result<Recovered, BootError> {
     expect_unused(store, snapshots)?;
     check_founders(id, cluster)?;
+
     let levels = cluster.levels();
     let metadata = first_metadata(id, cluster);
     let mut entries: Vec<_> = cluster
@@ -41,6 +42,7 @@ pub(super) fn found(
         let data = Payload::Levels(levels).encode();
         entries.push(convert::entry(members + 1, 1, EntryType::EntryNormal, data));
     }
+
     let last_index = entries.len() as u64;
     let hard_state = HardState { term: 1, commit: last_index, ..HardState::default() };
     let batch = LogBatch {
@@ -51,6 +53,7 @@ pub(super) fn found(
     };
     write(id, store, &batch)?;
     log::info!(target: LOG_TARGET, "bootstrapped the {members}-member cluster {:x}", cluster.id());
+
     let mut recovered = Recovered { hard_state, last_index, ..fresh(metadata) };
     recovered.changes.append(&entries);
     recovered.rises.append(&entries);
@@ -72,6 +75,7 @@ pub(super) fn join(
         return Err(BootError::AlreadyStarted { id });
     }
     check_self(id, cluster)?;
+
     let metadata = first_metadata(id, cluster);
     // The default limit is not stored: the caller may have built the member list itself, and may set the limit after
     // the boot.
@@ -79,6 +83,7 @@ pub(super) fn join(
     let record = with_max_learners(&metadata.encode(), kept_max_learners);
     write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
     log::info!(target: LOG_TARGET, "member {id:x} joins cluster {:x}", cluster.id());
+
     let joined_levels = cluster.levels();
     let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
     Ok(Recovered { cluster, joined_levels, kept_max_learners, ..fresh(metadata) })
@@ -94,6 +99,7 @@ pub(super) fn restart(
     if let Some(verdict) = verdict(&state.metadata) {
         return Err(BootError::Verdict { id: metadata.id, verdict }); // a verdict outlasts a restart (M19)
     }
+
     let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
     // A rescue brings a removed survivor back with entries after the snapshot.
     let rescued_since = metadata.rescue_epoch > recovered.cluster.epoch();
@@ -107,6 +113,7 @@ pub(super) fn restart(
     if recovered.cluster.is_removed(metadata.id) && !rescued_since && !needed {
         return Err(BootError::Removed { id: metadata.id });
     }
+
     metadata.incarnation += 1;
     recovered.incarnation = metadata.incarnation;
     // The sync also makes durable what was only in the page cache, before raft-rs relies on it (O20).
@@ -115,6 +122,7 @@ pub(super) fn restart(
         store,
         &LogBatch { metadata: Some(metadata.encode_over(&state.metadata)), ..LogBatch::default() },
     )?;
+
     log::info!(
         target: LOG_TARGET,
         "member {:x} of cluster {:x} restarted from its log (start {}, term {}, commit index {}, last index {})",
@@ -155,10 +163,12 @@ pub(super) fn recover(
         let (log, snapshot) = (metadata.cluster_id, head.cluster.id());
         return Err(BootError::ForeignSnapshot { log, snapshot });
     }
+
     let is_bare = found.as_ref().is_some_and(|found| !found.has_content);
     let (head, snapshot_len) = found.map_or((None, 0), |found| (Some(found.head), found.len));
     let mark = head.as_ref().map(|head| head.mark.clone());
     let bounds = Boundaries::of(state, mark.as_ref())?;
+
     let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
     let mut ids = LoggedIds::default();
     ids.install(head.as_ref().and_then(|head| head.cluster.history()));
@@ -178,20 +188,24 @@ pub(super) fn recover(
         on_entry(entry);
     };
     let changes = check_log(reader.as_ref(), &bounds, &mut on_entry)?;
+
     let mut hard_state = state.hard_state.clone();
     // Everything in a snapshot is committed, but the commit index may lag: it is not synced by itself.
     hard_state.commit = hard_state.commit.max(bounds.snapshot.index);
+
     let mut cluster = head
         .as_ref()
         .map_or_else(|| Cluster::new(metadata.cluster_id), |head| head.cluster.clone());
     // A snapshot from before a rescue still has the old cluster id.
     cluster.set_id(metadata.cluster_id);
+
     // Earlier releases let the owner raise the limit above the snapshot's, so only a limit in the metadata is binding.
     let in_head = head.as_ref().and_then(SnapshotHead::max_learners);
     let kept_max_learners =
         max_learners(&state.metadata).map(|kept| kept.max(in_head.unwrap_or(0)));
     let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
     let cluster = cluster.with_max_learners(limit);
+
     Ok(Recovered {
         committed_cluster: cluster_after(cluster.clone(), mark.as_ref(), library_entries),
         cluster,
@@ -283,12 +297,14 @@ fn expect_unused(store: &dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<
 
 pub(super) fn check_founders(id: u64, cluster: &Cluster) -> Result<(), BootError> {
     check_self(id, cluster)?;
+
     if cluster.learners().next().is_some() {
         return Err(BootError::Founders("a founder does not vote"));
     }
     if !cluster.removed().is_empty() {
         return Err(BootError::Founders("a member was removed already"));
     }
+
     let levels = cluster.levels();
     if levels != Levels::ZERO && (levels.library == 0 || levels.library > levels::LIBRARY) {
         return Err(BootError::Founders("their library level is not one that this version writes"));

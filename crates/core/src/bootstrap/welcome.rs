@@ -68,6 +68,7 @@ pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), 
         return Err(Unwelcome::Removed { id });
     }
     check_peer_urls(own, answers)?;
+
     // Members of this cluster may be among those that did not answer.
     let is_stranger =
         |known: &Option<Cluster>| known.as_ref().is_some_and(|it| it.id() != cluster_id);
@@ -92,6 +93,7 @@ fn check_peer_urls(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), Un
             _ => return Ok(()),
         }
     }
+
     let Some((listed, other)) = holder else { return Ok(()) };
     Err(Unwelcome::NotItsPlace { own: Box::new(listed.clone()), other: Box::new(other.clone()) })
 }

@@ -25,6 +25,7 @@ impl Config {
                 })*
             };
         }
+
         check! {
             fixed heartbeat_interval election_ticks pre_vote check_quorum initial_tick_advance lease_drift
                 request_timeout stop_timeout comparison_interval max_size_per_msg max_inflight_msgs max_inflight_bytes

@@ -134,6 +134,7 @@ impl Core {
         if entries.is_empty() {
             return entries;
         }
+
         assert!(!must_persist_before_apply(&entries, self.pipeline.durable_index())); // only durable entries (O3)
         self.raw.raft.reduce_uncommitted_size(&entries); // raft-rs saw a stand-in without data
         self.resolve_positions(&entries);
@@ -147,6 +148,7 @@ impl Core {
         if self.removed {
             return None;
         }
+
         let fetch = self.raw.store().fetch_to_apply(due, self.max_apply_bytes)?;
         apply_cursor.next = Next::Asked(fetch.range().start);
         Some(fetch)
@@ -169,6 +171,7 @@ impl Core {
         if index <= self.applied {
             return;
         }
+
         self.applied = index;
         if !self.removed {
             let before = self.raw.raft.raft_log.last_index();
@@ -180,6 +183,7 @@ impl Core {
             }
             self.free_delivered();
         }
+
         self.answer_changes();
     }
 

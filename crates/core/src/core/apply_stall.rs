@@ -59,12 +59,14 @@ impl Core {
         let leads = self.leads_in().is_some();
         self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
         let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
+
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
         // it stays the leader for as long as it appends proposals. With `learners_trail_leader`, it appends none (H13).
         let appends = self.backpressure.is_none() && !self.learners_trail_leader;
         if appends && self.has_unapplied_change() {
             return;
         }
+
         let needed = (*handed).max(self.applied + 1);
         let is_further = |id| followers.get(&id).is_some_and(|applied| *applied >= needed);
         // No proposal is appended during a transfer, so a voter that did not take over is not asked again at once.

@@ -24,10 +24,12 @@ pub(super) fn propose<S: Storage>(raft: &mut Raft<S>, entries: Vec<Entry>) -> ra
     if !sends_earlier_entries && entries.iter().map(entry_bytes).sum::<u64>() <= limit {
         raft.max_msg_size = NO_LIMIT;
     }
+
     let mut message = Message { from: raft.id, ..Message::default() };
     message.set_msg_type(MessageType::MsgPropose);
     message.set_entries(convert::list_to_raft(entries));
     let stepped = raft.step(message);
+
     raft.max_msg_size = limit;
     stepped
 }
@@ -44,6 +46,7 @@ pub(super) fn take_ready<S: Storage>(raw: &mut RawNode<S>) -> (Ready, Vec<Entry>
         unstable.offset = last.index;
         std::mem::replace(&mut unstable.entries, vec![last])
     });
+
     let mut ready = raw.ready();
     let entries = moved.unwrap_or_else(|| ready.take_entries());
     (ready, entries)

@@ -40,6 +40,7 @@ impl ChosenCommands {
         while self.indexes.first().is_some_and(|index| *index <= commit) {
             self.indexes.pop_first();
         }
+
         let chosen = entries.iter().filter(|entry| {
             entry.get_entry_type() == EntryType::EntryNormal
                 && matches!(Payload::of(entry), Ok(Payload::Application { data, .. }) if is_chosen(&data))
@@ -129,6 +130,7 @@ impl Core {
         }
         let head = SnapshotHead::parse_announcement(message.get_snapshot().data.clone());
         let Ok((head, _)) = head else { return };
+
         let log = &self.raw.raft.raft_log;
         // A log without the sender's history id differs from the entry with that id on.
         let parting = head.cluster.history().filter(|_| !has_same_history);
@@ -178,10 +180,12 @@ impl Core {
         if self.awaited_commit < untold.start && self.raw.store().last_change(untold).is_none() {
             return; // the next append or heartbeat carries the commit index
         }
+
         let is_new = committed > std::mem::replace(&mut self.told_commit, committed);
         if !is_new || self.raw.raft.state != StateRole::Leader {
             return;
         }
+
         self.pace(); // flow control first counts the append messages that new proposals have caused
         let raft = &mut self.raw.raft;
         let is_told = |id: u64| {

@@ -37,6 +37,7 @@ impl Core {
         self.stall.stalled = stalled;
         self.stall.alone = self.is_sole_voter();
         self.stall.ticks = 0;
+
         if begins && self.leads_others() {
             match self.successor() {
                 Some(to) => self.begin_transfer(to),
@@ -68,6 +69,7 @@ impl Core {
             self.stall.stalled = false;
             return self.handle_disk_stall(true);
         }
+
         self.stall.ticks += 1;
         if self.leads_others() && self.stall.ticks >= self.raw.raft.election_timeout() {
             self.step_down();

@@ -87,6 +87,7 @@ impl Core {
         else {
             return;
         };
+
         match peers.get(&peer).zip(summary.as_ref()) {
             Some((known, new)) if known.summary.id == new.id => {
                 if known.summary.commit > new.commit {
@@ -95,10 +96,12 @@ impl Core {
             }
             _ => drop(disputes.remove(&peer)),
         }
+
         peers.retain(|id, _| *id != peer && !self.removed_members.contains(id));
         if let Some((summary, history)) = summary.zip(hello.history).filter(|_| hello.is_settled) {
             peers.insert(peer, PeerLog { summary, history, term });
         }
+
         disputes.retain(|id, _| peers.contains_key(id));
         *peer_commit = peers.values().map(|peer| peer.summary.commit).max().unwrap_or(0);
         self.find_disputes();
@@ -115,11 +118,13 @@ impl Core {
             return Ok(());
         };
         let (id, commit) = (own.id, own.commit);
+
         if let Some(restore) = restore {
             let head = SnapshotHead::parse_announcement(restore.head.clone()).ok();
             *own = head.and_then(|(head, _)| head.summary().cloned()).unwrap_or_default();
             own.id = id + 1;
         }
+
         if let Some(first) = entries.first() {
             if first.index <= own.last_named() {
                 own.truncate(first.index);
@@ -131,6 +136,7 @@ impl Core {
             };
             own.extend(previous_term, entries);
         }
+
         own.commit = self.pipeline.commit;
         // Beyond all indexes that the summaries name, a commit cannot change the result.
         if has_new_role || own.id != id || commit < own.last_named().max(*peer_commit) {
@@ -145,12 +151,14 @@ impl Core {
         let Some(Summaries { own, peers, disputes, .. }) = self.summaries.as_deref_mut() else {
             return;
         };
+
         for (id, peer) in &*peers {
             if led_term.is_some()
                 && disputes.get(id).is_some_and(|known| known.led_term == led_term)
             {
                 continue; // a leader only appends, which cannot resolve a conflict
             }
+
             // Such a leader has every entry of its own and of earlier terms that is ever committed.
             let is_ahead = led_term >= Some(peer.term) && peer.summary.commit > last_index;
             if self.ids.history() == Some(peer.history)
@@ -162,6 +170,7 @@ impl Core {
                 disputes.remove(id);
             }
         }
+
         if led_term.is_some() && self.is_outdated_sole_voter() {
             self.note_divergence();
         }

@@ -48,6 +48,7 @@ impl Core {
         if fetch.is_to_apply() {
             return self.fetched_to_apply(&fetch, entries);
         }
+
         let low = fetch.range().start;
         self.raw.mut_store().put_fetched(&fetch, entries)?;
         if self.is_driven()
@@ -68,6 +69,7 @@ impl Core {
         if raft.state != StateRole::Leader {
             return;
         }
+
         let waits = raft.prs().iter().filter(|(_, progress)| progress.next_idx == low);
         let waiting: BTreeSet<u64> = waits.map(|(id, _)| *id).filter(|id| *id != raft.id).collect();
         for id in waiting {

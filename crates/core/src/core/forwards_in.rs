@@ -54,6 +54,7 @@ impl SeenForwards {
         if std::mem::replace(&mut self.is_condensed, true) {
             return;
         }
+
         for (id, (term, reply)) in std::mem::take(&mut self.answers) {
             if !matches!(reply, Some(ForwardReply::Accepted { .. })) {
                 self.answers.insert(id, (term, reply));
@@ -65,6 +66,7 @@ impl SeenForwards {
             self.runs.push_back((term, first..=id));
             self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS));
         }
+
         self.order.retain(|id| self.answers.contains_key(id));
         self.order.shrink_to_fit();
     }
@@ -97,6 +99,7 @@ impl Core {
             }
             return;
         }
+
         let queued = Queued { from, bound: true, forward };
         let checked = self.forward_refusal(&queued);
         let refusal = checked.and_then(|()| self.reserve_for_transfer(&queued.forward)).err();
@@ -123,6 +126,7 @@ impl Core {
             Ok(()) | Err(ProposeError::Transferring) => {}
             Err(error) => return Err(error),
         }
+
         if forward.id.origin != *from || self.cluster.member(*from).is_none() {
             return Err(ProposeError::NotMember);
         }
@@ -130,6 +134,7 @@ impl Core {
         if forward.data.len() > max {
             return Err(ProposeError::TooLarge { bytes: forward.data.len(), max });
         }
+
         let proposed = match forward.kind.entry_type() {
             EntryType::EntryNormal => Payload::decode(&forward.data).map_err(|_| invalid())?.id(),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
@@ -158,6 +163,7 @@ impl Core {
     pub fn handle_forward_reply(&mut self, from: u64, reply: &ForwardReply) {
         let p = &mut self.proposals;
         let Some(sent) = p.forwarded.answered(from, reply) else { return };
+
         match *reply {
             ForwardReply::Refused { reason: ForwardRefusal::NotLeader { .. }, .. } => {
                 p.deposed = (from, sent.forward.term);

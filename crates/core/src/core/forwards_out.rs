@@ -158,6 +158,7 @@ impl Forwarded {
             let idle = self.now - self.busy_at;
             self.timeout.note_idle(idle.max(clock.saturating_sub(self.busy_at_clock)));
         }
+
         (self.busy_at, self.busy_at_clock) = (self.now, clock);
         self.awaited.push_back((self.now, forward.id));
         self.copies += 1;
@@ -240,6 +241,7 @@ impl Forwarded {
         if !answers {
             return None;
         }
+
         if sent.awaited && !sent.repeated {
             self.timeout.sample(self.now - sent.first_sent);
         }

@@ -81,6 +81,7 @@ impl Core {
         if !self.full_disk.is_full() {
             return;
         }
+
         // A forwarded command goes back to its proposer if another member takes over, so it needs no space here (O53).
         let is_leaving = self.is_transferring() || self.leads_in().is_none();
         let (commands, others): (Vec<_>, Vec<_>) =
@@ -88,6 +89,7 @@ impl Core {
                 (queued.from == 0 || !is_leaving) && self.full_disk.refuses(queued)
             });
         self.proposals.waiting.extend(others);
+
         if !commands.is_empty() && self.leads_in().is_some() {
             self.full_disk.search_ticks = self.raw.raft.election_timeout();
         }
@@ -102,6 +104,7 @@ impl Core {
         if !state.is_searching() {
             return state.answered.clear();
         }
+
         let (answered, priorities) = (&self.full_disk.answered, &self.priorities);
         let has_room =
             |id| answered.contains(&id) && priorities.can_lead(id) && !priorities.was_offered(id);

@@ -39,6 +39,7 @@ impl Core {
             state.round = None;
             return;
         }
+
         let commit = state.leader_commit.max(raft.raft_log.committed);
         let (end, ticks) = state.round.get_or_insert((commit, 0));
         *ticks += 1;
@@ -55,11 +56,13 @@ impl Core {
         if !std::mem::take(&mut state.has_caught_up) || state.pause > 0 {
             return;
         }
+
         let id = next_id();
         state.pause = self.raw.raft.election_timeout();
         if let Some(earlier) = state.proposed.replace(id) {
             let _ = self.cancel(&[earlier]); // if both are committed, every member refuses the second
         }
+
         let (_, data) = ChangeRequest::promote_awaited(self.raw.raft.id).proposed_by(id).encode();
         self.handle_propose([Forward { id, kind: ForwardKind::ConfChangeV2, data, term: 0 }]);
     }

@@ -76,6 +76,7 @@ impl Core {
         if own.map(|own| own.id) == theirs.map(|theirs| theirs.id) {
             return Ok(false);
         }
+
         let index = |history: Option<History>| history.map_or(u64::MAX, |history| history.index);
         // raft-rs answers any sender, and a joiner cannot tell that the index is of another history.
         if message.get_msg_type() == MessageType::MsgReadIndex
@@ -83,6 +84,7 @@ impl Core {
         {
             return Err(OUTDATED);
         }
+
         if !history::is_request(message) {
             // A lagging member answers without the id, because its log ends before the entry with the id.
             let is_acknowledgement =
@@ -90,6 +92,7 @@ impl Core {
             let reached = message.commit.max(if is_acknowledgement { message.index } else { 0 });
             return if reached < index(own) { Ok(false) } else { Err(OUTDATED) };
         }
+
         let is_rescued = |own: &History| {
             self.is_joining() && theirs.is_some_and(|theirs| theirs.index > own.index)
         };
@@ -108,6 +111,7 @@ impl Core {
         let log = &self.raw.raft.raft_log;
         let shared = first..=log.last_index();
         let matches = |index, term| shared.contains(&index) && log.match_term(index, term);
+
         match request.get_msg_type() {
             MessageType::MsgAppend => {
                 matches(request.index, request.log_term)

@@ -134,6 +134,7 @@ impl InflightWindow {
     fn accepted(&mut self, index: u64, exact: bool) {
         let asked = self.sent.iter().position(|sent| sent.last == index).filter(|_| exact);
         self.drop_through(asked.map_or(0, |at| at + 1));
+
         let (mut messages, mut bytes) = (0, 0);
         self.sent.retain(|sent| {
             let keep = sent.last > index;
@@ -158,6 +159,7 @@ impl InflightWindow {
             Some(at) => self.drop_through(at + 1),
             None => {}
         }
+
         let under_way = |prev: &u64| self.sent.iter().any(|s| s.bytes > 0 && s.prev == *prev);
         self.probed = self.probed.filter(|prev| !self.has_lost_message && under_way(prev));
         self.has_lost_message = false;
@@ -195,12 +197,14 @@ impl InflightWindow {
             ProgressState::Replicate => self.stuck != Some(progress.next_idx),
             ProgressState::Snapshot => false,
         };
+
         if let Some((index, heard)) = &mut self.heartbeat_question {
             *heard += 1;
             if has_sent && progress.matched < *index && *heard < retry_heartbeats {
                 return true;
             }
         }
+
         self.heartbeat_question = self.sent.back().map(|sent| (sent.last, 0));
         false
     }
@@ -275,6 +279,7 @@ impl Core {
         }
         let Some(window) = self.inflight.windows.get_mut(&from) else { return };
         let Some(progress) = raft.prs().get(from) else { return };
+
         match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => window.heard = window.heard.saturating_add(1),
             MessageType::MsgAppendResponse => {
@@ -287,6 +292,7 @@ impl Core {
                     let was_compared = (1..index).contains(&message.commit);
                     window.accepted(index, was_compared && index > progress.matched);
                 }
+
                 // Otherwise raft-rs would send all that its own window allows at once.
                 let all_sent = progress.state == ProgressState::Replicate
                     && progress.next_idx > raft.raft_log.last_index();
@@ -308,6 +314,7 @@ impl Core {
         if term == 0 {
             return;
         }
+
         self.count_sent();
         for at in 0..self.inflight.windows.0.len() {
             self.pace_one(self.inflight.windows.0[at].0);
@@ -345,6 +352,7 @@ impl Core {
         if self.inflight.seen == self.raw.raft.msgs.len() {
             return;
         }
+
         let mut messages = std::mem::take(&mut self.raw.raft.msgs);
         let mut at = self.inflight.seen;
         while let Some(message) = messages.get_mut(at) {
@@ -354,6 +362,7 @@ impl Core {
                 messages.remove(at);
             }
         }
+
         self.inflight.seen = messages.len();
         self.raw.raft.msgs = messages;
     }
@@ -365,6 +374,7 @@ impl Core {
             return true;
         }
         let Some(window) = self.inflight.windows.get(&to) else { return true };
+
         // raft-rs repeats a probe whenever a heartbeat is answered, whether or not budget is left.
         let progress = self.raw.raft.prs().get(to).filter(|p| p.state == ProgressState::Probe);
         let filled = progress.is_some() && !message.entries.is_empty();
@@ -372,18 +382,21 @@ impl Core {
         let full = filled && self.inflight.is_full(window);
         let repeated = filled && !full && window.probed == Some(message.index);
         let question = if full || (repeated && matches) { self.question(to) } else { None };
+
         let retry_heartbeats = self.inflight.retry_heartbeats;
         let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
         window.is_probe_deferred = progress.is_some() && window.is_paused();
         if window.is_probe_deferred {
             return false;
         }
+
         window.is_probe_empty = full || (repeated && question.is_some());
         if (full && question.is_some() && !window.may_ask(retry_heartbeats))
             || (repeated && !window.may_ask_again(retry_heartbeats))
         {
             return false;
         }
+
         if full || repeated {
             window.heard = 0;
         }
@@ -395,6 +408,7 @@ impl Core {
         } else if filled {
             window.probed = Some(message.index);
         }
+
         let last = message.entries.last().map_or(message.index, |entry| entry.index);
         let bytes = message.entries.iter().map(entry_bytes).sum();
         window.push(message.index, last, bytes);
@@ -407,6 +421,7 @@ impl Core {
             let Some(progress) = self.raw.raft.prs().get(to) else { return };
             let (state, next, open) = (progress.state, progress.next_idx, !window.is_closed);
             let full = self.inflight.is_full(window);
+
             match state {
                 _ if window.is_paused() => return self.pause_appends(to),
                 ProgressState::Snapshot => return self.close_window(to),
@@ -472,6 +487,7 @@ impl Core {
         if !window.may_ask(self.inflight.retry_heartbeats) {
             return;
         }
+
         window.heard = 0;
         window.asked = window.sent.back().map(|sent| sent.last);
         if let Some(question) = self.question(to) {
@@ -505,6 +521,7 @@ impl Core {
         if self.raw.raft.state != StateRole::Leader {
             return;
         }
+
         for at in 0..self.inflight.windows.0.len() {
             let (to, ref mut window) = self.inflight.windows.0[at];
             let was_paused = window.is_paused();
@@ -538,12 +555,14 @@ impl Core {
         if raft.state != StateRole::Leader || !self.is_driven() {
             return (paused, reading);
         }
+
         for (to, window) in &self.inflight.windows.0 {
             let Some(progress) = raft.prs().get(*to) else { continue };
             if !window.is_paused() {
                 reading.extend(self.raw.store().is_fetching(progress.next_idx).then_some(*to));
                 continue;
             }
+
             let last = raft.raft_log.last_index();
             let is_due = match progress.state {
                 ProgressState::Snapshot => false,

@@ -97,6 +97,7 @@ impl Lease {
             if durable { (promise, config.lease()) } else { (Duration::ZERO, Duration::ZERO) };
         let ran_before = recovered.incarnation > 1;
         let inherited = if ran_before { ticks(recovered.promised, config) } else { 0 };
+
         Self {
             id: recovered.id,
             length,
@@ -271,6 +272,7 @@ impl Core {
         {
             return;
         }
+
         let Lease { promise: required, asked, promises, .. } = &mut self.lease;
         let promise = wire::promise(message);
         let enough = promise >= *required;
@@ -278,6 +280,7 @@ impl Core {
         if before.is_none_or(|before| before >= *required) != enough {
             self.events.push_back(Event::Promise { by: from, promise, enough });
         }
+
         if enough
             && let Some(asked) = asked
             && message.context[..] == asked.context[..]

@@ -64,6 +64,7 @@ impl Core {
         if !(self.could_rise() || begins_history && self.could_begin_history()) {
             return false;
         }
+
         let raft = &mut self.raw.raft;
         let data = if begins_history {
             history::entry_data(to, Random::new(self.nonce).branch(raft.term).next().max(1))
@@ -74,6 +75,7 @@ impl Core {
         message.set_msg_type(MessageType::MsgPropose);
         let entry = convert::entry(0, 0, EntryType::EntryNormal, data);
         message.set_entries(convert::list_to_raft(vec![entry]));
+
         let index = raft.raft_log.last_index() + 1;
         let appended = raft.step(message).is_ok();
         if appended {

@@ -48,6 +48,7 @@ impl Core {
     #[must_use = "the apply loop goes on with it"]
     pub fn handle_change_committed(&mut self, entry: &Entry) -> MembersApplied {
         self.changes.applied = entry.index;
+
         let view = convert::entry_view(entry);
         let (mut order, mut explicit) = (None, false);
         let (changed, id, result) = match ChangeRequest::read(&view) {
@@ -70,6 +71,7 @@ impl Core {
                 (false, None, Ok(Arc::clone(&self.cluster)))
             }
         };
+
         if let Err(error) = &result {
             let index = entry.index;
             // A learner repeats its request if the answer is late.
@@ -82,6 +84,7 @@ impl Core {
                 "the change of the members in entry {index} was refused: {error}"
             );
         }
+
         if changed {
             self.members_changed(entry.index, order);
         }
@@ -92,6 +95,7 @@ impl Core {
     fn apply_change(&mut self, request: &ChangeRequest) -> Result<(), ChangeMembersError> {
         let mut cluster = Cluster::clone(&self.cluster);
         cluster.apply_request(&self.configuration, request)?;
+
         let conf_state = self
             .raw
             .apply_conf_change(&convert::conf_change(request.entry()))
@@ -99,6 +103,7 @@ impl Core {
         let record = convert::conf_state_to_record(&conf_state);
         self.configuration =
             Configuration::from_conf_state(&record).map_err(ChangeError::Configuration)?;
+
         self.cluster = Arc::new(cluster);
         Ok(())
     }
@@ -124,6 +129,7 @@ impl Core {
         } else {
             update.apply_to(&mut cluster)
         };
+
         let changed = updated.is_ok();
         let result = match updated {
             Ok(()) => {
@@ -133,6 +139,7 @@ impl Core {
             }
             Err(error) => Err(error.into()),
         };
+
         self.answer(index, Some(id), result, true);
         self.members_applied(changed)
     }
@@ -158,6 +165,7 @@ impl Core {
         self.cluster = Arc::new(head.cluster);
         self.births = head.births;
         self.ids.births.retain(|(member, birth)| self.births.get(member) != Some(birth));
+
         let record = convert::conf_state_to_record(&mark.conf_state);
         match Configuration::from_conf_state(&record) {
             Ok(configuration) => {
@@ -166,6 +174,7 @@ impl Core {
             }
             Err(error) => self.disagree(mark.index, &error),
         }
+
         self.positions_lost(mark, head.window);
     }
 
@@ -175,11 +184,13 @@ impl Core {
         self.removed_members = removed_members(id, &self.cluster, &self.configuration);
         self.inflight.follow(id, &self.configuration);
         self.lease.forget_all_but(&self.configuration);
+
         let record = self.configuration.to_conf_state();
         if let Err(disagreement) = self.cluster.agrees_with(&record) {
             self.disagree(index, &disagreement);
         }
         self.events.push_back(Event::MembersChanged);
+
         let present = self.configuration.contains(id);
         // A rescue brings a removed survivor back by changes that follow its removal in the log (etcd #13848). The
         // first of them may leave a joint configuration in whose outgoing half it was.
@@ -206,6 +217,7 @@ impl Core {
         if !self.removed {
             return Vec::new();
         }
+
         let (raft, removal) = (&self.raw.raft, self.changes.applied);
         let mut held = self.matched_peers();
         held.retain(|_, matched| *matched >= removal);

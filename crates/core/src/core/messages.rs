@@ -49,6 +49,7 @@ impl Core {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return Err(StepError::Stale); // without its content on disk it must not be stepped (O25)
         }
+
         if message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
             && (self.backpressure.is_some() || self.full_disk.sheds(&message))
@@ -60,12 +61,14 @@ impl Core {
         {
             return Err(StepError::Shed);
         }
+
         self.end_snapshot_request(&message);
         self.keep_promise(&message)?;
         self.promise_heard(&message);
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.would_win_too_early() {
             return Err(Refused::NotNow("the log is not on disk to its end").into());
         }
+
         self.note_leader_commit(&message);
         self.priorities.note_answer(&message);
         self.full_disk.note_answer(&message);
@@ -79,6 +82,7 @@ impl Core {
         self.transfer.note_answer(&message);
         self.repeat_transfer(&message);
         self.note_unstable_entries();
+
         if self.answer_earlier_term(&message) || self.take_learners_read(&message) {
             return Ok(());
         }
@@ -86,11 +90,13 @@ impl Core {
             self.awaited_commit = self.awaited_commit.max(self.raw.raft.raft_log.last_index());
             return Ok(self.step_read_request(message)?);
         }
+
         if is_only_for_reads {
             self.step_without_probe(message)?;
         } else {
             self.step_within_allowance(message)?;
         }
+
         self.adopt_commit(from);
         if may_change_history {
             // The next message may come before the next Ready.
@@ -116,12 +122,14 @@ impl Core {
         self.check(from, &message, !may_change_history)?;
         self.keep_promise(&message)?;
         self.commit_before_snapshot(&message, !may_change_history);
+
         let index = message.get_snapshot().get_metadata().index;
         if index <= self.raw.raft.raft_log.committed {
             // raft-rs answers with our commit index, so that the leader goes on from there.
             self.raw.step(message)?;
             return Err(StepError::Stale);
         }
+
         let to_apply = match self.learners_trail_leader {
             true => self.raw.raft.raft_log.committed,
             false => self.pipeline.apply_cursor.committed(),
@@ -131,6 +139,7 @@ impl Core {
             // would then be applied on top of it. The leader sends the snapshot again (O17).
             return Err(Refused::NotNow("entries before the snapshot are being applied").into());
         }
+
         self.raw.step(message)?;
         if let Some(snapshot) = self.raw.snap().filter(|it| it.get_metadata().index == index) {
             // A head that cannot be read ends the node when it is restored.
@@ -155,11 +164,13 @@ impl Core {
         if !self.is_driven() {
             return Err(StepError::Inert);
         }
+
         let is_rejected = has_same_history && self.is_rejected_by(message);
         let is_disputed = self.note_if_disputed(from) || is_rejected;
         if is_disputed && self.has_majority_without(from) {
             return Err(DISPUTED.into()); // whatever the message would prove (M20)
         }
+
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         let removed_members = &self.removed_members;
@@ -181,6 +192,7 @@ impl Core {
             }
             return Err(refused.into());
         }
+
         if has_same_history {
             self.check_divergence(message)?;
         }

@@ -221,6 +221,7 @@ impl Core {
     ) -> Result<Self, StartError> {
         config.validate()?;
         recovered.check_max_learners()?;
+
         view.fetch_elsewhere();
         let applied = recovered.applied();
         let conf_state = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
@@ -243,6 +244,7 @@ impl Core {
         let refused = |error: &dyn std::fmt::Display| StartError::Raft(error.to_string());
         let configuration =
             Configuration::from_conf_state(&conf_state).map_err(|error| refused(&error))?;
+
         let logger = crate::raft_logger(slog::o!());
         let mut raw = RawNode::new(&raft_config, view, &logger).map_err(|error| refused(&error))?;
         if config.join_by_snapshot && recovered.last_index == 0 {
@@ -250,11 +252,13 @@ impl Core {
             // arrives.
             raw.raft.pending_request_snapshot = 1;
         }
+
         // Random for each data directory, and different at each start.
         let drawn = recovered.birth.rotate_left(32) ^ recovered.incarnation;
         let seed = config.seed.unwrap_or(drawn) ^ recovered.id;
         let mut inflight = inflight::Inflight::new(config);
         inflight.follow(recovered.id, &configuration);
+
         Ok(Self {
             max_msg_bytes: config.max_size_per_msg,
             max_request_bytes: config.max_request_bytes,

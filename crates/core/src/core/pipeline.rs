@@ -97,12 +97,14 @@ impl Pipeline {
     pub(super) fn start(&mut self, persist: &Persist) {
         let number = persist.number;
         self.commit = persist.hard_state.as_ref().map_or(self.commit, |state| state.commit);
+
         if let Some(mark) = &persist.install {
             self.installing = Some(number);
             // The rest of the log is discarded, and the snapshot is not durable yet. What was applied stays covered.
             self.durable_index = self.durable_index.min(self.apply_cursor.handed());
             self.apply_cursor.install(mark.index);
         }
+
         if let Some(first) = persist.entries.first() {
             // Overwritten entries stop counting at once, not only when their replacements are durable.
             self.durable_index = self.durable_index.min(first.index - 1);
@@ -112,6 +114,7 @@ impl Pipeline {
                 }
             }
         }
+
         self.in_flight.push_back(InFlight {
             number,
             last_entry: persist.entries.last().map(|entry| (entry.index, entry.term)),
@@ -130,12 +133,14 @@ impl Pipeline {
     /// count the third as durable, which no disk holds yet.
     pub(super) fn complete(&mut self, number: u64) -> Completed {
         self.reported = self.reported.max(number);
+
         let mut completed = Completed::default();
         while let Some(first) = self.in_flight.front() {
             let settled = first.overwritten_by.is_none_or(|by| by <= self.reported);
             if first.number > self.reported || !settled {
                 break;
             }
+
             let Some(first) = self.in_flight.pop_front() else { break };
             completed.number = first.number;
             if let Some(index) = first.install {
@@ -152,6 +157,7 @@ impl Pipeline {
                     self.in_flight.iter().find_map(|stage| stage.commit_before_change);
             }
         }
+
         if completed.number != 0 {
             self.acknowledged = completed.number;
         }

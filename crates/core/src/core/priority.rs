@@ -87,11 +87,13 @@ impl Core {
     pub(super) fn tick_priorities(&mut self) {
         let (raft, state) = (&self.raw.raft, &mut self.priorities);
         let timeout = raft.election_timeout();
+
         state.ticks += 1;
         state.leaderless_ticks = if raft.leader_id == 0 { state.leaderless_ticks + 1 } else { 0 };
         if state.ticks.is_multiple_of(timeout) {
             state.commits = [state.commits[1], raft.raft_log.committed];
         }
+
         let leads = raft.leader_id == raft.id;
         state.cannot_lead.retain(|id| leads && self.configuration.contains(*id));
         state.unreachable.retain(|id| leads && self.configuration.contains(*id));
@@ -103,6 +105,7 @@ impl Core {
         if message.is_some_and(|it| is_answer(it) || it.get_msg_type() == MessageType::MsgAppend) {
             return; // these messages cause no vote
         }
+
         let published = self.cluster.profile(self.raw.raft.id).priority();
         // The leader has chosen the target of a transfer, and has given up leading for it.
         let is_transfer = |message: &Message| {
@@ -156,6 +159,7 @@ impl Core {
             }
             ProgressState::Snapshot => false,
         });
+
         let could_lead =
             keeps_up && self.priorities.can_lead(id) && !self.priorities.was_offered(id);
         if could_lead { self.cluster.profile(id).priority() } else { 0 }

@@ -21,11 +21,13 @@ impl Core {
         if p.positions.is_empty() && p.forwarded.is_empty() {
             return;
         }
+
         if !p.forwarded.is_empty() {
             for id in committed.iter().filter_map(proposal_id) {
                 p.forwarded.remove(id); // the leader's reply was lost; applying the entry gives the result
             }
         }
+
         let mut lost: Vec<Queued> = Vec::new();
         for position in p.positions.remove(first.index..=last.index) {
             let entry = &committed[(position.index - first.index) as usize];
@@ -39,6 +41,7 @@ impl Core {
                 self.events.push_back(Event::Refused { id: position.forward.id, error });
             }
         }
+
         // An earlier leader's entries may be in the snapshot that is being installed. `positions_lost` handles that
         // case.
         if self.pipeline.installing.is_none() {
@@ -59,6 +62,7 @@ impl Core {
         lost.sort_unstable_by_key(|queued| queued.forward.id);
         let (over, again): (Vec<_>, Vec<_>) = lost.into_iter().partition(|queued| queued.bound);
         self.proposals.queue_again(again);
+
         let (asked, leader) = (self.raw.raft.id, self.raw.raft.leader_id);
         for queued in over {
             self.refuse(&queued, ProposeError::NotLeader { asked, leader });
@@ -72,11 +76,13 @@ impl Core {
         // Entries behind the snapshot may have been handed over while it was being installed.
         p.committed_term = p.committed_term.max(mark.term);
         let term = p.committed_term;
+
         let in_snapshot: Vec<Queued> =
             p.positions.remove(0..=mark.index).map(Queued::from).collect();
         // No entry of an earlier term can follow.
         let mut lost: Vec<Queued> =
             p.positions.remove_before_term(term).map(Queued::from).collect();
+
         let mut may_be_in_it = |forward: &Forward| {
             forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
         };
@@ -85,9 +91,11 @@ impl Core {
         lost.extend(not_in_it);
         let mut unknown: Vec<Forward> = unknown.into_iter().map(|queued| queued.forward).collect();
         unknown.extend(p.forwarded.extract(&mut may_be_in_it));
+
         let over = p.forwarded.extract(|forward| forward.term < term);
         lost.extend(over.into_iter().map(Queued::free));
         self.propose_again(lost);
+
         let error = ProposeError::OutcomeUnknown(Unknown::Snapshot);
         let refused = |forward: Forward| Event::Refused { id: forward.id, error: error.clone() };
         self.events.extend(unknown.into_iter().map(refused));

@@ -179,6 +179,7 @@ impl Core {
             let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
             return self.refuse(&queued, error);
         }
+
         self.proposals.has_bound = true;
         self.queue_own(queued);
     }
@@ -201,6 +202,7 @@ impl Core {
             p.forwarded.remove(*id);
             p.positions.forget(*id);
         }
+
         let mut certain = Vec::new();
         if !(ids.is_empty() || p.waiting.is_empty() && p.changes.is_empty()) {
             let ids: BTreeSet<&ProposalId> = ids.iter().collect();
@@ -263,12 +265,14 @@ impl Core {
         if p.waiting.is_empty() && p.changes.is_empty() && !p.forwarded.has_overdue() {
             return;
         }
+
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader {
             self.append_waiting();
             self.append_changes();
             return;
         }
+
         let (id, leader, term) = (raft.id, raft.leader_id, raft.term);
         if std::mem::take(&mut self.proposals.has_bound) {
             // Proposals that were forwarded while this node led are refused at once, so that their senders can try the
@@ -276,10 +280,12 @@ impl Core {
             let error = ProposeError::NotLeader { asked: id, leader };
             self.refuse_matching(&error, |queued| queued.bound);
         }
+
         let p = &mut self.proposals;
         if leader == 0 || p.deposed == (leader, term) {
             return;
         }
+
         let mut free_slots = p.forwarded.free_slots((leader, term));
         // Uses half of the free slots, so that proposals that are lost each time do not block the others.
         for _ in 0..free_slots.div_ceil(2) {
@@ -287,6 +293,7 @@ impl Core {
             self.events.push_back(Event::Forward { to: leader, forward });
             free_slots -= 1;
         }
+
         let free_slots = free_slots.min(p.waiting.len());
         for queued in p.waiting.drain(..free_slots).chain(p.changes.drain(..)) {
             let forward = Forward { term, ..queued.forward };
@@ -318,6 +325,7 @@ impl Core {
             if self.must_apply_change_first() {
                 return;
             }
+
             let (mut bytes, mut count) = (0, 0);
             for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
                 bytes += queued.forward.data.len() as u64;
@@ -326,6 +334,7 @@ impl Core {
                 }
                 count += 1;
             }
+
             let mut batch = std::mem::take(&mut self.proposals.batch);
             batch.extend(self.proposals.waiting.drain(..count));
             self.append(&mut batch);
@@ -358,6 +367,7 @@ impl Core {
             if self.refuse_if_unable() || self.rises.is_under_way() {
                 return; // a rise of the levels: L5
             }
+
             let raft = &self.raw.raft;
             let pending = raft.has_pending_conf();
             if pending
@@ -366,6 +376,7 @@ impl Core {
             {
                 return;
             }
+
             let Some(queued) = self.proposals.changes.pop_front() else { return };
             if pending {
                 self.refuse(&queued, ProposeError::ConfChangePending);
@@ -393,6 +404,7 @@ impl Core {
         if batch.is_empty() {
             return; // raft-rs panics over a proposal without entries
         }
+
         let raft = &mut self.raw.raft;
         let entries = batch.iter().map(|queued| entry_of(&queued.forward)).collect();
         let first = raft.raft_log.last_index() + 1;
@@ -407,6 +419,7 @@ impl Core {
             }
             return;
         }
+
         let term = raft.term;
         self.pace();
         for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
@@ -430,6 +443,7 @@ impl Core {
             queue.extend(others);
             refused.extend(matching);
         }
+
         for queued in refused {
             self.refuse(&queued, error.clone());
         }
@@ -447,6 +461,7 @@ impl Core {
             };
             return self.events.push_back(Event::Refused { id, error });
         }
+
         let (term, reason) = (forward.term, reason_of(&error));
         let reply = ForwardReply::Refused { id, term, reason };
         if !matches!(reason, ForwardRefusal::NotLeader { .. }) {

@@ -52,6 +52,7 @@ impl Core {
         if self.is_disputed(peer) && self.has_majority_without(peer) {
             return; // a leader of the other side has not stepped down yet
         }
+
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
         let has_same_history = hello.is_settled && hello.history == self.ids.history();
         self.check_acknowledged(remembered, has_same_history.then_some(peer));
@@ -61,6 +62,7 @@ impl Core {
         if self.installing() {
             return;
         }
+
         let (certain, last_index) =
             (remembered.must_reach(self.raw.raft.term), self.pipeline.synced_index());
         if self.is_driven() && last_index < certain {
@@ -81,6 +83,7 @@ impl Core {
         if is_proven && fellow.is_some_and(|leader| self.is_disputed(leader)) {
             return self.note_divergence();
         }
+
         let verdict = is_proven.then_some(Verdict::LostEntries { acknowledged, last_index });
         self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
     }
@@ -129,6 +132,7 @@ impl Core {
             }
             _ => return Ok(()),
         };
+
         if !is_other || !self.history().is_settled {
             return Ok(());
         }

@@ -43,6 +43,7 @@ impl Core {
         if !self.overlaps_reads() || self.raw.raft.pending_read_count() == 0 {
             return;
         }
+
         let (confirmed, newest) = self.confirmed_and_newest();
         for heartbeat in self.raw.raft.msgs.split_off(first) {
             let new = || FollowerRounds { answered: confirmed, ..FollowerRounds::default() };
@@ -66,10 +67,12 @@ impl Core {
         {
             return false;
         }
+
         let (confirmed, newest) = self.confirmed_and_newest();
         let round = self.reads.number_of(&response.context).unwrap_or(0);
         let Some(follower) = self.reads.followers.get_mut(&response.from) else { return false };
         let is_only_for_reads = follower.answered < round && round <= follower.probed;
+
         if round > follower.probed {
             follower.probed = newest;
         }
@@ -77,6 +80,7 @@ impl Core {
         if response.context.is_empty() {
             follower.sent = 0; // a tick's heartbeat has arrived, so an unanswered one counts as lost
         }
+
         if follower.may_send(confirmed)
             && let Some(heartbeat) = follower.withheld.take()
             && confirmed.max(follower.answered) < newest

@@ -92,6 +92,7 @@ impl Reads {
     pub(super) fn confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
         let own = |state: &ReadState| Some((self.number_of(&state.request_ctx)?, state.index));
         let (attempt, index) = states.iter().filter_map(own).max()?;
+
         let count = self.rounds.partition_point(|round| round.first_try <= attempt);
         let mut ended = self.rounds.drain(..count).map(|round| round.tokens);
         let mut tokens = ended.next()?;
@@ -149,6 +150,7 @@ impl Core {
         if waiting.is_empty() || rounds.len() >= MAX_ROUNDS || !self.overlaps_reads() {
             return None;
         }
+
         let (oldest, newest) = (rounds.first()?.begun, rounds.last()?.begun);
         newest.checked_add(MIN_INTERVAL.max(newest.saturating_sub(oldest) / ROUNDS_PER_TRIP))
     }
@@ -162,12 +164,14 @@ impl Core {
         let is_first = reads.rounds.is_empty() && (!reads.waiting.is_empty() || reads.renewal);
         let is_new = is_first || overlaps;
         let is_retry = !reads.rounds.is_empty() && reads.retry_in == 0;
+
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         if !(is_new || is_retry) || raft.leader_id == 0 || (leads && !raft.commit_to_current_term())
         {
             return;
         }
+
         (reads.renewal, reads.retry_in) = (false, reads.retry_ticks);
         reads.tries += 1;
         reads.retries += u64::from(is_retry);
@@ -175,6 +179,7 @@ impl Core {
             let tokens = std::mem::take(&mut reads.waiting);
             reads.rounds.push(Round { tokens, first_try: reads.tries, begun: now });
         }
+
         let (context, first_message) = (reads.context(reads.tries), raft.msgs.len());
         self.lease_asked(&context);
         self.raw.read_index(context);
@@ -192,6 +197,7 @@ impl Core {
         if !is_majority {
             return self.begin_remote_round(request);
         }
+
         // With this option raft-rs only skips the heartbeats. No lease or clock is involved.
         let usual = std::mem::replace(&mut raft.read_only.option, ReadOnlyOption::LeaseBased);
         let stepped = self.raw.step(request);
@@ -210,6 +216,7 @@ impl Core {
         if let Some(entry) = request.entries.first_mut() {
             entry.data = convert::to_raft(context.clone().into());
         }
+
         let first_message = self.raw.raft.msgs.len();
         self.raw.step(request)?;
         if let Some(round) = self.raw.raft.read_only.pending_read_index.get_mut(&context) {

@@ -42,11 +42,13 @@ impl Core {
         if !self.is_driven() {
             return Ok(None);
         }
+
         self.pace();
         self.begin_missing_history();
         self.flush_proposals();
         self.tell_commit();
         self.flush_reads();
+
         if !self.raw.has_ready() || self.must_drain_first() {
             return Ok(None);
         }
@@ -60,6 +62,7 @@ impl Core {
         let (mut ready, entries) = batches::take_ready(&mut self.raw);
         self.raw.mut_store().set_building_ready(false);
         self.inflight.taken();
+
         let number = ready.number();
         let mut now = Now { role: self.role_change(), ..Now::default() }; // the role comes first (O1)
         now.reads = self.reads.confirmed(&ready.take_read_states()); // the last read state is enough (O2, O24)
@@ -112,22 +115,26 @@ impl Core {
         if let Some(hard_state) = &hard_state {
             view.set_hard_state(hard_state.clone());
         }
+
         // The messages carry the history id (M11).
         for message in now.messages.iter_mut().chain(&mut persisted_messages) {
             self.stamp(message);
         }
+
         let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
         // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
         // killed member would then restart without entries that it had applied, and lack them until it has a leader
         // again.
         let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // written in this order (O5)
+
         self.pipeline.start(&persist);
         self.summarize(restore.as_ref(), &persist.entries, now.role.is_some())?; // to detect divergence (M20)
         self.reject_logs(&mut now.messages);
         if commits_change {
             self.pipeline.limit_commit(commit_before); // the commit has no effect until it is durable (O44)
         }
+
         self.pipeline.apply_cursor.commit(last_committed);
         // This includes changes that were committed while this node was the leader.
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
@@ -209,6 +216,7 @@ impl Core {
         if !self.removed {
             self.raw.advance_apply_to(mark.index);
         }
+
         self.raw.mut_store().set_snapshot(mark.clone(), head_bytes);
         self.adopt_snapshot(&mark, head);
         self.answer_changes();

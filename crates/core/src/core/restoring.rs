@@ -153,6 +153,7 @@ impl Core {
         if is_sent || is_awaited {
             return None;
         }
+
         self.raw.mut_store().set_bare_head(index);
         Some(index)
     }

@@ -23,6 +23,7 @@ impl Core {
         if message.term >= raft.term {
             return false;
         }
+
         let reject = kind == MessageType::MsgRequestPreVoteResponse;
         let (from, to, term) = (raft.id, message.from, raft.term);
         let mut answer = Message { from, to, term, reject, ..Message::default() };

@@ -27,6 +27,7 @@ impl Core {
         let raft = &self.raw.raft;
         let Vitals { term, role, leader, commit, applied, .. } = self.vitals();
         let ids = |ids: &BTreeSet<u64>| ids.iter().copied().collect();
+
         let mut peers: Vec<PeerStatus> = Vec::new();
         if role == Role::Leader {
             peers.extend(raft.prs().iter().map(|(id, progress)| {
@@ -50,6 +51,7 @@ impl Core {
             }));
             peers.sort_unstable_by_key(|peer| peer.id);
         }
+
         let (first_index, last_index) = self.log_bounds();
         Status {
             cluster_id: self.cluster.id(),

@@ -76,10 +76,12 @@ impl Core {
             self.stuck.followers.clear();
             return;
         }
+
         let mut before = std::mem::take(&mut self.stuck.followers);
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
             let was_stuck = before.get(id).is_some_and(|watch| watch.ticks >= watch.limit);
             let FollowerProgress { matched, ticks, .. } = before.remove(id).unwrap_or_default();
+
             // Writing and sending a snapshot may take any time, and failures are reported on their own.
             let lacks = progress.matched < raft.raft_log.last_index()
                 && progress.state != ProgressState::Snapshot
@@ -89,10 +91,12 @@ impl Core {
             let has_no_progress = lacks && progress.matched == matched;
             let ticks =
                 if has_no_progress && self.is_active(*id) { ticks.saturating_add(1) } else { 0 };
+
             let matched = progress.matched;
             let factor = if self.installs_snapshot(*id, matched) { INSTALL_FACTOR } else { 1 };
             let limit = self.stuck.timeout_ticks.saturating_mul(factor);
             self.stuck.followers.insert(*id, FollowerProgress { matched, ticks, limit });
+
             let since = self.stuck.since(*id);
             if was_stuck != since.is_some() {
                 self.events.push_back(Event::FollowerStuck { id: *id, since });

@@ -39,10 +39,12 @@ impl Core {
         if !self.is_driven() || self.installing() {
             return;
         }
+
         let Self { raw, support, activity, .. } = self;
         let raft = &mut raw.raft;
         let (term, timeout) = (raft.term, raft.election_timeout());
         let had_support = |id: u64| support.is_supporter(id, term);
+
         let mut is_majority = false;
         if raft.state == StateRole::Leader {
             is_majority = has_quorum(raft, supporters);
@@ -69,6 +71,7 @@ impl Core {
                 raft.become_follower(term, 0);
             }
         }
+
         support.term = term;
         supporters.clone_into(&mut support.supporters);
         silent.clone_into(&mut support.silent);
@@ -91,11 +94,13 @@ impl Core {
             && !self.is_bound()
             && self.reads.is_idle()
             && self.proposals.needs_no_ticks();
+
         if raft.state != StateRole::Leader {
             return is_sound
                 && support.supporters.contains(&raft.leader_id)
                 && !self.cluster.awaits_promotion(raft.id);
         }
+
         let replicates = |(id, progress): (&u64, &raft::Progress)| {
             *id == raft.id
                 || support.silent.contains(id)
@@ -126,6 +131,7 @@ impl Core {
         let is_quiet = self.rises.applied().library >= HISTORY
             && self.is_steady()
             && raft.prs().iter().all(is_heard);
+
         let before = raft.msgs.len();
         self.handle_tick();
         if is_quiet {
@@ -154,6 +160,7 @@ impl Core {
         if !is_settled {
             return false;
         }
+
         if raft.leader_id == 0 {
             // A priority expires by ticks. Until then, it may keep every candidate from winning (M7).
             return self.cluster.profile(raft.id).priority() == 0;
@@ -165,6 +172,7 @@ impl Core {
                 && supporters.contains(&raft.leader_id)
                 && !self.cluster.awaits_promotion(raft.id);
         }
+
         let needs_nothing = |(id, progress): (&u64, &raft::Progress)| {
             let has_all = progress.matched == last
                 && progress.committed_index >= committed

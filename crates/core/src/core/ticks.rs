@@ -82,6 +82,7 @@ impl Core {
             // An only voter need not wait for its election timeout, because there are no other voters.
             self.handle_campaign();
         }
+
         let raft = &mut self.raw.raft;
         let timeout = self.ticks.timeout(raft.term, raft.state, raft.election_timeout());
         raft.set_randomized_election_timeout(timeout);
@@ -90,6 +91,7 @@ impl Core {
             // election.
             raft.election_elapsed = raft.election_elapsed.min(timeout - 2);
         }
+
         if !self.would_win_too_early() {
             self.note_unstable_entries();
             self.update_priority(None);
@@ -100,13 +102,16 @@ impl Core {
                 self.transfer.time_out();
             }
         }
+
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader && raft.election_elapsed == 0 {
             self.ticks.basis = None; // it campaigned, perhaps again in the same role
         }
+
         if let Some(longest) = self.lease.tick() {
             self.events.push_back(Event::PromisesKept { longest });
         }
+
         self.tick_stall();
         self.tick_apply_stall();
         self.tick_full_disk();

@@ -78,6 +78,7 @@ impl Core {
         if self.is_silent(to) || self.has_missed_transfer(to) {
             return Err(TransferError::Unreachable { to });
         }
+
         self.begin_transfer(to);
         Ok(())
     }
@@ -92,6 +93,7 @@ impl Core {
         let raft = &self.raw.raft;
         self.lease.transfer_begins(raft.term);
         self.priorities.transfer_begins(to);
+
         if self.is_transferring() {
             // raft-rs restarts this counter for each new target, which would also put off check-quorum.
             let passed_ticks = raft.election_elapsed;
@@ -163,6 +165,7 @@ impl Core {
         let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
         let fitness = |id: &u64| (self.priorities.can_lead(*id), matched(id));
         let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
+
         let voters = self.configuration.voters();
         let is_candidate =
             |id: &u64| *id != raft.id && eligible(*id) && !self.has_missed_transfer(*id);
@@ -171,6 +174,7 @@ impl Core {
         if let Some(best) = others().filter(preferred).max_by_key(rank) {
             return Some(best);
         }
+
         let best = others().filter(active).max_by_key(fitness);
         best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(fitness))
     }

@@ -35,6 +35,7 @@ pub fn level_gate(
     if !reads.covers(needed) {
         return Err(StartError::Level { needed, reads }); // this program cannot read the log (L4)
     }
+
     let cap = match config.max_levels {
         Some(cap) => cap,
         None if config.max_learners.is_some() => Levels::ALL,
@@ -86,11 +87,13 @@ impl LocalNode<'_> {
             history: self.history.history,
             is_settled: self.history.is_settled,
         };
+
         let own = self.cluster.member(self.id);
         let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
         // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
         let last_index = self.durable.max(self.vitals.commit);
         let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
+
         let encode = |hello: &Hello| {
             let bytes = extension.add_to(&Readable::add_to(hello, levels));
             let bytes = Abilities::all().add_to(&bytes);
@@ -99,6 +102,7 @@ impl LocalNode<'_> {
                 _ => bytes,
             }
         };
+
         let bytes = encode(&hello);
         if bytes.len() <= Hello::MAX {
             return bytes;
@@ -134,11 +138,13 @@ pub fn check_hello(
 ) -> Result<(Hello, HelloExtension), Refusal> {
     let extension = HelloExtension::of(hello.clone()).map_err(|error| unreadable(&error))?;
     let hello = Hello::decode(hello.clone()).map_err(|error| unreadable(&error))?;
+
     if known.birth.is_some_and(|birth| hello.birth != 0 && hello.birth != birth) {
         return Err(Refusal::rejected(format!(
             "the data directory is not the one that was started: {REMEDY}"
         )));
     }
+
     let HelloExtension { history, is_settled, commit, .. } = extension;
     let theirs = HistoryState { history, is_settled, commit };
     // A removal ends the peer, so it counts only within the peer's own history (M14).
@@ -153,6 +159,7 @@ pub fn check_hello(
             name(known.history)
         )));
     }
+
     if known.is_removed {
         return Err(Refusal::Removed);
     }

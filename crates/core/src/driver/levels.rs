@@ -28,10 +28,12 @@ pub fn raise(
     if gate.rises().in_log().covers(gate.own()) {
         return None;
     }
+
     let is_present = |id| id == core.id() || is_connected(id);
     let absent = absent_founders(config, core.cluster(), &core.known_births(), is_present);
     let cap =
         absent.iter().map(|id| absent_founder_reads(gate, *id)).fold(Levels::ALL, Levels::lower);
+
     let (members, now) = (&core.configuration().ids() - &absent, core.rises().in_log());
     let to = gate.rise(core.id(), &members, is_connected)?.lower(cap).higher(now);
     let has_risen = to != now && to.library > 0 && core.handle_rise(to);

@@ -96,6 +96,7 @@ pub fn drain<D: Driver>(driver: &mut D) -> Result<bool, D::Error> {
         }
         has_worked = true;
     }
+
     while let Some(fetch) = core(driver).poll_fetch() {
         driver.fetch(fetch)?; // the loop never waits for the disk (O12)
     }
@@ -108,6 +109,7 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
     let hint = driver.prepare(&mut effects);
     let ack = take_writers_ack(driver, &mut effects);
     let Effects { now, persist, after_persist, apply } = effects;
+
     if let Some(role) = now.role {
         fail_point!("raftBeforePublishRole", id);
         driver.role_changed(role); // the role comes first (O1)
@@ -117,12 +119,14 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
     if let Some(reads) = now.reads {
         driver.reads_confirmed(reads);
     }
+
     hand_to_apply(driver, apply.entries); // before the messages, because callers wait for these entries
     if !now.messages.is_empty() {
         fail_point!("raftBeforeLeaderSend", id);
         driver.send_early(now.messages); // only a leader sends before its write (O4)
         fail_point!("raftAfterLeaderSend", id);
     }
+
     driver.parts().1.hold(after_persist); // followers send after their write (O7)
     if persist.is_empty() && !driver.is_writing() {
         persisted(driver, persist.number);
@@ -144,6 +148,7 @@ fn take_writers_ack(driver: &mut impl Driver, effects: &mut Effects) -> Option<M
             && !it.reject
             && (it.to, it.term) == (to, term)
     };
+
     let is_plain = !persist.entries.is_empty()
         && after_persist.messages.iter().all(accepts)
         && held.is_empty()
@@ -194,6 +199,7 @@ fn release(driver: &mut impl Driver) {
     if held.is_empty() {
         return;
     }
+
     let (id, mut messages, mut restores) = (core.id(), Vec::new(), Vec::new());
     while let Some(mut stage) = held.pop_due(core.acknowledged(), core.change_applied()) {
         restores.extend(stage.restore);
@@ -203,6 +209,7 @@ fn release(driver: &mut impl Driver) {
             messages.append(&mut stage.messages);
         }
     }
+
     for restore in restores {
         driver.restore(restore);
     }

@@ -71,21 +71,25 @@ pub fn replay<S: StateMachine>(
     let (recovered, reader) = (inspect(store, snapshots)?, store.reader());
     let (commit_index, last_index) = (recovered.hard_state.commit, recovered.last_index);
     let end = if tail == UncommittedTail::Keep { last_index } else { commit_index };
+
     let (reads, needed) = (supported_levels(state.max_level()), recovered.cluster.levels());
     if !reads.covers(needed) {
         return Err(NodeError::Level { index: recovered.applied(), needed, reads }.into());
     }
+
     // The core decides which changes of the members take effect. It gets no tick and no message.
     let view = recovered.view(Arc::clone(&reader), 0).map_err(StartError::Log)?;
     let mut core = Core::new(&Config::new(), &recovered, view)?;
     let contained = recovered.trusted_index(state.applied_index())?;
     let mut applier = Applier::new(&core, &recovered, contained, reads);
     let mut machine = Machine::new(state, needed.machine);
+
     if let Some(id) = recovered.snapshot_id().filter(|id| id.index > contained) {
         let (_, content) = open_snapshot(snapshots, id).map_err(StartError::from)?;
         content.restore(&mut machine.state).map_err(StartError::Restore)?;
     }
     machine.state.members_changed(&recovered.cluster);
+
     while applier.index() < end {
         // `inspect` has seen that no read comes back empty.
         let entries = reader.entries(applier.index() + 1, end + 1, CHUNK_BYTES);
@@ -104,6 +108,7 @@ pub fn replay<S: StateMachine>(
         let index = applier.index();
         machine.end_batch().map_err(|source| NodeError::Apply { index, source })?;
     }
+
     let last_term = match end == last_index {
         true => applier.term(),
         false => reader.term(last_index).map_err(NodeError::Log)?,

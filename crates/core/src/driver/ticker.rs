@@ -64,6 +64,7 @@ impl Ticker {
         }
         self.resume(now);
         let Some(due) = self.next.filter(|due| *due <= now) else { return (0, 0) };
+
         let missed = (now - due).as_nanos() / self.interval.as_nanos();
         let more = missed.min(1) as u32;
         self.next = Some(if missed > 1 { now } else { due + self.interval * more } + self.interval);

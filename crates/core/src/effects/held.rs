@@ -84,6 +84,7 @@ pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<M
     if messages.iter().filter(|it| accepts(it)).count() < 2 && gone.is_empty() {
         return messages;
     }
+
     let mut newest: Vec<(u64, u64)> = Vec::new();
     let mut keep: Vec<bool> = messages
         .iter()

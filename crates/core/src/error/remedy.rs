@@ -58,6 +58,7 @@ impl fmt::Display for Remedy {
                  because the directory keeps them"
             }
         })?;
+
         if matches!(self, Self::Join | Self::Replace | Self::PutBack | Self::JoinSurvivor) {
             f.write_str(
                 "; move an old directory aside, and delete it only once the cluster is known to have its data",

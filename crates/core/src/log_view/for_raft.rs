@@ -28,6 +28,7 @@ impl Storage for LogView {
         if low >= high {
             return Ok(Vec::new());
         }
+
         // Only a `Core` sets `fetches`, and only raft-rs uses its view. raft-rs calls this for three reasons. It reads
         // entries for a follower, and can wait for those. It reads committed entries while it creates a Ready. In all
         // other cases it searches for unapplied conf changes (`Raft::hup`, `Raft::maybe_commit_by_vote`), and gets
@@ -121,6 +122,7 @@ impl LogView {
             fetches.note(low..end, max_bytes, context);
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
+
         let below = fetched.iter().take_while(|entry| entry.index < high).cloned();
         Ok(self.join(below.collect(), low..high, max_bytes))
     }
@@ -151,6 +153,7 @@ impl LogView {
         if !changes.is_empty() {
             return Ok(changes);
         }
+
         let end = high.min(low + Self::MAX_READ as u64);
         if end < high && self.has_unstable {
             return Ok(vec![change(low)]);
@@ -176,6 +179,7 @@ impl LogView {
             LogError::Unavailable { .. } => return StorageError::Unavailable.into(),
             other => StorageError::Other(other.to_string().into()),
         };
+
         let reason = Chain(&error);
         log::error!(
             target: LOG_TARGET, error:% = reason;

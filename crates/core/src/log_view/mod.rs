@@ -114,6 +114,7 @@ impl LogView {
             let detail = format!("entries {first} to {last} do not continue index {}", start.index);
             return Err(LogError::Corrupt { detail, place: None });
         }
+
         // The term of the entry before the first is known only for the snapshot and for index 0. Otherwise the first
         // entry serves as the dummy, and the view begins after it.
         let dummy = if first == start.index + 1 {
@@ -124,6 +125,7 @@ impl LogView {
             (first, reader.term(first)?)
         };
         let last = if last == dummy.0 { dummy } else { (last, reader.term(last)?) };
+
         changes.read_on(reader.as_ref(), last.0)?;
         Ok(Self {
             reader,
@@ -172,11 +174,13 @@ impl LogView {
         {
             return Err(LogError::Gap { found: entry.index, expected });
         }
+
         self.tail.append(entries);
         self.changes.append(entries);
         if let Some(fetches) = &mut self.fetches {
             fetches.overwritten_from(first.index);
         }
+
         self.last = (last.index, last.term);
         self.durable = self.durable.min(first.index - 1);
         self.tail.shrink(self.durable);
@@ -190,10 +194,12 @@ impl LogView {
         if let Some(fetches) = &mut self.fetches {
             fetches.overwritten_from(0);
         }
+
         self.dummy = (mark.index, mark.term);
         self.last = self.dummy;
         self.durable = mark.index;
         self.conf_state = mark.conf_state;
+
         // An older offer would end before the log begins.
         self.offer = None;
         self.bare_head = 0;
@@ -237,6 +243,7 @@ impl LogView {
         if index > self.durable {
             return Err(LogError::Unavailable { index, last: self.durable });
         }
+
         self.dummy = (index, self.term_at(index)?);
         self.tail.drop_through(index);
         self.changes.drop_through(index);

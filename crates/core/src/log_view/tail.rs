@@ -108,6 +108,7 @@ impl Tail {
             self.freed = TermRun::EMPTY;
         }
         self.freed.indexes.end = self.freed.indexes.end.min(index);
+
         while let Some(last) = self.batches.back_mut()
             && last.held.end > index
         {
@@ -195,6 +196,7 @@ impl Tail {
             let position = self.position(range.start);
             let batch = &mut self.batches[position];
             let end = batch.held.end.min(range.end);
+
             if end - 1 <= unneeded
                 && let Some(mut entries) = batch.move_out(end - range.start)
             {

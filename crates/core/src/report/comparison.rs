@@ -106,6 +106,7 @@ impl Fingerprints {
         let majority = self.voters.len() / 2 + 1;
         let right = voters.iter().find(|(_, count)| **count >= majority).map(|(right, _)| *right);
         let is_last = is_last || voters.values().sum::<usize>() == self.voters.len();
+
         let members = match right {
             Some(right) => {
                 let wrong = self.found.iter().filter(|(_, fingerprint)| **fingerprint != right);
@@ -121,10 +122,12 @@ impl Fingerprints {
             None if is_last && voters.len() > 1 => Vec::new(),
             None => return None,
         };
+
         let mut unanswered = Vec::new();
         if right.is_none() {
             unanswered.extend(self.voters.iter().filter(|id| !self.found.contains_key(id)));
         }
+
         let difference =
             Difference { index: self.known.index, term: self.term, members, unanswered };
         if self.known.difference.as_ref() == Some(&difference) {

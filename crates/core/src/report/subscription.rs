@@ -117,6 +117,7 @@ impl ObservedState {
         events.extend(
             self.leads_in.filter(is_other_term).map(|term| NodeEvent::LeadershipLost { term }),
         );
+
         if self.snapshot_installed != next.snapshot_installed {
             events.push(NodeEvent::SnapshotInstalled { index: next.snapshot_installed });
         }
@@ -131,11 +132,13 @@ impl ObservedState {
                 next.snapshot_fault.clone().map(|reason| NodeEvent::SnapshotFault { reason }),
             );
         }
+
         if self.cluster != next.cluster {
             events.extend(next.cluster.clone().map(NodeEvent::MembersChanged));
         }
         events.extend(self.peers.difference(&next.peers).map(|&id| NodeEvent::PeerLost { id }));
         events.extend(next.peers.difference(&self.peers).map(|&id| NodeEvent::PeerSeen { id }));
+
         if self.leader != next.leader {
             events.push(NodeEvent::LeaderChanged { leader: next.leader });
         }
@@ -259,6 +262,7 @@ impl Subscribers {
         let events = ObservedState::default().events_until(&list.present).into();
         let queue = Mutex::new(Queue { events, is_closed: list.is_closed, ..Queue::default() });
         let mailbox = Arc::new(Mailbox { queue, filled: Condvar::new() });
+
         if list.mailboxes.len() == list.mailboxes.capacity() {
             list.mailboxes.retain(|mailbox| mailbox.strong_count() > 0);
         }
@@ -288,6 +292,7 @@ impl Subscribers {
         if events.is_empty() && !list.is_closed {
             return;
         }
+
         let mut wakers = Vec::new();
         for mailbox in list.mailboxes.iter().filter_map(Weak::upgrade) {
             let mut queue = mailbox.queue.lock();
@@ -300,6 +305,7 @@ impl Subscribers {
             wakers.extend(queue.waker.take());
             mailbox.filled.notify_all();
         }
+
         drop(list);
         for waker in wakers {
             waker.wake();

@@ -164,6 +164,7 @@ impl Applier {
         if !self.begin(&entry)? {
             return Ok(Action::Skip);
         }
+
         let (index, term) = (entry.index, entry.term);
         let bad = |reason| NodeError::BadEntry { index, reason };
         let action = if entry.get_entry_type() == EntryType::EntryNormal {
@@ -191,6 +192,7 @@ impl Applier {
         } else {
             self.follow(ask_core(MembersEntry::Change(entry))?)
         };
+
         self.applied = (index, term);
         Ok(action)
     }
@@ -204,10 +206,12 @@ impl Applier {
         if !self.begin(&entry)? {
             return Ok(Action::Skip);
         }
+
         let (index, term) = (entry.index, entry.term);
         let (id, data) = split_command(entry)
             .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
         self.applied = (index, term);
+
         Ok(match self.window.accept(id) {
             Verdict::First if index <= self.state_applied => Action::Contained(id),
             Verdict::First => Action::Command(Command { index, term, data, id }),
@@ -226,6 +230,7 @@ impl Applier {
         if index != last + 1 {
             return Err(NodeError::BadEntry { index, reason: format!("it follows entry {last}") });
         }
+
         if let Some(summary) = &mut self.summary {
             summary.extend(last_term, std::slice::from_ref(entry));
         }
@@ -262,6 +267,7 @@ impl Applier {
             let reason = format!("entry {} is applied already", self.applied.0);
             return Err(NodeError::BadSnapshot { index, reason }); // never backwards (O23)
         }
+
         let (head, content) = open()?;
         let head = head.inherit_max_learners(&self.members.cluster);
         self.check_levels(index, head.cluster.levels())?;
@@ -301,6 +307,7 @@ impl Applier {
         if let Some(summary) = &mut summary {
             summary.commit = index;
         }
+
         SnapshotHead {
             mark: SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
             cluster: (*self.members.cluster).clone(),

@@ -134,6 +134,7 @@ impl Compactor {
         } else {
             core.handle_snapshot_ready(mark, announcement); // the snapshot is of a durable state (O9)
         }
+
         self.snapshot_len = Some(len);
         let most = self.catch_up_bytes(len);
         self.allow(core.superseded(None).max(self.log_sizes.beyond(index, most)));
@@ -169,6 +170,7 @@ impl Compactor {
             let most = self.catch_up_bytes(len).max(short_log(&self.settings));
             self.allow(self.log_sizes.beyond(core.applied(), most));
         }
+
         // The next snapshot of a large state comes early, and must not cut off a member that receives the previous one.
         let large = self.snapshot_len.filter(|len| *len > short_log(&self.settings)).unwrap_or(0);
         let budget = self.settings.restore_log_bytes;
@@ -178,6 +180,7 @@ impl Compactor {
         let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept));
         // Keep what follows a snapshot in transfer (O26).
         let index = oldest_sent.map_or(index, |sent| index.min(sent));
+
         if index >= core.log_bounds().0 {
             let compacted = core.handle_compact(index)?;
             self.release(compacted);

@@ -45,6 +45,7 @@ pub fn write_snapshot(
         }
         buffered.flush().map_err(wrap)?;
     }
+
     fail_point!("raftBeforeCommitSnap", member, Err(wrap(injected())));
     let len = sink.commit()?;
     fail_point!("raftAfterCommitSnap", member, Err(wrap(injected())));
